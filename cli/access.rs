@@ -2,16 +2,16 @@
 
 use clap::{Args, Subcommand};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
-use ramkeep_wire::coordinator::{Answer, Request, Table};
+use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
 use ramkeep_wire::{ListVersion, MapVersion, TableId};
 use serde_json::{Value, json};
 
 use crate::cert;
 use crate::columns::Columns;
 use crate::connect::ConnectArgs;
-use crate::coordinators::Coordinators;
+use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::runtime;
 
 /// Arguments of `grant` and `revoke`.
@@ -22,7 +22,7 @@ pub(crate) struct ChangeArgs {
     #[command(flatten)]
     who: Who,
     #[command(flatten)]
-    place: Place,
+    place: ScopeArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -42,7 +42,7 @@ struct Who {
 /// Where they count.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Place {
+struct ScopeArgs {
     /// On this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
@@ -71,14 +71,14 @@ enum Blocking {
     ///
     /// Nobody can block itself, so an operator is always left. Processes of the servers' own user may always do
     /// everything, and `ramkeep cert operator` makes another operator.
-    Block(Named),
+    Block(BlockArgs),
     /// Let them count again
-    Unblock(Named),
+    Unblock(BlockArgs),
 }
 
 /// Arguments of `user block` and `unblock`.
 #[derive(Clone, Debug, Args)]
-struct Named {
+struct BlockArgs {
     /// The name in the certificates, of a client or operator
     #[arg(value_parser = cert::name)]
     name: String,
@@ -89,8 +89,8 @@ struct Named {
     connect: ConnectArgs,
 }
 
-impl Named {
-    fn run(&self, blocked: bool, output: Output) -> Result<(), Failure> {
+impl BlockArgs {
+    fn run(&self, blocked: bool, output: Printer) -> Result<(), Failure> {
         let holder = if self.server {
             Holder::Server
         } else {
@@ -108,7 +108,7 @@ impl Named {
             ),
         };
         let request = Request::Block { who, blocked };
-        let coordinators = Coordinators::of(&self.connect)?;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         runtime::current_thread()?.block_on(coordinators.ask(&request))?;
         Ok(output.line(text, &json)?)
     }
@@ -116,7 +116,7 @@ impl Named {
 
 impl ChangeArgs {
     /// Gives the rights, or takes them, and shows what is left.
-    pub(crate) fn run(&self, granted: bool, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
         let (who, place) = (self.who.user.as_deref(), self.place.table.as_deref());
         let (rights, others) = runtime::current_thread()?.block_on(async {
             let client = self.connect.client().await?;
@@ -134,9 +134,10 @@ impl ChangeArgs {
             let rights = client.change_access(change).await.map_err(failed)?;
             let others = match who {
                 Some(_) => Vec::new(),
-                None => {
-                    others_with_rights(&access(&Coordinators::of(&self.connect)?).await?, table)
-                }
+                None => others_with_rights(
+                    &access(&CoordinatorClient::of(&self.connect)?).await?,
+                    table,
+                ),
             };
             Ok::<_, Failure>((rights, others))
         })?;
@@ -157,7 +158,7 @@ impl ChangeArgs {
 
 impl UserArgs {
     /// Shows who may do what, or changes who may do anything.
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
         match &self.blocking {
             None => self.show(output),
             Some(Blocking::Block(named)) => named.run(true, output),
@@ -165,9 +166,9 @@ impl UserArgs {
         }
     }
 
-    fn show(&self, output: Output) -> Result<(), Failure> {
+    fn show(&self, output: Printer) -> Result<(), Failure> {
         let (tables, access) = runtime::current_thread()?.block_on(async {
-            let coordinators = Coordinators::of(&self.connect)?;
+            let coordinators = CoordinatorClient::of(&self.connect)?;
             Ok::<_, Failure>((tables(&coordinators).await?, access(&coordinators).await?))
         })?;
         let is_meant = |who: &&Holder| self.name.as_deref().is_none_or(|name| name == who.name());
@@ -226,7 +227,7 @@ fn in_json(user: Option<&str>, table: Option<&str>, rights: Rights) -> Value {
     json!({ "client": user, "table": table, "may": rights.to_string() })
 }
 
-async fn tables(coordinators: &Coordinators) -> Result<Vec<Table>, Failure> {
+async fn tables(coordinators: &CoordinatorClient) -> Result<Vec<MappedTable>, Failure> {
     let known = MapVersion(0);
     match coordinators.ask(&Request::Map { known }).await?.answer {
         Answer::Map(Some(map)) => Ok(map.tables),
@@ -234,7 +235,7 @@ async fn tables(coordinators: &Coordinators) -> Result<Vec<Table>, Failure> {
     }
 }
 
-async fn access(coordinators: &Coordinators) -> Result<Access, Failure> {
+async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
     let known = ListVersion(0);
     match coordinators.ask(&Request::Servers { known }).await?.answer {
         Answer::Servers(Some(list)) => Ok(list.access),

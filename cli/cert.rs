@@ -19,7 +19,7 @@ use rcgen::{
 use serde_json::json;
 
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// The private key of the clients' authority.
 const CLIENTS_KEY_FILE: &str = "clients-key.pem";
@@ -79,7 +79,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 }
 
 /// Makes what is asked for.
-pub(crate) fn run(args: &CertArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
     let (role, args) = match args {
         CertArgs::Init(args) => return args.run(output),
         CertArgs::Coordinator(args) => (Role::Coordinator, args),
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &CertArgs, output: Output) -> Result<(), Failure> {
 }
 
 impl InitArgs {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Printer) -> Result<(), Failure> {
         make_authority(&self.authority)?;
         let directory = self.authority.display();
         let text = format!(
@@ -103,7 +103,7 @@ impl InitArgs {
 }
 
 impl MakeArgs {
-    fn run(&self, role: Role, output: Output) -> Result<(), Failure> {
+    fn run(&self, role: Role, output: Printer) -> Result<(), Failure> {
         let Self { name, days, .. } = self;
         let directory = self.out.clone().unwrap_or_else(|| name.into());
         certify(&self.authority, role, name, *days, &directory)?;

@@ -15,11 +15,11 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::connect::ConnectArgs;
-use crate::coordinators::{Coordinators, refusal};
+use crate::coordinators::{CoordinatorClient, refusal};
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
-use crate::output::Output;
-use crate::process::{self, Announcement, Role, StopSignals};
+use crate::output::Printer;
+use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
 use crate::{runtime, units};
 
@@ -28,7 +28,7 @@ use crate::{runtime, units};
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct CoordinatorArgs {
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Option<CoordinatorSubcommand>,
     #[command(flatten)]
     run: Option<RunArgs>,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub(crate) struct CoordinatorArgs {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum Action {
+enum CoordinatorSubcommand {
     /// Put a coordinator that has asked to join in the place of one that is lost
     Replace(ReplaceArgs),
     /// Go on from the directory of one when most coordinators are lost for good
@@ -155,10 +155,10 @@ fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
 }
 
 /// Runs a coordinator until a signal, replaces one, or rescues a group.
-pub(crate) fn run(args: &CoordinatorArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure> {
     match (&args.action, &args.run) {
-        (Some(Action::Replace(replace)), _) => replace.run(output),
-        (Some(Action::Rescue(rescue)), _) => rescue.run(output),
+        (Some(CoordinatorSubcommand::Replace(replace)), _) => replace.run(output),
+        (Some(CoordinatorSubcommand::Rescue(rescue)), _) => rescue.run(output),
         (None, Some(run)) => run.run(&args.credentials, output),
         (None, None) => Err(Failure::usage(
             "coordinator: --listen and --data are needed",
@@ -167,7 +167,7 @@ pub(crate) fn run(args: &CoordinatorArgs, output: Output) -> Result<(), Failure>
 }
 
 impl RunArgs {
-    fn run(&self, credentials: &CredentialArgs, output: Output) -> Result<(), Failure> {
+    fn run(&self, credentials: &CredentialArgs, output: Printer) -> Result<(), Failure> {
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
@@ -192,7 +192,7 @@ impl RunArgs {
             let mut signals = StopSignals::listen()?;
             let running = Running::start(&config).map_err(Failure::new)?;
             let announcement = Announcement {
-                role: Role::Coordinator,
+                role: ProcessRole::Coordinator,
                 id: self.id.into(),
                 pid: std::process::id(),
                 address: running.address().to_string(),
@@ -226,8 +226,8 @@ const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
 const REPLACE_RETRY: Duration = Duration::from_millis(200);
 
 impl ReplaceArgs {
-    fn run(&self, output: Output) -> Result<(), Failure> {
-        let coordinators = Coordinators::of(&self.connect)?;
+    fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         runtime::current_thread()?.block_on(self.replace(&coordinators))?;
         let (lost, by) = (self.lost, self.by);
         output.line(
@@ -238,7 +238,7 @@ impl ReplaceArgs {
     }
 
     /// Asks again while the newcomer still learns.
-    async fn replace(&self, coordinators: &Coordinators) -> Result<(), Failure> {
+    async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
         let request = Request::ReplaceCoordinator {
             lost: PeerId(self.lost),
             by: PeerId(self.by),

@@ -11,12 +11,12 @@ use crate::units::Size;
 
 /// The coordinators of a cluster.
 #[derive(Debug)]
-pub(crate) struct Coordinators {
+pub(crate) struct CoordinatorClient {
     group: Group,
     addresses: String,
 }
 
-impl Coordinators {
+impl CoordinatorClient {
     /// At these addresses, for a process that proves itself like that.
     pub(crate) fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
         let group = Group::new(&parse(addresses)?, identity);
@@ -79,7 +79,7 @@ fn shortage(status: &ClusterStatus) -> Option<String> {
 }
 
 async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
-    let asked = Coordinators::of(args).ok()?;
+    let asked = CoordinatorClient::of(args).ok()?;
     match asked.ask(&Request::Status).await.ok()?.answer {
         Answer::Status(status) => Some(status),
         _ => None,

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
 use crate::failure::Failure;
-use crate::output::{Output, object_json, put_bytes};
+use crate::output::{Printer, object_json, put_bytes};
 use crate::runtime;
 
 /// Stands for standard input in place of a value.
@@ -20,14 +20,14 @@ const STANDARD_INPUT: &str = "-";
 
 /// Which object.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct ObjectArgs {
     /// The table's name
     table: String,
     /// The key
     key: OsString,
 }
 
-impl Place {
+impl ObjectArgs {
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }
@@ -51,7 +51,7 @@ impl Place {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PutArgs {
     #[command(flatten)]
-    place: Place,
+    place: ObjectArgs,
     /// The value; - reads it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
@@ -72,7 +72,7 @@ pub(crate) struct PutArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    place: Place,
+    place: ObjectArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -81,7 +81,7 @@ pub(crate) struct GetArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
-    place: Place,
+    place: ObjectArgs,
     /// Only if the object has just this version
     #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
     if_version: Option<u64>,
@@ -96,7 +96,7 @@ pub(crate) struct RmArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct IncrArgs {
     #[command(flatten)]
-    place: Place,
+    place: ObjectArgs,
     /// What to add
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     n: i64,
@@ -105,7 +105,7 @@ pub(crate) struct IncrArgs {
 }
 
 /// Sets a value and shows the new version.
-pub(crate) fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     let value = value(&args.value)?;
     let reject = match (args.if_version, args.if_absent, args.if_exists) {
         (Some(version), ..) => Reject::unless_version(Version(version)),
@@ -113,7 +113,7 @@ pub(crate) fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
         (None, false, true) => Reject::absent(),
         (None, false, false) => Reject::never(),
     };
-    let Place { table, .. } = &args.place;
+    let ObjectArgs { table, .. } = &args.place;
     let version = runtime::current_thread()?.block_on(async {
         let opened = args.connect.table(table).await?;
         match opened.write_with(args.place.key(), &value, reject).await {
@@ -127,8 +127,8 @@ pub(crate) fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Shows a value: as it is, with a line's end after it.
-pub(crate) fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
-    let Place { table, .. } = &args.place;
+pub(crate) fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
+    let ObjectArgs { table, .. } = &args.place;
     let found = runtime::current_thread()?.block_on(async {
         let opened = args.connect.table(table).await?;
         let read = opened.read(args.place.key()).await;
@@ -146,13 +146,13 @@ pub(crate) fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Removes an object and shows the version that it had.
-pub(crate) fn rm(args: &RmArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
     let reject = match (args.if_version, args.if_exists) {
         (Some(version), _) => Reject::unless_version(Version(version)),
         (None, true) => Reject::absent(),
         (None, false) => Reject::never(),
     };
-    let Place { table, .. } = &args.place;
+    let ObjectArgs { table, .. } = &args.place;
     let removed = runtime::current_thread()?.block_on(async {
         let opened = args.connect.table(table).await?;
         let removed = opened.remove_with(args.place.key(), reject).await;
@@ -170,8 +170,8 @@ pub(crate) fn rm(args: &RmArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Adds to a counter and shows its new value.
-pub(crate) fn incr(args: &IncrArgs, output: Output) -> Result<(), Failure> {
-    let Place { table, .. } = &args.place;
+pub(crate) fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
+    let ObjectArgs { table, .. } = &args.place;
     let value = runtime::current_thread()?.block_on(async {
         let opened = args.connect.table(table).await?;
         match opened.increment(args.place.key(), args.n).await {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use crate::output::{Output, printable};
+use crate::output::{Printer, printable};
 
 /// Why a command did not succeed.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Failure {
     }
 
     /// Tells the person, or the program, once, and gives the exit code.
-    pub(crate) fn report(self, output: Output) -> ExitCode {
+    pub(crate) fn report(self, output: Printer) -> ExitCode {
         let code = self.code();
         match self {
             Self::NoReader => {}

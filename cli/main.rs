@@ -36,9 +36,9 @@ mod up;
 
 use std::process::ExitCode;
 
-use crate::args::{Cli, Command};
+use crate::args::{Cli, CliCommand};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 
 fn main() -> ExitCode {
     process::take_name();
@@ -46,14 +46,14 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(failure) => {
             let json = std::env::args_os().any(|flag| flag == "--json");
-            return failure.report(Output::new(json));
+            return failure.report(Printer::new(json));
         }
     };
     trace::start(cli.global.trace.as_deref(), cli.global.verbose);
     if !cli.global.core_dumps {
         process::leave_no_core();
     }
-    let output = Output::new(cli.global.json);
+    let output = Printer::new(cli.global.json);
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(output),
@@ -61,25 +61,25 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
-    let output = Output::new(cli.global.json);
+    let output = Printer::new(cli.global.json);
     match cli.command {
-        Command::Up(args) => up::run(&args, &cli.global),
-        Command::Coordinator(args) => coordinator::run(&args, output),
-        Command::Server(args) => server::run(&args, output),
-        Command::Cert(args) => cert::run(&args, output),
-        Command::Status(args) => status::run(&args, output),
-        Command::Recovery(args) => recovery::run(&args, output),
-        Command::Table(args) => table::run(&args, output),
-        Command::Grant(args) => args.run(true, output),
-        Command::Revoke(args) => args.run(false, output),
-        Command::User(args) => args.run(output),
-        Command::Put(args) => data::put(&args, output),
-        Command::Get(args) => data::get(&args, output),
-        Command::Rm(args) => data::rm(&args, output),
-        Command::Incr(args) => data::incr(&args, output),
-        Command::Scan(args) => scan::scan(&args, output),
-        Command::Load(args) => args.run(output),
-        Command::Bench(args) => args.run(&cli.global),
-        Command::Drill(args) => drill::run(&args, &cli.global.of_drill()),
+        CliCommand::Up(args) => up::run(&args, &cli.global),
+        CliCommand::Coordinator(args) => coordinator::run(&args, output),
+        CliCommand::Server(args) => server::run(&args, output),
+        CliCommand::Cert(args) => cert::run(&args, output),
+        CliCommand::Status(args) => status::run(&args, output),
+        CliCommand::Recovery(args) => recovery::run(&args, output),
+        CliCommand::Table(args) => table::run(&args, output),
+        CliCommand::Grant(args) => args.run(true, output),
+        CliCommand::Revoke(args) => args.run(false, output),
+        CliCommand::User(args) => args.run(output),
+        CliCommand::Put(args) => data::put(&args, output),
+        CliCommand::Get(args) => data::get(&args, output),
+        CliCommand::Rm(args) => data::rm(&args, output),
+        CliCommand::Incr(args) => data::incr(&args, output),
+        CliCommand::Scan(args) => scan::scan(&args, output),
+        CliCommand::Load(args) => args.run(output),
+        CliCommand::Bench(args) => args.run(&cli.global),
+        CliCommand::Drill(args) => drill::run(&args, &cli.global.of_drill()),
     }
 }

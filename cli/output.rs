@@ -10,11 +10,11 @@ use serde_json::{Map, Value};
 
 /// Where results go, and in which of the two forms.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Output {
+pub(crate) struct Printer {
     json: bool,
 }
 
-impl Output {
+impl Printer {
     /// JSON or text.
     pub(crate) fn new(json: bool) -> Self {
         Self { json }

@@ -132,7 +132,7 @@ impl StopSignals {
 
 /// What a process of a cluster does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum ProcessRole {
     /// Knows who owns what.
     Coordinator,
     /// A master, with a backup or without.
@@ -141,7 +141,7 @@ pub(crate) enum Role {
     Backup,
 }
 
-impl Role {
+impl ProcessRole {
     const ALL: [Self; 3] = [Self::Coordinator, Self::Server, Self::Backup];
 
     /// As it is printed.
@@ -158,7 +158,7 @@ impl Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
     /// What it does.
-    pub(crate) role: Role,
+    pub(crate) role: ProcessRole,
     /// Its ServerId or PeerId.
     pub(crate) id: u64,
     /// Its process id.
@@ -195,7 +195,9 @@ impl Announcement {
         let value: Value = serde_json::from_str(line).ok()?;
         let role = value["role"].as_str()?;
         Some(Self {
-            role: Role::ALL.into_iter().find(|known| known.name() == role)?,
+            role: ProcessRole::ALL
+                .into_iter()
+                .find(|known| known.name() == role)?,
             id: value["id"].as_u64()?,
             pid: value["pid"].as_u64()?.try_into().ok()?,
             address: value["address"].as_str()?.to_owned(),
@@ -210,7 +212,7 @@ mod tests {
     #[test]
     fn a_parent_reads_what_its_child_announces() {
         let announcement = Announcement {
-            role: Role::Backup,
+            role: ProcessRole::Backup,
             id: 5,
             pid: 4711,
             address: "127.0.0.1:7114".to_owned(),

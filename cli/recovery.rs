@@ -12,9 +12,9 @@ use ramkeep_wire::{SegmentId, ServerId};
 use serde_json::{Value, json};
 
 use crate::connect::ConnectArgs;
-use crate::coordinators::Coordinators;
+use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::runtime;
 use crate::status::recoveries;
 
@@ -22,7 +22,7 @@ use crate::status::recoveries;
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum RecoveryArgs {
     /// Show the recoveries under way, and the losses that were accepted
-    List(List),
+    List(RecoveryListArgs),
     /// Give up what is missing of a crashed server's log, so that the rest is served
     ///
     /// What is given up is lost for good. `recovery list` and `status` show what is missing and the
@@ -34,7 +34,7 @@ pub(crate) enum RecoveryArgs {
 
 /// Arguments of `recovery list`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct List {
+pub(crate) struct RecoveryListArgs {
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -58,16 +58,16 @@ pub(crate) struct AcceptLoss {
 }
 
 /// Runs one of them.
-pub(crate) fn run(args: &RecoveryArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
     match args {
         RecoveryArgs::List(list) => list.run(output),
         RecoveryArgs::AcceptLoss(accept) => accept.run(output),
     }
 }
 
-impl List {
-    fn run(&self, output: Output) -> Result<(), Failure> {
-        let coordinators = Coordinators::of(&self.connect)?;
+impl RecoveryListArgs {
+    fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         let asked = runtime::current_thread()?.block_on(coordinators.ask(&Request::Status))?;
         let Answer::Status(status) = asked.answer else {
             return Err(Failure::new("the coordinator's answer makes no sense"));
@@ -86,7 +86,7 @@ impl List {
 }
 
 impl AcceptLoss {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Printer) -> Result<(), Failure> {
         let mut loss = Loss {
             dead: self.dead.iter().copied().map(ServerId).collect(),
             segments: self.segments.iter().copied().map(SegmentId).collect(),
@@ -98,7 +98,7 @@ impl AcceptLoss {
             master: ServerId(self.server),
             loss,
         };
-        let coordinators = Coordinators::of(&self.connect)?;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         let request = Request::AcceptLoss(accepted.clone());
         let asked = runtime::current_thread()?.block_on(coordinators.ask(&request))?;
         if asked.answer != Answer::Noted {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::runtime;
 
 /// Flags of `coordinator rescue`.
@@ -53,7 +53,7 @@ fn new_member(text: &str) -> Result<NewMember, String> {
 }
 
 impl RescueArgs {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
         let listen = self.listen.as_ref().map(Address::to_string);
         let prepared = prepare(&self.data, listen, &self.with).map_err(Failure::new)?;
         self.check_lost(&prepared)?;

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
-use crate::output::{Output, object_json, shown};
+use crate::output::{Printer, object_json, shown};
 use crate::runtime;
 
 /// Arguments of `scan`.
@@ -19,7 +19,7 @@ pub(crate) struct ScanArgs {
 }
 
 /// Prints every object: `key<TAB>value` a line, or as JSON.
-pub(crate) fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure> {
     runtime::current_thread()?.block_on(async {
         let table = args.connect.table(&args.table).await?;
         let mut out = BufWriter::new(io::stdout().lock());

@@ -22,8 +22,8 @@ use crate::connect::DEFAULT_COORDINATORS;
 use crate::coordinators;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
-use crate::output::Output;
-use crate::process::{self, Announcement, Role, StopSignals};
+use crate::output::Printer;
+use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::runtime;
 use crate::units::{self, Size};
 
@@ -85,11 +85,11 @@ impl ServerArgs {
         }
     }
 
-    fn role(&self) -> Role {
+    fn role(&self) -> ProcessRole {
         if self.no_master {
-            Role::Backup
+            ProcessRole::Backup
         } else {
-            Role::Server
+            ProcessRole::Server
         }
     }
 
@@ -117,7 +117,7 @@ impl ServerArgs {
 }
 
 /// Runs a server until a signal; one that is decided crashed begins again.
-pub(crate) fn run(args: &ServerArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
@@ -129,8 +129,8 @@ pub(crate) fn run(args: &ServerArgs, output: Output) -> Result<(), Failure> {
     let ended = runtime.block_on(serve(args, &pool, output));
     pool.shutdown();
     match ended? {
-        Ended::Stopped => Ok(()),
-        Ended::Crashed(end) => {
+        ServerExit::Stopped => Ok(()),
+        ServerExit::Crashed(end) => {
             eprintln!("ramkeep: {end}; joining again as a new one");
             Err(process::begin_again())
         }
@@ -138,14 +138,18 @@ pub(crate) fn run(args: &ServerArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Why a server has ended.
-enum Ended {
+enum ServerExit {
     /// It was asked to.
     Stopped,
     /// It was decided crashed.
     Crashed(ServerEnd),
 }
 
-async fn serve(args: &ServerArgs, pool: &WorkerPool, output: Output) -> Result<Ended, Failure> {
+async fn serve(
+    args: &ServerArgs,
+    pool: &WorkerPool,
+    output: Printer,
+) -> Result<ServerExit, Failure> {
     let mut signals = StopSignals::listen()?;
     let identity = args.credentials.identity()?;
     let backup = open_backup(args)?;
@@ -163,7 +167,7 @@ async fn serve(args: &ServerArgs, pool: &WorkerPool, output: Output) -> Result<E
     let server = tokio::select! {
         server = shell.joined() => server,
         ended = end_of(args, &mut running) => return ended,
-        () = signals.recv() => return Ok(Ended::Stopped),
+        () = signals.recv() => return Ok(ServerExit::Stopped),
     };
     let announcement = Announcement {
         role: args.role(),
@@ -182,13 +186,16 @@ async fn serve(args: &ServerArgs, pool: &WorkerPool, output: Output) -> Result<E
         _ = &mut running => {}
         () = stop(listening) => {}
     }
-    Ok(Ended::Stopped)
+    Ok(ServerExit::Stopped)
 }
 
 /// Why a server ended that nobody has asked to.
-async fn end_of(args: &ServerArgs, running: &mut JoinHandle<ServerEnd>) -> Result<Ended, Failure> {
+async fn end_of(
+    args: &ServerArgs,
+    running: &mut JoinHandle<ServerEnd>,
+) -> Result<ServerExit, Failure> {
     match running.await {
-        Ok(end @ ServerEnd::Crashed) => Ok(Ended::Crashed(end)),
+        Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed(end)),
         Ok(ServerEnd::Memory(error)) => {
             let memory = args.memory;
             Err(Failure::new(format_args!("--memory {memory}: {error}")))

@@ -8,23 +8,23 @@ use crate::columns::Columns;
 use crate::connect::ConnectArgs;
 use crate::coordinators::with_shortage;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::runtime;
 
 /// What to do with tables.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TableArgs {
     /// Make a table, unless it is there
-    Create(Named),
+    Create(TableNameArgs),
     /// Drop a table with all that is in it
-    Drop(Named),
+    Drop(TableNameArgs),
     /// Show all tables
-    List(List),
+    List(TableListArgs),
 }
 
 /// Arguments that name a table.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct TableNameArgs {
     /// The table's name
     name: String,
     #[command(flatten)]
@@ -33,13 +33,13 @@ pub(crate) struct Named {
 
 /// Arguments of `table list`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct List {
+pub(crate) struct TableListArgs {
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
 /// Runs one of them.
-pub(crate) fn run(args: &TableArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
         TableArgs::Create(named) => create(named, output),
         TableArgs::Drop(named) => drop_table(named, output),
@@ -47,8 +47,8 @@ pub(crate) fn run(args: &TableArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-fn create(named: &Named, output: Output) -> Result<(), Failure> {
-    let Named { name, connect } = named;
+fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = named;
     let table = runtime::current_thread()?.block_on(async {
         let client = connect.client().await?;
         match client.create_table(name).await {
@@ -69,8 +69,8 @@ async fn explained(connect: &ConnectArgs, name: &str, error: &Error) -> Failure 
     }
 }
 
-fn drop_table(named: &Named, output: Output) -> Result<(), Failure> {
-    let Named { name, connect } = named;
+fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = named;
     runtime::current_thread()?.block_on(async {
         let client = connect.client().await?;
         match client.drop_table(name).await {
@@ -82,7 +82,7 @@ fn drop_table(named: &Named, output: Output) -> Result<(), Failure> {
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }
 
-fn show(list: &List, output: Output) -> Result<(), Failure> {
+fn show(list: &TableListArgs, output: Printer) -> Result<(), Failure> {
     let tables = runtime::current_thread()?.block_on(async {
         let client = list.connect.client().await?;
         client

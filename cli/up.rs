@@ -5,10 +5,10 @@ use serde_json::json;
 
 use crate::args::Global;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::Plan;
-use crate::cluster::{Cluster, Event};
+use crate::cluster::plan::ClusterPlan;
+use crate::cluster::{Cluster, ClusterEvent};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::process::{self, StopSignals};
 use crate::runtime;
 
@@ -18,20 +18,20 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
         // Not at once: it has children to stop and files to remove.
         process::die_with(parent, Signal::TERM)?;
     }
-    let output = Output::new(global.json);
-    let plan = Plan::new(args, global, &[])?;
+    let output = Printer::new(global.json);
+    let plan = ClusterPlan::new(args, global, &[])?;
     // On the main thread: children die with the thread that started them.
     runtime::current_thread()?.block_on(supervise(plan, output))
 }
 
-async fn supervise(plan: Plan, output: Output) -> Result<(), Failure> {
+async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let mut cluster = tokio::select! {
         started = Cluster::start(plan, |event| tell(output, event)) => started?,
         () = signals.recv() => return Ok(()),
     };
     let coordinators = cluster.addresses.clone();
-    tell(output, &Event::Ready { coordinators });
+    tell(output, &ClusterEvent::Ready { coordinators });
     let ended = loop {
         tokio::select! {
             () = signals.recv() => break Ok(()),
@@ -45,14 +45,14 @@ async fn supervise(plan: Plan, output: Output) -> Result<(), Failure> {
     ended
 }
 
-fn tell(output: Output, event: &Event) {
+fn tell(output: Printer, event: &ClusterEvent) {
     let (text, json) = match event {
-        Event::Process(announcement) => (announcement.text(), announcement.json()),
-        Event::Ready { coordinators } => (
+        ClusterEvent::Process(announcement) => (announcement.text(), announcement.json()),
+        ClusterEvent::Ready { coordinators } => (
             format!("cluster ready, coordinators {}", coordinators.join(",")),
             json!({ "event": "ready", "coordinators": coordinators }),
         ),
-        Event::Exited { process, status } => (
+        ClusterEvent::Exited { process, status } => (
             format!(
                 "{} {} (pid {}) ended: {status}",
                 process.role.name(),

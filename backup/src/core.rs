@@ -21,10 +21,10 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{BootId, ClusterId, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
-use crate::frames::{FrameId, Frames, FramesError, Identity};
-use crate::layout::Slot;
+use crate::frames::{FrameId, Frames, FramesError, ReplicaIdentity};
+use crate::layout::CertificateSlot;
 use crate::masters::Masters;
-use crate::replica::{Replica, Verdict};
+use crate::replica::{StoredReplica, WriteVerdict};
 use crate::store::{Area, FrameStore};
 
 const KNOWN_FLAGS: u8 =
@@ -36,21 +36,21 @@ const FEW_OF_KEPT: usize = 4;
 const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
 
 /// Names a replica.
-pub(crate) type Name = (ServerId, SegmentId);
+pub(crate) type ReplicaName = (ServerId, SegmentId);
 
 /// A replica from before this process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inherited {
     pub(crate) frame: FrameId,
-    pub(crate) slot: Slot,
+    pub(crate) slot: CertificateSlot,
 }
 
 /// The backup's state machine.
 #[derive(Clone, Debug)]
 pub struct Backup<S> {
     pub(crate) frames: Frames<S>,
-    pub(crate) replicas: BTreeMap<Name, Replica>,
-    pub(crate) inherited: BTreeMap<Name, Inherited>,
+    pub(crate) replicas: BTreeMap<ReplicaName, StoredReplica>,
+    pub(crate) inherited: BTreeMap<ReplicaName, Inherited>,
     pub(crate) masters: Masters,
     server: Option<ServerId>,
     former: ServerId,
@@ -168,9 +168,9 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Frees those of a master's replicas that are not wanted.
-    pub(crate) fn free_of(&mut self, master: ServerId, is_free: impl Fn(&Name) -> bool) {
+    pub(crate) fn free_of(&mut self, master: ServerId, is_free: impl Fn(&ReplicaName) -> bool) {
         let whole = (master, SegmentId(0))..=(master, SegmentId(u64::MAX));
-        let mut names: Vec<Name> = Vec::new();
+        let mut names: Vec<ReplicaName> = Vec::new();
         names.extend(self.replicas.range(whole.clone()).map(|(name, _)| *name));
         names.extend(self.inherited.range(whole).map(|(name, _)| *name));
         for name in names.into_iter().filter(is_free) {
@@ -179,14 +179,14 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Frees a replica, new and inherited; nothing if there is none.
-    pub(crate) fn free_replica(&mut self, name: Name) {
+    pub(crate) fn free_replica(&mut self, name: ReplicaName) {
         if let Some(replica) = self.replicas.remove(&name) {
             self.frames.free(replica.frame);
         }
         self.free_inherited(name);
     }
 
-    fn free_inherited(&mut self, name: Name) {
+    fn free_inherited(&mut self, name: ReplicaName) {
         if let Some(inherited) = self.inherited.remove(&name) {
             self.frames.free(inherited.frame);
         }
@@ -323,7 +323,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Frames that are not given out for a new replica.
-    fn kept_from(&mut self, name: Name, message: &Replicate<'_>) -> usize {
+    fn kept_from(&mut self, name: ReplicaName, message: &Replicate<'_>) -> usize {
         self.frames.look_ahead();
         let kept = self.kept_frames();
         // A copy of what was here before a restart gives that frame back.
@@ -350,7 +350,7 @@ impl<S: FrameStore> Backup<S> {
     /// Carries out a well-formed message, and has `ack` say how the replica is then.
     fn replicate(
         &mut self,
-        name: Name,
+        name: ReplicaName,
         message: &Replicate<'_>,
         ack: &mut ReplicateAck,
     ) -> ReplicateStatus {
@@ -368,28 +368,28 @@ impl<S: FrameStore> Backup<S> {
                 let Some(frame) = self.frames.take() else {
                     return ReplicateStatus::NoFrame;
                 };
-                let identity = Identity {
+                let identity = ReplicaIdentity {
                     master: name.0,
                     segment: name.1,
                     kind: message.kind,
                 };
-                vacant.insert(Replica::new(frame, identity, message.epoch))
+                vacant.insert(StoredReplica::new(frame, identity, message.epoch))
             }
         };
         let verdict = replica.judge(message, self.frames.contents(replica.frame));
         let status = match verdict {
-            Verdict::Refuse(status) => status,
-            Verdict::Gap => {
+            WriteVerdict::Refuse(status) => status,
+            WriteVerdict::Gap => {
                 replica.epoch = message.epoch;
                 ReplicateStatus::Gap
             }
-            Verdict::Apply { certify } => {
+            WriteVerdict::Apply { certify } => {
                 apply(&mut self.frames, replica, message, certify);
                 ReplicateStatus::Done
             }
         };
         describe(replica, ack);
-        if matches!(verdict, Verdict::Apply { certify: Some(_) }) {
+        if matches!(verdict, WriteVerdict::Apply { certify: Some(_) }) {
             self.free_inherited(name);
         }
         status
@@ -397,7 +397,7 @@ impl<S: FrameStore> Backup<S> {
 }
 
 /// Has an acknowledgement say how the replica is.
-fn describe(replica: &Replica, ack: &mut ReplicateAck) {
+fn describe(replica: &StoredReplica, ack: &mut ReplicateAck) {
     ack.epoch = replica.epoch;
     ack.length = replica.held;
     ack.flags = replica.flags();
@@ -407,7 +407,7 @@ fn describe(replica: &Replica, ack: &mut ReplicateAck) {
 #[inline]
 fn apply<S: FrameStore>(
     frames: &mut Frames<S>,
-    replica: &mut Replica,
+    replica: &mut StoredReplica,
     message: &Replicate<'_>,
     certify: Option<crate::frames::Certified>,
 ) {
@@ -430,6 +430,6 @@ fn apply<S: FrameStore>(
 }
 
 /// Of two states of one replica the better one: a closed one can't be outdated.
-fn rank(slot: &Slot) -> (bool, ReplicationEpoch, u32, u64) {
+fn rank(slot: &CertificateSlot) -> (bool, ReplicationEpoch, u32, u64) {
     (slot.closed, slot.epoch, slot.length, slot.sequence)
 }

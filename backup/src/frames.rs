@@ -15,8 +15,8 @@ use ramkeep_wire::{
 };
 
 use crate::layout::{
-    CERTIFICATE_SLOT, Geometry, HEADER, Header, LayoutError, MAX_SEQUENCE, SLOT_SEQUENCE,
-    SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Slot, Superblock,
+    CERTIFICATE_SLOT, CertificateSlot, FrameHeader, Geometry, HEADER, LayoutError, MAX_SEQUENCE,
+    SLOT_SEQUENCE, SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Superblock,
 };
 use crate::store::{Area, FrameStore};
 
@@ -89,7 +89,7 @@ pub struct Certified {
 
 /// A replica's name and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ReplicaIdentity {
     /// Whose segment.
     pub master: ServerId,
     /// Which.
@@ -100,11 +100,11 @@ pub struct Identity {
 
 /// What was in the store when it was opened.
 #[derive(Debug)]
-pub struct Found {
+pub struct InheritedFrames {
     /// The superblock as it was.
     pub superblock: Superblock,
     /// Complete replicas, in order of their frames.
-    pub replicas: Vec<(FrameId, Slot)>,
+    pub replicas: Vec<(FrameId, CertificateSlot)>,
     /// Frames with a slot that was torn by a kill or is damaged.
     pub damaged: u32,
 }
@@ -158,7 +158,7 @@ impl<S: FrameStore> Frames<S> {
     ///
     /// # Errors
     /// [`FramesError`] if it is not ours to use.
-    pub fn open(store: S, boot: BootId) -> Result<(Self, Found), FramesError> {
+    pub fn open(store: S, boot: BootId) -> Result<(Self, InheritedFrames), FramesError> {
         let (superblock, superblock_slot) = Superblock::choose(store.bytes(Area::Superblock))?;
         let wanted = store.geometry();
         check_growth(superblock.geometry, wanted)?;
@@ -186,8 +186,8 @@ impl<S: FrameStore> Frames<S> {
     }
 
     /// Reads every header page; frames without a state are free.
-    fn find(&mut self) -> Found {
-        let mut found = Found {
+    fn find(&mut self) -> InheritedFrames {
+        let mut found = InheritedFrames {
             superblock: self.superblock,
             replicas: Vec::new(),
             damaged: 0,
@@ -195,7 +195,7 @@ impl<S: FrameStore> Frames<S> {
         let geometry = self.geometry();
         for index in (0..geometry.frames()).rev() {
             let page = &self.store.bytes(Area::Frame(index))[..HEADER];
-            let header = Header::read(page, geometry.segment_size());
+            let header = FrameHeader::read(page, geometry.segment_size());
             found.damaged += u32::from(header.damaged);
             if let Some((slot, active)) = header.state {
                 self.active[index as usize] = active as u8;
@@ -376,9 +376,9 @@ impl<S: FrameStore> Frames<S> {
 
     /// Makes `certified` the state of a frame whose bytes have been put.
     #[inline]
-    pub fn certify(&mut self, frame: FrameId, identity: &Identity, certified: &Certified) {
+    pub fn certify(&mut self, frame: FrameId, identity: &ReplicaIdentity, certified: &Certified) {
         self.sequence += 1;
-        let slot = Slot {
+        let slot = CertificateSlot {
             sequence: self.sequence,
             master: identity.master,
             segment: identity.segment,

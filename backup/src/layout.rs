@@ -27,7 +27,7 @@
 //! 3. Sequence numbers are never used twice in one file. 0 means that nothing is there; one of
 //!    [`MAX_SEQUENCE`] or more is not believed, so that counting on never overflows.
 
-use ramkeep_wire::bytes::{Reader, Short, Writer};
+use ramkeep_wire::bytes::{FieldWriter, Reader, Short};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
@@ -176,7 +176,7 @@ impl Superblock {
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SUPERBLOCK_LEN] {
         let mut bytes = [0; SUPERBLOCK_LEN];
-        let mut writer = Writer::new(&mut bytes);
+        let mut writer = FieldWriter::new(&mut bytes);
         writer.put(&MAGIC);
         writer.u32(FORMAT);
         writer.u32(0);
@@ -259,7 +259,7 @@ fn rank(error: LayoutError) -> u8 {
 
 /// A complete replica, as the slot of its frame states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slot {
+pub struct CertificateSlot {
     /// Grows with every certificate written to the file.
     pub sequence: u64,
     /// Whose segment.
@@ -280,12 +280,12 @@ pub struct Slot {
     pub certificate: Certificate,
 }
 
-impl Slot {
+impl CertificateSlot {
     /// The slot's bytes.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SLOT_LEN] {
         let mut bytes = [0; SLOT_LEN];
-        let mut writer = Writer::new(&mut bytes);
+        let mut writer = FieldWriter::new(&mut bytes);
         writer.u64(self.sequence);
         writer.u64(self.master.0);
         writer.u64(self.segment.0);
@@ -350,24 +350,23 @@ impl Slot {
 
 /// What the header page of a frame says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct FrameHeader {
     /// The state, and which slot (0 or 1) holds it.
-    pub state: Option<(Slot, usize)>,
+    pub state: Option<(CertificateSlot, usize)>,
     /// A slot holds something that does not count: torn by a kill, or damaged.
     pub damaged: bool,
 }
 
-impl Header {
+impl FrameHeader {
     /// Reads a frame's header page.
     #[must_use]
     pub fn read(page: &[u8], segment_size: u32) -> Self {
         let second = page.get(CERTIFICATE_SLOT..).unwrap_or_default();
         let (a, b) = (
-            Slot::read(page, segment_size),
-            Slot::read(second, segment_size),
+            CertificateSlot::read(page, segment_size),
+            CertificateSlot::read(second, segment_size),
         );
-        let torn =
-            |slot: &Result<Slot, LayoutError>| matches!(slot, Err(e) if *e != LayoutError::Empty);
+        let torn = |slot: &Result<CertificateSlot, LayoutError>| matches!(slot, Err(e) if *e != LayoutError::Empty);
         let damaged = torn(&a) || torn(&b);
         let state = match (a.ok(), b.ok()) {
             (Some(a), Some(b)) if b.sequence > a.sequence => Some((b, 1)),

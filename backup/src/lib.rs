@@ -21,8 +21,8 @@ mod store;
 
 pub use crate::core::Backup;
 pub use answer::KINDS;
-pub use frames::{Certified, Found, FrameId, Frames, FramesError, Identity};
+pub use frames::{Certified, FrameId, Frames, FramesError, InheritedFrames, ReplicaIdentity};
 pub use layout::Geometry;
 pub use mapped::{MappedStore, Spare};
-pub use requests::Answer;
+pub use requests::BackupAnswer;
 pub use store::{Area, FrameStore, MemoryStore};

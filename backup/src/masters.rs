@@ -17,7 +17,7 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, ServerId};
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Master {
+struct KnownMaster {
     fenced: bool,
     granted_until: Micros,
     /// The number of its newest connection.
@@ -31,7 +31,7 @@ pub(crate) struct Masters {
     started: Micros,
     /// The longest lease that a former process with these frames, or this one, granted.
     longest_us: u32,
-    known: BTreeMap<ServerId, Master>,
+    known: BTreeMap<ServerId, KnownMaster>,
     /// As the server list names them; none before there is one.
     listed: Option<BTreeSet<ServerId>>,
 }
@@ -96,7 +96,7 @@ impl Masters {
         known.link == link
     }
 
-    fn remember(&mut self, now: Micros, master: ServerId) -> &mut Master {
+    fn remember(&mut self, now: Micros, master: ServerId) -> &mut KnownMaster {
         if self.known.len() >= 2 * MAX_SERVERS && !self.known.contains_key(&master) {
             self.known
                 .retain(|_, known| known.fenced || known.granted_until > now);

@@ -9,13 +9,13 @@ use ramkeep_wire::ReplicationEpoch;
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
 
-use crate::frames::{Certified, FrameId, Identity};
+use crate::frames::{Certified, FrameId, ReplicaIdentity};
 
 /// A replica in a frame.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Replica {
+pub(crate) struct StoredReplica {
     pub(crate) frame: FrameId,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ReplicaIdentity,
     /// Messages of a lower one are refused.
     pub(crate) epoch: ReplicationEpoch,
     /// Bytes in the frame.
@@ -26,7 +26,7 @@ pub(crate) struct Replica {
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum WriteVerdict {
     /// Refuse the message; nothing changes.
     Refuse(ReplicateStatus),
     /// Adopt the epoch, but the bytes start too late.
@@ -38,8 +38,8 @@ pub(crate) enum Verdict {
     },
 }
 
-impl Replica {
-    pub(crate) fn new(frame: FrameId, identity: Identity, epoch: ReplicationEpoch) -> Self {
+impl StoredReplica {
+    pub(crate) fn new(frame: FrameId, identity: ReplicaIdentity, epoch: ReplicationEpoch) -> Self {
         Self {
             frame,
             identity,
@@ -65,25 +65,25 @@ impl Replica {
     }
 
     /// What `message`, well-formed and of this replica, makes of it. `contents` are the frame's.
-    pub(crate) fn judge(&self, message: &Replicate<'_>, contents: &[u8]) -> Verdict {
+    pub(crate) fn judge(&self, message: &Replicate<'_>, contents: &[u8]) -> WriteVerdict {
         use ReplicateStatus::{Refused, StaleEpoch};
         if message.kind != self.identity.kind {
-            return Verdict::Refuse(Refused);
+            return WriteVerdict::Refuse(Refused);
         }
         if message.epoch < self.epoch && !mutants::active(Mutant::AcceptStaleEpoch) {
-            return Verdict::Refuse(StaleEpoch);
+            return WriteVerdict::Refuse(StaleEpoch);
         }
         if let Some(closed) = self.certified.filter(|state| state.closed) {
             return self.judge_closed(&closed, message, contents);
         }
         if message.offset > self.held {
-            return Verdict::Gap;
+            return WriteVerdict::Gap;
         }
         if !self.same_bytes(message, contents) {
-            return Verdict::Refuse(Refused);
+            return WriteVerdict::Refuse(Refused);
         }
         if !message.has(flags::COMPLETE) {
-            return Verdict::Apply { certify: None };
+            return WriteVerdict::Apply { certify: None };
         }
         match self.certified {
             Some(state) => judge_complete(&state, message),
@@ -92,23 +92,28 @@ impl Replica {
     }
 
     /// Only an identical repeat is acknowledged; one with a higher epoch carries it over.
-    fn judge_closed(&self, state: &Certified, message: &Replicate<'_>, contents: &[u8]) -> Verdict {
+    fn judge_closed(
+        &self,
+        state: &Certified,
+        message: &Replicate<'_>,
+        contents: &[u8],
+    ) -> WriteVerdict {
         if message.length > state.length {
-            return Verdict::Refuse(ReplicateStatus::Closed);
+            return WriteVerdict::Refuse(ReplicateStatus::Closed);
         }
         if !self.same_bytes(message, contents) {
-            return Verdict::Refuse(ReplicateStatus::Refused);
+            return WriteVerdict::Refuse(ReplicateStatus::Refused);
         }
         if !message.has(flags::CLOSED) {
-            return Verdict::Apply { certify: None };
+            return WriteVerdict::Apply { certify: None };
         }
         if message.length != state.length || message.certificate != state.certificate {
-            return Verdict::Refuse(ReplicateStatus::Closed);
+            return WriteVerdict::Refuse(ReplicateStatus::Closed);
         }
         if message.epoch > state.epoch {
             return certify(message);
         }
-        Verdict::Apply { certify: None }
+        WriteVerdict::Apply { certify: None }
     }
 
     /// Whether the bytes that the replica holds already are the message's.
@@ -120,29 +125,29 @@ impl Replica {
 }
 
 /// A complete message for a replica that is complete and open.
-fn judge_complete(state: &Certified, message: &Replicate<'_>) -> Verdict {
+fn judge_complete(state: &Certified, message: &Replicate<'_>) -> WriteVerdict {
     let closes = message.has(flags::CLOSED);
     if message.length < state.length {
         // A late repeat of this epoch changes nothing; a new state can't take back what an
         // acknowledged certificate covers.
         return if message.epoch == state.epoch && !closes {
-            Verdict::Apply { certify: None }
+            WriteVerdict::Apply { certify: None }
         } else {
-            Verdict::Refuse(ReplicateStatus::Refused)
+            WriteVerdict::Refuse(ReplicateStatus::Refused)
         };
     }
     if message.length > state.length || message.epoch > state.epoch || closes {
         return certify(message);
     }
     if message.certificate == state.certificate {
-        Verdict::Apply { certify: None }
+        WriteVerdict::Apply { certify: None }
     } else {
-        Verdict::Refuse(ReplicateStatus::Refused)
+        WriteVerdict::Refuse(ReplicateStatus::Refused)
     }
 }
 
-fn certify(message: &Replicate<'_>) -> Verdict {
-    Verdict::Apply {
+fn certify(message: &Replicate<'_>) -> WriteVerdict {
+    WriteVerdict::Apply {
         certify: Some(Certified {
             epoch: message.epoch,
             length: message.length,

@@ -7,21 +7,21 @@ use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Certificate, Micros, Party, SegmentId, ServerId};
 
-use crate::core::{Backup, Inherited, Name};
+use crate::core::{Backup, Inherited, ReplicaName};
 use crate::frames::{Certified, FrameId};
-use crate::replica::Replica;
+use crate::replica::StoredReplica;
 use crate::store::FrameStore;
 
 /// A response and the bytes that follow it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer<'a> {
+pub struct BackupAnswer<'a> {
     /// What goes into the payload first.
     pub response: BackupResponse,
     /// What follows it; empty unless the response is `Bytes`.
     pub bytes: &'a [u8],
 }
 
-impl From<BackupResponse> for Answer<'_> {
+impl From<BackupResponse> for BackupAnswer<'_> {
     fn from(response: BackupResponse) -> Self {
         Self {
             response,
@@ -37,7 +37,7 @@ impl<S: FrameStore> Backup<S> {
         now: Micros,
         from: Party,
         request: BackupRequest,
-    ) -> Answer<'_> {
+    ) -> BackupAnswer<'_> {
         match request {
             BackupRequest::Free { master, segments } => self
                 .change_own(from, master, |own| {
@@ -47,7 +47,7 @@ impl<S: FrameStore> Backup<S> {
                 .into(),
             BackupRequest::Keep { master, segments } => self
                 .change_own(from, master, |own| {
-                    let is_known = |name: &Name| segments.binary_search(&name.1).is_ok();
+                    let is_known = |name: &ReplicaName| segments.binary_search(&name.1).is_ok();
                     own.free_of(master, |name| !is_known(name));
                 })
                 .into(),
@@ -126,11 +126,11 @@ impl<S: FrameStore> Backup<S> {
         });
         merged
             .take(MAX_INVENTORY)
-            .map(|(_, info): (Name, ReplicaInfo)| info)
+            .map(|(_, info): (ReplicaName, ReplicaInfo)| info)
             .collect()
     }
 
-    fn fetch(&self, name: Name, offset: u32, length: u32) -> Answer<'_> {
+    fn fetch(&self, name: ReplicaName, offset: u32, length: u32) -> BackupAnswer<'_> {
         let Some((frame, replica)) = self.complete(name) else {
             return BackupResponse::Unknown.into();
         };
@@ -142,11 +142,11 @@ impl<S: FrameStore> Backup<S> {
             length: end - start,
         };
         let bytes = &self.frames.contents(frame)[start as usize..end as usize];
-        Answer { response, bytes }
+        BackupAnswer { response, bytes }
     }
 
     /// The complete replica of that name: the new one, or the inherited one until there is a new.
-    fn complete(&self, name: Name) -> Option<(FrameId, ReplicaInfo)> {
+    fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
         let fresh = self
             .replicas
             .get(&name)
@@ -157,7 +157,7 @@ impl<S: FrameStore> Backup<S> {
         })
     }
 
-    fn fresh_info(&self, replica: &Replica) -> Option<ReplicaInfo> {
+    fn fresh_info(&self, replica: &StoredReplica) -> Option<ReplicaInfo> {
         let under_way = Certified {
             epoch: replica.epoch,
             length: replica.held,

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_backup::layout::{
-    Geometry, Header, LayoutError, MAX_SEQUENCE, SLOT_LEN, Slot, Superblock,
+    CertificateSlot, FrameHeader, Geometry, LayoutError, MAX_SEQUENCE, SLOT_LEN, Superblock,
 };
 use ramkeep_wire::*;
 
@@ -21,8 +21,8 @@ fn superblock() -> Superblock {
     }
 }
 
-fn slot() -> Slot {
-    Slot {
+fn slot() -> CertificateSlot {
+    CertificateSlot {
         sequence: 0x0102_0304_0506_0708,
         master: ServerId(0x2122_2324),
         segment: SegmentId(0x3132_3334),
@@ -56,7 +56,7 @@ fn a_superblock_has_its_golden_bytes() {
 fn a_certificate_slot_has_its_golden_bytes() {
     let bytes = slot().to_bytes();
     assert_eq!(hex(&bytes), SLOT);
-    assert_eq!(Slot::read(&bytes, SIZE), Ok(slot()));
+    assert_eq!(CertificateSlot::read(&bytes, SIZE), Ok(slot()));
 }
 
 #[test]
@@ -70,7 +70,10 @@ fn no_flipped_bit_is_read_as_a_superblock_or_slot() {
     for bit in 0..SLOT_LEN * 8 {
         let mut bytes = slot;
         bytes[bit / 8] ^= 1 << (bit % 8);
-        assert!(Slot::read(&bytes, SIZE).is_err(), "slot bit {bit}");
+        assert!(
+            CertificateSlot::read(&bytes, SIZE).is_err(),
+            "slot bit {bit}"
+        );
     }
 }
 
@@ -128,7 +131,11 @@ fn impossible_values_are_refused_by_name() {
     ];
     for (at, field, error) in slots {
         let bytes = forged(slot().to_bytes(), at, field);
-        assert_eq!(Slot::read(&bytes, SIZE), Err(error), "slot byte {at}");
+        assert_eq!(
+            CertificateSlot::read(&bytes, SIZE),
+            Err(error),
+            "slot byte {at}"
+        );
     }
 }
 
@@ -151,7 +158,7 @@ fn of_two_superblocks_that_do_not_count_the_error_tells_most() {
 fn short_pages_are_no_state() {
     let page = slot().to_bytes();
     for len in 0..SLOT_LEN {
-        assert_eq!(Header::read(&page[..len], SIZE).state, None);
+        assert_eq!(FrameHeader::read(&page[..len], SIZE).state, None);
     }
-    assert_eq!(Header::read(&page, SIZE).state, Some((slot(), 0)));
+    assert_eq!(FrameHeader::read(&page, SIZE).state, Some((slot(), 0)));
 }

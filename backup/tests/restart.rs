@@ -5,7 +5,8 @@ mod common;
 
 use common::*;
 use ramkeep_backup::layout::{
-    CERTIFICATE_SLOT, HEADER, Header, LayoutError, SUPERBLOCK_SLOT, Slot, Superblock,
+    CERTIFICATE_SLOT, CertificateSlot, FrameHeader, HEADER, LayoutError, SUPERBLOCK_SLOT,
+    Superblock,
 };
 use ramkeep_backup::{Area, Backup, FrameStore, FramesError, Geometry, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
@@ -95,8 +96,8 @@ fn a_forged_number_is_not_counted_on_from() {
     let (running, segment) = with_replica(300);
     let mut store = running.into_store();
     let page = store.bytes(Area::Frame(0))[..HEADER].to_vec();
-    let (slot, active) = Header::read(&page, SIZE).state.expect("a replica");
-    let forged = Slot {
+    let (slot, active) = FrameHeader::read(&page, SIZE).state.expect("a replica");
+    let forged = CertificateSlot {
         sequence: u64::MAX,
         ..slot
     };

@@ -202,7 +202,7 @@ fn a_torn_number_is_not_used_again() {
     running.store_mut().flip(Area::Frame(0), 2048 + 60, 0);
     let (mut frames, found) = Frames::open(running.into_store(), BOOT).unwrap();
     let (frame, slot) = found.replicas[0];
-    let identity = ramkeep_backup::Identity {
+    let identity = ramkeep_backup::ReplicaIdentity {
         master: MASTER,
         segment: SEGMENT,
         kind: slot.kind,

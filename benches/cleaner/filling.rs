@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 use ramkeep_benches::store::Random;
 
 use super::others::{Kind, Other};
-use super::world::World;
+use super::world::CleanedStore;
 
-struct Workload {
+struct FillingPattern {
     name: &'static str,
     before: RangeInclusive<usize>,
     removed_percent: u64,
@@ -21,8 +21,8 @@ const fn workload(
     before: RangeInclusive<usize>,
     removed_percent: u64,
     after: RangeInclusive<usize>,
-) -> Workload {
-    Workload {
+) -> FillingPattern {
+    FillingPattern {
         name,
         before,
         removed_percent,
@@ -30,7 +30,7 @@ const fn workload(
     }
 }
 
-const WORKLOADS: [Workload; 8] = [
+const WORKLOADS: [FillingPattern; 8] = [
     workload("W1", 100..=100, 0, 100..=100),
     workload("W2", 100..=100, 0, 130..=130),
     workload("W3", 100..=100, 90, 130..=130),
@@ -56,7 +56,7 @@ pub(crate) trait Filled {
     fn share(&mut self) -> f64;
 }
 
-impl Filled for World {
+impl Filled for CleanedStore {
     fn put(&mut self, number: u64, len: usize) -> bool {
         self.write(number, len)
     }
@@ -81,7 +81,7 @@ pub(crate) fn report(segments: u64) {
              log  ramkeep    redis  redis, defragmented  memcached"
     );
     for workload in &WORKLOADS {
-        let mut world = World::new(segments);
+        let mut world = CleanedStore::new(segments);
         fill(workload, &mut world);
         let stats = world.store.stats();
         let log = stats.live as f64 / (stats.memory - stats.index) as f64;
@@ -104,7 +104,7 @@ pub(crate) fn report(segments: u64) {
     println!();
 }
 
-fn fill(workload: &Workload, filled: &mut impl Filled) {
+fn fill(workload: &FillingPattern, filled: &mut impl Filled) {
     let mut random = Random::default();
     let mut lens = Vec::new();
     while filled.payload() < BEFORE {

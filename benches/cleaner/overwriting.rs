@@ -2,7 +2,7 @@
 
 use ramkeep_benches::store::cpu_time;
 
-use super::world::World;
+use super::world::CleanedStore;
 
 const VALUE: usize = 100;
 /// Per cent of what fits.
@@ -21,7 +21,7 @@ pub(crate) fn report(segments: u64) {
 }
 
 fn measure(segments: u64, percent: u64, skewed: bool) {
-    let mut world = World::new(segments);
+    let mut world = CleanedStore::new(segments);
     let room = world.store.stats().room;
     let mut keys = 0;
     while world.write(keys, VALUE) {
@@ -77,7 +77,7 @@ fn copied(alive: f64) -> f64 {
 }
 
 /// `skewed`: nine of ten go to a tenth of the keys.
-fn overwrite(world: &mut World, keys: u64, count: u64, skewed: bool) {
+fn overwrite(world: &mut CleanedStore, keys: u64, count: u64, skewed: bool) {
     for _ in 0..count {
         let hot = skewed && world.random.below(10) > 0;
         let key = world.random.below(if hot { keys / 10 } else { keys });

@@ -14,7 +14,7 @@ const INDEX: u64 = SEGMENT / 8;
 /// One step of the cleaner in so many is timed: reading the clock takes as long as relocating some objects.
 const TIMED_STEPS: u64 = 16;
 
-pub(crate) struct World {
+pub(crate) struct CleanedStore {
     pub(crate) store: Store,
     pub(crate) random: Random,
     value: Vec<u8>,
@@ -25,7 +25,7 @@ pub(crate) struct World {
     cleaned: u64,
 }
 
-impl World {
+impl CleanedStore {
     /// A log with memory for so many segments, beside the index.
     pub(crate) fn new(segments: u64) -> Self {
         let memory = segments * (SEGMENT + INDEX);

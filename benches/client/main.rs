@@ -9,9 +9,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use ramkeep_benches::cluster::Cluster;
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{Outcome, end};
+use ramkeep_benches::{BenchResult, end};
 use ramkeep_client::{Client, PollMode, Table};
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN, RESPONSE_ITEM_LEN};
 use ramkeep_wire::envelope::HEADER_LEN;
@@ -31,12 +31,12 @@ fn main() -> ExitCode {
     end("client", compare())
 }
 
-fn compare() -> Outcome<()> {
+fn compare() -> BenchResult<()> {
     let mut arguments = std::env::args().skip(1).map(|text| text.parse::<usize>());
     let rounds = arguments.next().transpose()?.unwrap_or(50_000);
     let turns = arguments.next().transpose()?.unwrap_or(3);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
-    let cluster = Cluster::start(Cores::choose(false)?, shape)?;
+    let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));
@@ -57,7 +57,7 @@ async fn measure(
     echo_at: SocketAddr,
     rounds: usize,
     turns: usize,
-) -> Outcome<()> {
+) -> BenchResult<()> {
     let client = Client::builder()
         .coordinators([coordinator])
         .poll_mode(PollMode::Adaptive)
@@ -96,7 +96,7 @@ fn print(what: &str, mut times: Vec<u64>) -> f64 {
 }
 
 /// The time that each read took, in nanoseconds.
-async fn read(table: &Table, rounds: usize) -> Outcome<Vec<u64>> {
+async fn read(table: &Table, rounds: usize) -> BenchResult<Vec<u64>> {
     let mut times = Vec::with_capacity(rounds);
     for _ in 0..rounds {
         let start = Instant::now();
@@ -107,7 +107,7 @@ async fn read(table: &Table, rounds: usize) -> Outcome<Vec<u64>> {
     Ok(times)
 }
 
-async fn tasks(table: &Table, depth: usize, rounds: usize) -> Outcome<f64> {
+async fn tasks(table: &Table, depth: usize, rounds: usize) -> BenchResult<f64> {
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for _ in 0..depth {
@@ -120,7 +120,7 @@ async fn tasks(table: &Table, depth: usize, rounds: usize) -> Outcome<f64> {
     Ok((rounds / depth * depth) as f64 / start.elapsed().as_secs_f64())
 }
 
-async fn multi_read(table: &Table, count: usize, rounds: usize) -> Outcome<f64> {
+async fn multi_read(table: &Table, count: usize, rounds: usize) -> BenchResult<f64> {
     let keys = vec![KEY; count];
     let start = Instant::now();
     for _ in 0..rounds / count {
@@ -130,7 +130,7 @@ async fn multi_read(table: &Table, count: usize, rounds: usize) -> Outcome<f64> 
 }
 
 /// The times of a chunk of round trips, over a connection of its own.
-fn echo(address: SocketAddr) -> Outcome<Vec<u64>> {
+fn echo(address: SocketAddr) -> BenchResult<Vec<u64>> {
     let stream = TcpStream::connect(address)?;
     let mut response = [0; RESPONSE];
     set_polled(&stream)?;

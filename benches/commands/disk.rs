@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
-use ramkeep_benches::{Outcome, median};
+use ramkeep_benches::{BenchResult, median};
 use rustix::fs::{FallocateFlags, fallocate, fdatasync, statfs};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -67,7 +67,7 @@ impl DiskCost {
 }
 
 /// A directory of its own in `parent`, which must lie on a disk.
-pub(crate) fn directory(parent: &Path) -> Outcome<TempDir> {
+pub(crate) fn directory(parent: &Path) -> BenchResult<TempDir> {
     let kind = statfs(parent)
         .map_err(|e| format!("{}: {e}", parent.display()))?
         .f_type as i64;
@@ -85,14 +85,14 @@ pub(crate) fn directory(parent: &Path) -> Outcome<TempDir> {
 }
 
 /// Measures what syncs cost in this directory.
-pub(crate) fn measure(directory: &Path) -> Outcome<DiskCost> {
+pub(crate) fn measure(directory: &Path) -> BenchResult<DiskCost> {
     Ok(DiskCost {
         written_before: appends(&directory.join("written"), true)?,
         reserved_only: appends(&directory.join("reserved"), false)?,
     })
 }
 
-fn appends(path: &Path, written: bool) -> Outcome<SyncCost> {
+fn appends(path: &Path, written: bool) -> BenchResult<SyncCost> {
     let mut options = OpenOptions::new();
     let file = options.create_new(true).write(true).open(path)?;
     fallocate(&file, FallocateFlags::empty(), 0, (BLOCK * APPENDS) as u64)?;

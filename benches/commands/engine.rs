@@ -16,7 +16,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use ramkeep_benches::process::cpu_time;
-use ramkeep_benches::{Outcome, System};
+use ramkeep_benches::{BenchResult, System};
 use ramkeep_wire::coordinator::GroupCounters;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -28,9 +28,9 @@ const SILENCE: Duration = Duration::from_secs(10);
 const HIGHEST: u64 = 60_000_000_000;
 
 /// Issues commands, one at a time.
-pub(crate) trait Worker: Send {
+pub(crate) trait CommandIssuer: Send {
     /// One command, with its answer checked.
-    fn command(&mut self) -> Pin<Box<dyn Future<Output = Outcome<()>> + Send + '_>>;
+    fn command(&mut self) -> Pin<Box<dyn Future<Output = BenchResult<()>> + Send + '_>>;
 }
 
 /// Sixteen bytes that did not come before in this run.
@@ -40,17 +40,17 @@ pub(crate) fn fresh_bytes() -> [u8; 16] {
 }
 
 /// Makes a worker that uses a connection together with others.
-pub(crate) type NewWorker = Box<dyn Fn() -> Box<dyn Worker>>;
+pub(crate) type NewWorker = Box<dyn Fn() -> Box<dyn CommandIssuer>>;
 
 /// A group of processes that decide commands, and sync each to disk.
-pub(crate) trait Group: System<Connection = NewWorker> {
+pub(crate) trait ConsensusGroup: System<Connection = NewWorker> {
     /// What the leader's log has cost so far, if the system counts that.
-    fn syncs(&self) -> Outcome<Option<Syncs>> {
+    fn syncs(&self) -> BenchResult<Option<Syncs>> {
         Ok(None)
     }
 
     /// What each coordinator of Ramkeep has counted so far.
-    fn counters(&self) -> Outcome<Vec<GroupCounters>> {
+    fn counters(&self) -> BenchResult<Vec<GroupCounters>> {
         Ok(Vec::new())
     }
 }
@@ -75,7 +75,7 @@ pub(crate) struct Length {
 
 /// One measurement.
 #[derive(Clone, Debug)]
-pub(crate) struct Sample {
+pub(crate) struct CommandSample {
     /// Of this system.
     pub(crate) system: &'static str,
     /// Commands outstanding.
@@ -97,19 +97,20 @@ pub(crate) struct Sample {
 /// Measures a group with so many commands outstanding, over connections of this measurement's own.
 pub(crate) fn measure(
     runtime: &Runtime,
-    group: &(dyn Group + '_),
+    group: &(dyn ConsensusGroup + '_),
     outstanding: u16,
     connections: u16,
     length: Length,
-) -> Outcome<Sample> {
-    let connections: Outcome<Vec<NewWorker>> = (0..connections).map(|_| group.connect()).collect();
+) -> BenchResult<CommandSample> {
+    let connections: BenchResult<Vec<NewWorker>> =
+        (0..connections).map(|_| group.connect()).collect();
     let connections = connections?;
     let shared = connections.iter().cycle().take(outstanding.into());
     let workers = shared.map(|new_worker| new_worker()).collect();
     let (own, servers) = ([std::process::id()], group.pids());
     let used = || Ok((cpu_time(&own)?, cpu_time(&servers)?, group.syncs()?));
     let (latency, [before, after]) = runtime.block_on(drive(workers, length, used))?;
-    Ok(Sample {
+    Ok(CommandSample {
         system: group.name(),
         outstanding,
         commands: latency.len(),
@@ -127,10 +128,10 @@ pub(crate) fn measure(
 /// Drives the workers for the length of a run. Returns the latencies, and what `look` saw when the
 /// counted part began and when it ended.
 async fn drive<T>(
-    workers: Vec<Box<dyn Worker>>,
+    workers: Vec<Box<dyn CommandIssuer>>,
     length: Length,
-    look: impl Fn() -> Outcome<T>,
-) -> Outcome<(Histogram<u64>, [T; 2])> {
+    look: impl Fn() -> BenchResult<T>,
+) -> BenchResult<(Histogram<u64>, [T; 2])> {
     let begin = Instant::now() + length.warm_up;
     let end = begin + length.counted;
     let latency = Arc::new(Mutex::new(Histogram::new_with_bounds(1, HIGHEST, 3)?));
@@ -153,11 +154,11 @@ async fn drive<T>(
 }
 
 async fn work(
-    mut worker: Box<dyn Worker>,
+    mut worker: Box<dyn CommandIssuer>,
     begin: Instant,
     end: Instant,
     latency: Arc<Mutex<Histogram<u64>>>,
-) -> Outcome<()> {
+) -> BenchResult<()> {
     let mut start = Instant::now();
     while start < end {
         worker.command().await?;
@@ -179,8 +180,8 @@ mod tests {
         left: u32,
     }
 
-    impl Worker for Sleeper {
-        fn command(&mut self) -> Pin<Box<dyn Future<Output = Outcome<()>> + Send + '_>> {
+    impl CommandIssuer for Sleeper {
+        fn command(&mut self) -> Pin<Box<dyn Future<Output = BenchResult<()>> + Send + '_>> {
             Box::pin(async {
                 self.left = self.left.checked_sub(1).ok_or("worn out")?;
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -189,7 +190,7 @@ mod tests {
         }
     }
 
-    fn run(left: u32) -> Outcome<(Histogram<u64>, [u32; 2])> {
+    fn run(left: u32) -> BenchResult<(Histogram<u64>, [u32; 2])> {
         let length = Length {
             warm_up: Duration::from_millis(100),
             counted: Duration::from_millis(500),

@@ -6,11 +6,11 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use ramkeep_benches::process::{Child, Cores, eventually, free_address, installed};
-use ramkeep_benches::{Outcome, System};
+use ramkeep_benches::{BenchResult, System};
 use tokio::runtime::Runtime;
 
-use crate::engine::{Group, NewWorker, Syncs, Worker, fresh_bytes};
-use crate::grpc::{Channel, Value, append_bytes, fields};
+use crate::engine::{CommandIssuer, ConsensusGroup, NewWorker, Syncs, fresh_bytes};
+use crate::grpc::{GrpcChannel, Value, append_bytes, fields};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 /// How long the metrics page may take.
@@ -26,7 +26,7 @@ pub(crate) struct Etcd<'r> {
 impl<'r> Etcd<'r> {
     /// Starts the members, and waits until one leads. Addresses and names are set, everything else
     /// is as the defaults are.
-    pub(crate) fn start(members: u8, runtime: &'r Runtime) -> Outcome<Self> {
+    pub(crate) fn start(members: u8, runtime: &'r Runtime) -> BenchResult<Self> {
         let program = installed("etcd")?;
         let (mut clients, mut peers) = (Vec::new(), Vec::new());
         for _ in 0..members {
@@ -68,14 +68,14 @@ impl System for Etcd<'_> {
         self.members.iter().map(Child::pid).collect()
     }
 
-    fn connect(&self) -> Outcome<NewWorker> {
-        let channel = self.runtime.block_on(Channel::connect(self.leader))?;
+    fn connect(&self) -> BenchResult<NewWorker> {
+        let channel = self.runtime.block_on(GrpcChannel::connect(self.leader))?;
         Ok(Box::new(move || Box::new(Putter::new(channel.clone()))))
     }
 }
 
-impl Group for Etcd<'_> {
-    fn syncs(&self) -> Outcome<Option<Syncs>> {
+impl ConsensusGroup for Etcd<'_> {
+    fn syncs(&self) -> BenchResult<Option<Syncs>> {
         let [count, seconds] = metrics(
             self.leader,
             [
@@ -88,7 +88,7 @@ impl Group for Etcd<'_> {
 }
 
 /// What a member has counted under these names.
-fn metrics<const N: usize>(address: SocketAddr, names: [&str; N]) -> Outcome<[f64; N]> {
+fn metrics<const N: usize>(address: SocketAddr, names: [&str; N]) -> BenchResult<[f64; N]> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(METRICS_WITHIN))?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")?;
@@ -117,14 +117,14 @@ fn revision(put: &[u8]) -> Option<u64> {
 
 /// Puts one value after the other under a key of its own.
 struct Putter {
-    channel: Channel,
+    channel: GrpcChannel,
     key: [u8; 16],
     message: Vec<u8>,
     revision: u64,
 }
 
 impl Putter {
-    fn new(channel: Channel) -> Self {
+    fn new(channel: GrpcChannel) -> Self {
         Self {
             channel,
             key: fresh_bytes(),
@@ -133,7 +133,7 @@ impl Putter {
         }
     }
 
-    async fn put(&mut self) -> Outcome<()> {
+    async fn put(&mut self) -> BenchResult<()> {
         self.message.clear();
         append_bytes(&mut self.message, 1, &self.key);
         append_bytes(&mut self.message, 2, &fresh_bytes());
@@ -147,8 +147,8 @@ impl Putter {
     }
 }
 
-impl Worker for Putter {
-    fn command(&mut self) -> Pin<Box<dyn Future<Output = Outcome<()>> + Send + '_>> {
+impl CommandIssuer for Putter {
+    fn command(&mut self) -> Pin<Box<dyn Future<Output = BenchResult<()>> + Send + '_>> {
         Box::pin(self.put())
     }
 }

@@ -6,7 +6,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::client::{Builder, SendRequest};
 use http::{HeaderMap, Method, Request, StatusCode, Version};
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 use tokio::net::TcpStream;
 
 /// Before each message: whether it is compressed, and its length.
@@ -18,13 +18,13 @@ const CONNECTION_WINDOW: u32 = 1 << 24;
 
 /// A connection on which any number of calls may be under way. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Channel {
+pub(crate) struct GrpcChannel {
     sender: SendRequest<Bytes>,
 }
 
-impl Channel {
+impl GrpcChannel {
     /// Connects; the connection is driven by a task of the current runtime.
-    pub(crate) async fn connect(address: std::net::SocketAddr) -> Outcome<Self> {
+    pub(crate) async fn connect(address: std::net::SocketAddr) -> BenchResult<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, connection) = Builder::new()
@@ -38,7 +38,7 @@ impl Channel {
     }
 
     /// One unary call; `message` is the protobuf of the request. Returns that of the answer.
-    pub(crate) async fn call(&mut self, path: &'static str, message: &[u8]) -> Outcome<Bytes> {
+    pub(crate) async fn call(&mut self, path: &'static str, message: &[u8]) -> BenchResult<Bytes> {
         let request = Request::builder()
             .method(Method::POST)
             .uri(path_uri(path)?)
@@ -82,7 +82,7 @@ fn path_uri(path: &'static str) -> http::Result<http::Uri> {
         .build()
 }
 
-fn succeeded(trailers: &HeaderMap) -> Outcome<()> {
+fn succeeded(trailers: &HeaderMap) -> BenchResult<()> {
     let text = |name| trailers.get(name).and_then(|value| value.to_str().ok());
     match text("grpc-status") {
         Some("0") => Ok(()),
@@ -96,7 +96,7 @@ fn succeeded(trailers: &HeaderMap) -> Outcome<()> {
 }
 
 /// The one message of an answer.
-fn unframed(mut received: Bytes) -> Outcome<Bytes> {
+fn unframed(mut received: Bytes) -> BenchResult<Bytes> {
     let whole = received.len() >= PREFIX && received.get_u8() == 0;
     if !whole || received.get_u32() as usize != received.len() {
         return Err("not one whole, uncompressed message".into());

@@ -13,14 +13,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use ramkeep_benches::{Outcome, Turns, end};
+use ramkeep_benches::{BenchResult, Turns, end};
 use ramkeep_rpc::PollMode;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::engine::{Group, Length, measure};
+use crate::engine::{ConsensusGroup, Length, measure};
 use crate::etcd::Etcd;
-use crate::ramkeep::Coordinators;
-use crate::report::Report;
+use crate::ramkeep::RamkeepGroup;
+use crate::report::CommandsReport;
 
 /// Commands outstanding at most: what one connection of the Ramkeep client carries.
 const MAX_OUTSTANDING: u16 = ramkeep_rpc::caller::MAX_CALLS as u16;
@@ -30,7 +30,7 @@ const WARM_UP: u32 = 4;
 /// Compares Ramkeep's coordinators with etcd on this machine: commands a second and latency, each
 /// command synced to disk by a majority before it is answered.
 #[derive(Debug, Parser)]
-struct Args {
+struct CommandsArgs {
     /// Fewer and shorter rounds: under a minute
     #[arg(long)]
     quick: bool,
@@ -65,11 +65,11 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = CommandsArgs::parse();
     end("commands", compare(&args))
 }
 
-fn compare(args: &Args) -> Outcome<()> {
+fn compare(args: &CommandsArgs) -> BenchResult<()> {
     let directory = disk::directory(&args.data)?;
     // The groups name their data from here.
     std::env::set_current_dir(&directory)?;
@@ -94,7 +94,7 @@ fn compare(args: &Args) -> Outcome<()> {
     for group in &turns.systems {
         counters.extend(group.counters()?);
     }
-    let report = Report::new(args.members, &disks, &samples, counters);
+    let report = CommandsReport::new(args.members, &disks, &samples, counters);
     if args.json {
         println!("{}", serde_json::to_string(&report)?);
     } else {
@@ -103,11 +103,14 @@ fn compare(args: &Args) -> Outcome<()> {
     turns.failure.map_or(Ok(()), Err)
 }
 
-fn start<'r>(args: &Args, runtime: &'r Runtime) -> Outcome<Vec<Box<dyn Group + 'r>>> {
+fn start<'r>(
+    args: &CommandsArgs,
+    runtime: &'r Runtime,
+) -> BenchResult<Vec<Box<dyn ConsensusGroup + 'r>>> {
     let wants = |name: &str| args.only.is_empty() || args.only.iter().any(|one| one == name);
-    let mut groups: Vec<Box<dyn Group + 'r>> = Vec::new();
+    let mut groups: Vec<Box<dyn ConsensusGroup + 'r>> = Vec::new();
     if wants("ramkeep") {
-        let coordinators = Coordinators::start(args.members, args.poll, runtime);
+        let coordinators = RamkeepGroup::start(args.members, args.poll, runtime);
         groups.push(Box::new(coordinators?));
     }
     if wants("etcd") {

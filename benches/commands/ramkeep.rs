@@ -6,35 +6,35 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
-use ramkeep_benches::cluster::Cluster;
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{Outcome, System};
+use ramkeep_benches::{BenchResult, System};
 use ramkeep_control::shell::Direct;
 use ramkeep_rpc::{Identity, PollMode};
 use ramkeep_wire::coordinator::{Answer, GroupCounters, Request, Response};
 use ramkeep_wire::{Ballot, ClientLease};
 use tokio::runtime::Runtime;
 
-use crate::engine::{Group, NewWorker, Worker, fresh_bytes};
+use crate::engine::{CommandIssuer, ConsensusGroup, NewWorker, fresh_bytes};
 
 /// A request without an answer for so long has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A running group, with one server that has nothing to do.
-pub(crate) struct Coordinators<'r> {
-    cluster: Cluster,
+pub(crate) struct RamkeepGroup<'r> {
+    cluster: BenchCluster,
     leader: SocketAddr,
     poll: PollMode,
     runtime: &'r Runtime,
 }
 
-impl<'r> Coordinators<'r> {
+impl<'r> RamkeepGroup<'r> {
     /// Starts the coordinators, and finds the one that leads. `poll` is how this client waits.
-    pub(crate) fn start(members: u8, poll: PollMode, runtime: &'r Runtime) -> Outcome<Self> {
+    pub(crate) fn start(members: u8, poll: PollMode, runtime: &'r Runtime) -> BenchResult<Self> {
         let flags = format!(
             "--coordinators {members} --servers 1 --replicas 0 --memory 64MiB --data ramkeep"
         );
-        let cluster = Cluster::start(Cores::choose(false)?, &flags)?;
+        let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
         let status = cluster.run("status")?;
         let mut all = status["coordinators"].as_array().into_iter().flatten();
         let leader = all.find(|one| one["leader"] == true);
@@ -48,7 +48,7 @@ impl<'r> Coordinators<'r> {
     }
 
     /// A connection to a coordinator, with what it has counted so far.
-    fn open(&self, address: SocketAddr) -> Outcome<(Direct, GroupCounters)> {
+    fn open(&self, address: SocketAddr) -> BenchResult<(Direct, GroupCounters)> {
         let direct = Direct::new(address.to_string().parse()?, Identity::new(None));
         let mut direct = direct.waiting(self.poll, PATIENCE);
         let response = self.runtime.block_on(direct.ask(&Request::Counters))?;
@@ -59,7 +59,7 @@ impl<'r> Coordinators<'r> {
     }
 }
 
-impl System for Coordinators<'_> {
+impl System for RamkeepGroup<'_> {
     type Connection = NewWorker;
 
     fn name(&self) -> &'static str {
@@ -70,14 +70,14 @@ impl System for Coordinators<'_> {
         self.cluster.pids("coordinator")
     }
 
-    fn connect(&self) -> Outcome<NewWorker> {
+    fn connect(&self) -> BenchResult<NewWorker> {
         let (leader, _) = self.open(self.leader)?;
         Ok(Box::new(move || Box::new(Leaser::new(leader.clone()))))
     }
 }
 
-impl Group for Coordinators<'_> {
-    fn counters(&self) -> Outcome<Vec<GroupCounters>> {
+impl ConsensusGroup for RamkeepGroup<'_> {
+    fn counters(&self) -> BenchResult<Vec<GroupCounters>> {
         let all = self.cluster.coordinators.iter();
         all.map(|address| Ok(self.open(*address)?.1)).collect()
     }
@@ -99,7 +99,7 @@ impl Leaser {
         }
     }
 
-    async fn open_or_close(&mut self) -> Outcome<()> {
+    async fn open_or_close(&mut self) -> BenchResult<()> {
         let request = match self.open {
             None => Request::OpenClientLease {
                 nonce: fresh_bytes(),
@@ -111,7 +111,7 @@ impl Leaser {
     }
 
     /// Takes the answer, if it is what was asked for.
-    fn take(&mut self, response: Response) -> Outcome<()> {
+    fn take(&mut self, response: Response) -> BenchResult<()> {
         if self.ballot > response.ballot {
             return Err("an answer of a leader that was replaced".into());
         }
@@ -125,8 +125,8 @@ impl Leaser {
     }
 }
 
-impl Worker for Leaser {
-    fn command(&mut self) -> Pin<Box<dyn Future<Output = Outcome<()>> + Send + '_>> {
+impl CommandIssuer for Leaser {
+    fn command(&mut self) -> Pin<Box<dyn Future<Output = BenchResult<()>> + Send + '_>> {
         Box::pin(self.open_or_close())
     }
 }

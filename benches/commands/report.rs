@@ -5,7 +5,7 @@ use ramkeep_wire::coordinator::GroupCounters;
 use serde::Serialize;
 
 use crate::disk::DiskCost;
-use crate::engine::Sample;
+use crate::engine::CommandSample;
 
 /// Commands a second that three coordinators are to do.
 const THROUGHPUT: f64 = 20_000.0;
@@ -16,7 +16,7 @@ const LATENCY_RATIO: f64 = 0.7;
 
 /// One system with so many commands outstanding; all figures are medians over the rounds.
 #[derive(Clone, Debug, Serialize)]
-struct Row {
+struct CommandsRow {
     system: &'static str,
     outstanding: u16,
     rounds: usize,
@@ -51,28 +51,30 @@ struct Ratio {
 
 /// All that was measured.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct CommandsReport {
     members: u8,
     disk: DiskCost,
-    rows: Vec<Row>,
+    rows: Vec<CommandsRow>,
     ratios: Vec<Ratio>,
     goals: Vec<Goal>,
     /// What each coordinator counted in the whole run.
     counters: Vec<GroupCounters>,
 }
 
-impl Report {
+impl CommandsReport {
     /// Medians of the samples; rows are in the order of concurrency, then of systems.
     pub(crate) fn new(
         members: u8,
         disk: &[DiskCost],
-        samples: &[Sample],
+        samples: &[CommandSample],
         counters: Vec<GroupCounters>,
     ) -> Self {
         let mut groups = by_key(samples, |sample| (sample.outstanding, sample.system));
         groups.sort_by_key(|(key, _)| *key);
         let rows = groups.into_iter();
-        let rows: Vec<Row> = rows.map(|(key, samples)| Row::new(key, &samples)).collect();
+        let rows: Vec<CommandsRow> = rows
+            .map(|(key, samples)| CommandsRow::new(key, &samples))
+            .collect();
         let ratios: Vec<Ratio> = rows.iter().filter_map(|row| ratio(row, &rows)).collect();
         Self {
             members,
@@ -91,7 +93,7 @@ impl Report {
         println!(
             "\noutstanding          commands/s    p50 us    p99 us  client us  server us  cmd/sync  sync us"
         );
-        self.rows.iter().for_each(Row::print);
+        self.rows.iter().for_each(CommandsRow::print);
         if !self.ratios.is_empty() {
             println!("\nRamkeep over etcd   commands/s       p50");
         }
@@ -124,11 +126,12 @@ impl Report {
     }
 }
 
-impl Row {
-    fn new((outstanding, system): (u16, &'static str), samples: &[&Sample]) -> Self {
-        let over = |figure: &dyn Fn(&Sample) -> f64| median(samples.iter().map(|s| figure(s)));
-        let commands = |s: &Sample| s.commands as f64;
-        let log = |s: &&Sample| {
+impl CommandsRow {
+    fn new((outstanding, system): (u16, &'static str), samples: &[&CommandSample]) -> Self {
+        let over =
+            |figure: &dyn Fn(&CommandSample) -> f64| median(samples.iter().map(|s| figure(s)));
+        let commands = |s: &CommandSample| s.commands as f64;
+        let log = |s: &&CommandSample| {
             let syncs = s.syncs.filter(|syncs| syncs.count > 0.0)?;
             Some((commands(s) / syncs.count, syncs.seconds * 1e6 / syncs.count))
         };
@@ -170,8 +173,9 @@ impl Row {
 }
 
 /// Of a Ramkeep row over etcd's.
-fn ratio(ours: &Row, rows: &[Row]) -> Option<Ratio> {
-    let is_theirs = |row: &&Row| (row.system, row.outstanding) == ("etcd", ours.outstanding);
+fn ratio(ours: &CommandsRow, rows: &[CommandsRow]) -> Option<Ratio> {
+    let is_theirs =
+        |row: &&CommandsRow| (row.system, row.outstanding) == ("etcd", ours.outstanding);
     let theirs = rows.iter().find(is_theirs)?;
     (ours.system == "ramkeep").then(|| Ratio {
         outstanding: ours.outstanding,
@@ -180,7 +184,7 @@ fn ratio(ours: &Row, rows: &[Row]) -> Option<Ratio> {
     })
 }
 
-fn goals(rows: &[Row], ratios: &[Ratio]) -> Vec<Goal> {
+fn goals(rows: &[CommandsRow], ratios: &[Ratio]) -> Vec<Goal> {
     let ours = rows.iter().filter(|row| row.system == "ramkeep");
     let goals = [
         Goal::at_least(
@@ -210,9 +214,9 @@ mod tests {
     use crate::disk::SyncCost;
     use crate::engine::Syncs;
 
-    fn sample(system: &'static str, outstanding: u16, commands: u64, p50: u64) -> Sample {
+    fn sample(system: &'static str, outstanding: u16, commands: u64, p50: u64) -> CommandSample {
         let second = Duration::from_secs(1);
-        Sample {
+        CommandSample {
             system,
             outstanding,
             commands,
@@ -246,7 +250,7 @@ mod tests {
             sample("ramkeep", 1, 2_000, 80),
             sample("etcd", 1, 1_000, 100),
         ];
-        let report = Report::new(3, &[disk], &samples, Vec::new());
+        let report = CommandsReport::new(3, &[disk], &samples, Vec::new());
         let ratios: Vec<_> = (report.ratios.iter())
             .map(|r| (r.outstanding, r.commands_per_s, r.p50))
             .collect();

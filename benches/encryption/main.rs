@@ -4,9 +4,9 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use ramkeep_benches::cluster::Cluster;
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{Outcome, end, median};
+use ramkeep_benches::{BenchResult, end, median};
 use tempfile::NamedTempFile;
 
 /// Turns of each; the table has medians.
@@ -25,12 +25,12 @@ fn main() -> ExitCode {
     end("encryption", compare())
 }
 
-fn compare() -> Outcome<()> {
+fn compare() -> BenchResult<()> {
     let mut key = NamedTempFile::new()?;
     key.write_all(b"nothing that is kept secret")?;
     let encrypted = format!("--encrypt --key-file {}", key.path().display());
-    let plain = Side::start("--insecure")?;
-    let encrypted = Side::start(&encrypted)?;
+    let plain = Contender::start("--insecure")?;
+    let encrypted = Contender::start(&encrypted)?;
     println!("| us for each | in plain | encrypted | |\n|---|---|---|---|");
     for (name, workload, depth) in LOADS {
         let (mut before, mut after) = (Vec::new(), Vec::new());
@@ -46,20 +46,20 @@ fn compare() -> Outcome<()> {
 }
 
 /// A cluster, and the flags by which it is talked to.
-struct Side {
-    cluster: Cluster,
+struct Contender {
+    cluster: BenchCluster,
     flags: String,
 }
 
-impl Side {
-    fn start(flags: &str) -> Outcome<Self> {
-        let cluster = Cluster::start(Cores::choose(false)?, &format!("{SHAPE} {flags}"))?;
+impl Contender {
+    fn start(flags: &str) -> BenchResult<Self> {
+        let cluster = BenchCluster::start(Cores::choose(false)?, &format!("{SHAPE} {flags}"))?;
         let flags = flags.to_owned();
         Ok(Self { cluster, flags })
     }
 
     /// Microseconds for an operation: the median of those that go alone, or the part of each in the time of all.
-    fn time(&self, workload: &str, depth: u16) -> Outcome<f64> {
+    fn time(&self, workload: &str, depth: u16) -> BenchResult<f64> {
         let flags = &self.flags;
         let measured = self.cluster.run(&format!(
             "bench --seconds 2 --keys 10000 --workload {workload} --depth {depth} {flags}"

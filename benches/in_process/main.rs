@@ -54,7 +54,7 @@ fn main() {
         keys.iter().for_each(|&n| read_one(&store, n));
     });
 
-    let mut session = Session::new(&store);
+    let mut session = BufferedSession::new(&store);
     for (name, op, lease) in [
         ("session read", Op::Read, ClientLease::NONE),
         ("session overwrite", Op::Write, ClientLease::NONE),
@@ -149,7 +149,7 @@ fn read_one(store: &Store, n: u64) {
 }
 
 /// A connection's session with its buffers.
-struct Session<'s> {
+struct BufferedSession<'s> {
     store: &'s Store,
     session: DataSession,
     request: Vec<u8>,
@@ -159,7 +159,7 @@ struct Session<'s> {
     calls: u64,
 }
 
-impl<'s> Session<'s> {
+impl<'s> BufferedSession<'s> {
     fn new(store: &'s Store) -> Self {
         let mut this = Self {
             store,

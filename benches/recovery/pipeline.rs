@@ -23,7 +23,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::limits::SEGMENT_SIZE;
-use ramkeep_wire::order::{Command, LogEnd, LostTablet, Order, OrderReply, Recovery};
+use ramkeep_wire::order::{LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::{
     Ballot, BootId, EndedClients, ListVersion, LogPosition, Micros, Party, Secrets, SegmentId,
@@ -53,7 +53,7 @@ pub(crate) fn report(objects: u64) {
         BACKUPS.len()
     );
     let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-    let mut cluster = Cluster::new(directory.path(), objects);
+    let mut cluster = InProcessBackups::new(directory.path(), objects);
     let bytes = cluster.load(objects);
     let end = cluster.crash();
     for round in 0..ROUNDS {
@@ -66,7 +66,7 @@ pub(crate) fn report(objects: u64) {
 
 /// The core's time, by what it went into.
 #[derive(Default)]
-struct Spent {
+struct PipelineTimes {
     /// Backups answering, and the answers being gathered.
     fetching: Duration,
     /// Certificates, checksums, index and log.
@@ -75,7 +75,7 @@ struct Spent {
     replicating: Duration,
 }
 
-impl Spent {
+impl PipelineTimes {
     fn print(&self, bytes: u64, objects: u64) {
         let seconds = |part: Duration| part.as_secs_f64();
         let all = seconds(self.fetching + self.replaying + self.replicating);
@@ -101,7 +101,7 @@ fn timed<T>(part: &mut Duration, work: impl FnOnce() -> T) -> T {
 }
 
 /// The backups and what is on its way to them.
-struct Cluster {
+struct InProcessBackups {
     backups: BTreeMap<ServerId, Backup<MappedStore>>,
     mail: Mail,
     memory: u64,
@@ -129,7 +129,7 @@ impl Sink for Mail {
     fn keep(&mut self, _: ServerId, _: Vec<SegmentId>) {}
 }
 
-impl Cluster {
+impl InProcessBackups {
     fn new(directory: &std::path::Path, objects: u64) -> Self {
         let memory = objects * MEMORY_OF_OBJECT + SPARE_MEMORY;
         // The log of the dead and that of the recovery master, and what is kept for recovery.
@@ -168,7 +168,7 @@ impl Cluster {
         };
         let master = Master::new(config).unwrap();
         master.store().populate();
-        tell(&master, Command::UpdateServers(list(me)));
+        tell(&master, OrderCommand::UpdateServers(list(me)));
         BACKUPS.iter().for_each(|backup| master.link_up(*backup));
         self.replicate(now, &master);
         master
@@ -259,16 +259,16 @@ impl Cluster {
     }
 
     /// Recovers everything on a new master.
-    fn recover(&mut self, me: ServerId, end: LogEnd, objects: u64) -> Spent {
+    fn recover(&mut self, me: ServerId, end: LogEnd, objects: u64) -> PipelineTimes {
         let master = self.master(AFTER, me, CertificateKey([me.0 as u8 + 10; 32]));
-        let mut spent = Spent::default();
+        let mut spent = PipelineTimes::default();
         let order = order(end);
-        let reply = tell(&master, Command::Recover(order.clone()));
+        let reply = tell(&master, OrderCommand::Recover(order.clone()));
         assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
         let (id, replayer) = master.recoveries().poll_started().unwrap();
         self.replay(&master, id, replayer, &mut spent);
         timed(&mut spent.replicating, || self.replicate(AFTER, &master));
-        let reply = tell(&master, Command::Recover(order));
+        let reply = tell(&master, OrderCommand::Recover(order));
         assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
         assert_eq!(master.store().stats().objects, objects);
         spent
@@ -279,7 +279,7 @@ impl Cluster {
         master: &Master,
         id: RecoveryId,
         mut replayer: Replayer,
-        spent: &mut Spent,
+        spent: &mut PipelineTimes,
     ) {
         let store = master.store();
         let mut sent = LogPosition::ZERO;
@@ -363,13 +363,13 @@ fn list(me: ServerId) -> ServerList {
     }
 }
 
-fn tell(master: &Master, command: Command) -> OrderReply {
+fn tell(master: &Master, command: OrderCommand) -> OrderReply {
     let ballot = Ballot::default();
     master.handle_order(Order { ballot, command })
 }
 
-fn order(end: LogEnd) -> Recovery {
-    Recovery {
+fn order(end: LogEnd) -> RecoveryOrder {
+    RecoveryOrder {
         ended: EndedClients::default(),
         master: DEAD,
         key: DEAD_KEY,

@@ -1,7 +1,7 @@
 //! Replay alone, in one thread, with no network and no replicas of its own: what one core can do.
 
 use ramkeep_benches::store::{CLUSTER, TABLE, cpu_time, key_of, store, whole};
-use ramkeep_master::store::{Replay, Step, Store};
+use ramkeep_master::store::{Replay, ReplayStep, Store};
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::order::LostTablet;
@@ -15,7 +15,7 @@ const SEGMENT_SIZE: u32 = 8 << 20;
 const SPARE_MEMORY: u64 = 256 << 20;
 
 /// A closed segment as a backup has it.
-struct Replica {
+struct ClosedReplica {
     claim: Claim,
     certificate: Certificate,
     contents: Vec<u8>,
@@ -46,7 +46,7 @@ fn check(segment: &VerifiedSegment<'_>, _: &Store) {
 }
 
 /// What proving alone takes.
-fn prove(log: &[Replica]) {
+fn prove(log: &[ClosedReplica]) {
     let bytes: usize = log.iter().map(|replica| replica.contents.len()).sum();
     let copies: Vec<_> = log.iter().map(|replica| replica.contents.clone()).collect();
     let begin = cpu_time();
@@ -63,7 +63,7 @@ fn prove(log: &[Replica]) {
 
 fn measure(
     name: &str,
-    log: &[Replica],
+    log: &[ClosedReplica],
     prove: bool,
     before: impl Fn(&VerifiedSegment<'_>, &Store),
 ) {
@@ -110,14 +110,14 @@ fn run(replay: &mut Replay, store: &Store, segment: &VerifiedSegment<'_>) {
     let mut at = 0;
     loop {
         match replay.step(store, segment, at).unwrap() {
-            Step::At(next) => at = next,
-            Step::Wait(_) => unreachable!("a log without replicas never waits"),
-            Step::Done => return,
+            ReplayStep::At(next) => at = next,
+            ReplayStep::Wait(_) => unreachable!("a log without replicas never waits"),
+            ReplayStep::Done => return,
         }
     }
 }
 
-impl Replica {
+impl ClosedReplica {
     fn proved(&self) -> ProvedSegment {
         let contents = self.contents.clone();
         ProvedSegment::prove(self.claim, self.certificate, contents, &DEAD_KEY).unwrap()
@@ -125,7 +125,7 @@ impl Replica {
 }
 
 /// The closed segments of a log in which `writes` writes went to `keys` keys in turn.
-fn log_of(keys: u64, writes: u64) -> Vec<Replica> {
+fn log_of(keys: u64, writes: u64) -> Vec<ClosedReplica> {
     let source = store(
         DEAD,
         Some(DEAD_KEY),
@@ -150,7 +150,7 @@ fn log_of(keys: u64, writes: u64) -> Vec<Replica> {
         let info = log.info(id)?;
         let contents = log.bytes(&guard, id, 0..info.length)?.to_vec();
         let claim = Claim::closed(CLUSTER, DEAD, id, info.kind, info.length);
-        Some(Replica {
+        Some(ClosedReplica {
             claim,
             certificate: info.sealed?,
             contents,

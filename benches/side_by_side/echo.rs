@@ -7,15 +7,15 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
 use crate::engine::Wait;
-use crate::protocol::{Batch, Op, Progress, Protocol};
-use crate::workload::Asked;
+use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch};
+use crate::workload::KeysInFlight;
 
 /// Bytes of a request and of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
-pub(crate) struct Sizes {
+pub(crate) struct EchoSizes {
     /// Bytes of the echo's request: as a Ramkeep read (envelope, batch, item, key)
     #[arg(long = "echo-request", default_value_t = Self::REQUEST, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) request: u32,
@@ -24,7 +24,7 @@ pub(crate) struct Sizes {
     pub(crate) response: u32,
 }
 
-impl Sizes {
+impl EchoSizes {
     /// Of a Ramkeep read's request: envelope, batch header, item header, key.
     pub(crate) const REQUEST: u32 = 40 + 28 + 16 + 20;
     /// Of its response: envelope, item header, value.
@@ -32,7 +32,7 @@ impl Sizes {
 }
 
 /// Serves one connection after the other until killed. Prints its address as the first line.
-pub(crate) fn serve(sizes: Sizes, wait: Wait) -> Outcome<()> {
+pub(crate) fn serve(sizes: EchoSizes, wait: Wait) -> BenchResult<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let mut stdout = std::io::stdout();
     writeln!(stdout, "{}", listener.local_addr()?)?;
@@ -44,7 +44,7 @@ pub(crate) fn serve(sizes: Sizes, wait: Wait) -> Outcome<()> {
     }
 }
 
-fn converse(mut stream: TcpStream, sizes: Sizes, wait: Wait) -> std::io::Result<()> {
+fn converse(mut stream: TcpStream, sizes: EchoSizes, wait: Wait) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_nonblocking(true)?;
     let response = vec![b'.'; sizes.response as usize];
@@ -65,19 +65,24 @@ fn converse(mut stream: TcpStream, sizes: Sizes, wait: Wait) -> std::io::Result<
 }
 
 /// The client's side: requests are bytes without meaning.
-pub(crate) struct Echo(pub(crate) Sizes);
+pub(crate) struct EchoProtocol(pub(crate) EchoSizes);
 
-impl Protocol for Echo {
+impl Protocol for EchoProtocol {
     #[inline]
-    fn encode(&mut self, _: Op, batch: Batch, _: &Asked, out: &mut Vec<u8>) {
+    fn encode(&mut self, _: MeasuredOp, batch: RequestBatch, _: &KeysInFlight, out: &mut Vec<u8>) {
         out.resize(out.len() + (batch.count * self.0.request) as usize, b'.');
     }
 
     #[inline]
-    fn parse(&mut self, _: Op, input: &[u8], _: &Asked) -> Outcome<Progress> {
+    fn parse(
+        &mut self,
+        _: MeasuredOp,
+        input: &[u8],
+        _: &KeysInFlight,
+    ) -> BenchResult<ParseProgress> {
         let size = self.0.response as usize;
         let completed = input.len() / size;
-        Ok(Progress {
+        Ok(ParseProgress {
             consumed: completed * size,
             completed: completed as u32,
         })

@@ -11,10 +11,10 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
-use crate::protocol::{Batch, Op, Protocol};
-use crate::workload::{Asked, Keys, MAX_WINDOW};
+use crate::protocol::{MeasuredOp, Protocol, RequestBatch};
+use crate::workload::{KeySequence, KeysInFlight, MAX_WINDOW};
 
 /// A server that says nothing for so long has failed.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ impl Wait {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     /// The operation.
-    pub(crate) op: Op,
+    pub(crate) op: MeasuredOp,
     /// Requests per write.
     pub(crate) batch: u32,
     /// Requests unanswered at most; equal to `batch`: the next goes when the last is answered.
@@ -61,7 +61,7 @@ pub(crate) struct Shape {
 pub(crate) struct Limit(pub(crate) Duration, pub(crate) u64);
 
 /// What a run did.
-pub(crate) struct Run {
+pub(crate) struct RunTotals {
     /// Requests answered as asked.
     pub(crate) operations: u64,
     /// From the first request sent to the last reply.
@@ -71,11 +71,11 @@ pub(crate) struct Run {
 }
 
 /// One connection with its protocol.
-pub(crate) struct Session {
+pub(crate) struct ProtocolConnection {
     stream: TcpStream,
     protocol: Box<dyn Protocol>,
     wait: Wait,
-    asked: Asked,
+    asked: KeysInFlight,
     next: u32,
     unanswered: u32,
     out: Vec<u8>,
@@ -83,9 +83,13 @@ pub(crate) struct Session {
     filled: usize,
 }
 
-impl Session {
+impl ProtocolConnection {
     /// Takes over a connection on which the protocol is ready to send its first request.
-    pub(crate) fn new(stream: TcpStream, protocol: Box<dyn Protocol>, wait: Wait) -> Outcome<Self> {
+    pub(crate) fn new(
+        stream: TcpStream,
+        protocol: Box<dyn Protocol>,
+        wait: Wait,
+    ) -> BenchResult<Self> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(wait != Wait::Block)?;
         stream.set_read_timeout(Some(SILENCE))?;
@@ -93,7 +97,7 @@ impl Session {
             stream,
             protocol,
             wait,
-            asked: Asked::new(),
+            asked: KeysInFlight::new(),
             next: 0,
             unanswered: 0,
             out: Vec::with_capacity(INPUT_BYTES),
@@ -103,7 +107,12 @@ impl Session {
     }
 
     /// Drives the connection up to a limit; every reply is checked.
-    pub(crate) fn run(&mut self, shape: Shape, keys: &mut Keys, limit: Limit) -> Outcome<Run> {
+    pub(crate) fn run(
+        &mut self,
+        shape: Shape,
+        keys: &mut KeySequence,
+        limit: Limit,
+    ) -> BenchResult<RunTotals> {
         assert!(shape.batch <= shape.window && shape.window as usize <= MAX_WINDOW);
         let mut latency = Histogram::new_with_bounds(1, 60_000_000_000, 3)?;
         let closed = shape.batch == shape.window;
@@ -117,7 +126,7 @@ impl Session {
                 sent += u64::from(shape.batch);
             }
             if self.unanswered == 0 {
-                return Ok(Run {
+                return Ok(RunTotals {
                     operations,
                     elapsed: now - begin,
                     latency,
@@ -135,8 +144,8 @@ impl Session {
 
     /// Writes one batch.
     #[inline]
-    fn send(&mut self, shape: Shape, keys: &mut Keys) -> Outcome<()> {
-        let batch = Batch {
+    fn send(&mut self, shape: Shape, keys: &mut KeySequence) -> BenchResult<()> {
+        let batch = RequestBatch {
             first: self.next,
             count: shape.batch,
         };
@@ -161,7 +170,7 @@ impl Session {
 
     /// Polls until at most `left` requests are unanswered; the number answered meanwhile.
     #[inline]
-    fn receive(&mut self, op: Op, left: u32) -> Outcome<u32> {
+    fn receive(&mut self, op: MeasuredOp, left: u32) -> BenchResult<u32> {
         let mut completed = 0;
         let mut polls = 0_u32;
         let mut silent_since = None;
@@ -189,7 +198,7 @@ impl Session {
     }
 
     #[inline]
-    fn take_replies(&mut self, op: Op) -> Outcome<u32> {
+    fn take_replies(&mut self, op: MeasuredOp) -> BenchResult<u32> {
         let progress = self
             .protocol
             .parse(op, &self.input[..self.filled], &self.asked)?;

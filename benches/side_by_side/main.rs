@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{Outcome, Turns, end};
+use ramkeep_benches::{BenchResult, Turns, end};
 
-use crate::echo::Sizes;
+use crate::echo::EchoSizes;
 use crate::engine::Wait;
 use crate::measure::{Effort, REPLICATED, SINGLE, Sample, Test};
-use crate::protocol::Op;
-use crate::report::Report;
+use crate::protocol::MeasuredOp;
+use crate::report::Comparison;
 use crate::systems::Setting;
 
 /// Copies beside the server's own in the durable tests.
@@ -32,7 +32,7 @@ const COPIES: usize = 2;
 /// Compares Ramkeep with redis, memcached and a bare TCP echo on this machine.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
-struct Args {
+struct SideBySideArgs {
     /// Fewer and shorter rounds: under 40 seconds
     #[arg(long)]
     quick: bool,
@@ -58,7 +58,7 @@ struct Args {
     #[arg(long, value_enum, default_value = "yield")]
     replicated_wait: Wait,
     #[command(flatten)]
-    sizes: Sizes,
+    sizes: EchoSizes,
     #[command(subcommand)]
     hidden: Option<Hidden>,
 }
@@ -71,12 +71,12 @@ enum Hidden {
         #[arg(value_enum)]
         wait: Wait,
         #[command(flatten)]
-        sizes: Sizes,
+        sizes: EchoSizes,
     },
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = SideBySideArgs::parse();
     let outcome = match args.hidden {
         Some(Hidden::EchoServer { wait, sizes }) => echo::serve(sizes, wait),
         None => compare(&args),
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
     end("side_by_side", outcome)
 }
 
-fn compare(args: &Args) -> Outcome<()> {
+fn compare(args: &SideBySideArgs) -> BenchResult<()> {
     let single = Setting {
         cores: Cores::choose(!args.no_pin)?,
         sizes: args.sizes,
@@ -109,7 +109,7 @@ fn compare(args: &Args) -> Outcome<()> {
         )
         .into());
     }
-    let report = Report::new(&samples);
+    let report = Comparison::new(&samples);
     if args.json {
         println!("{}", serde_json::to_string(&report)?);
     } else {
@@ -119,7 +119,12 @@ fn compare(args: &Args) -> Outcome<()> {
 }
 
 /// Starts the systems that take part, loads them, measures, and stops them.
-fn phase(args: &Args, tests: &[Test], setting: Setting, samples: &mut Vec<Sample>) -> Outcome<()> {
+fn phase(
+    args: &SideBySideArgs,
+    tests: &[Test],
+    setting: Setting,
+    samples: &mut Vec<Sample>,
+) -> BenchResult<()> {
     let named = tests.iter().filter(|test| test.name.contains(&args.test));
     let tests: Vec<Test> = named.copied().collect();
     if tests.is_empty() {
@@ -128,8 +133,8 @@ fn phase(args: &Args, tests: &[Test], setting: Setting, samples: &mut Vec<Sample
     setting.cores.enter_client()?;
     let mut turns = Turns::new(systems::start(&args.only, setting)?);
     let (copies, write) = match setting.replicas {
-        0 => ("one server", Op::Set),
-        _ => ("with two copies", Op::DurableSet),
+        0 => ("one server", MeasuredOp::Set),
+        _ => ("with two copies", MeasuredOp::DurableSet),
     };
     if !args.json && !turns.systems.is_empty() {
         println!("{copies}: {}", setting.cores);

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 use ramkeep_benches::process::cpu_time;
 
 use crate::engine::{Limit, Shape};
-use crate::protocol::Op;
+use crate::protocol::MeasuredOp;
 use crate::systems::AnySystem;
-use crate::workload::Keys;
+use crate::workload::KeySequence;
 
 /// Requests in flight of the throughput tests.
 const DEPTH: u32 = 64;
@@ -32,7 +32,13 @@ pub(crate) struct Test {
 }
 
 impl Test {
-    const fn new(name: &'static str, title: &'static str, op: Op, batch: u32, window: u32) -> Self {
+    const fn new(
+        name: &'static str,
+        title: &'static str,
+        op: MeasuredOp,
+        batch: u32,
+        window: u32,
+    ) -> Self {
         Self {
             name,
             title,
@@ -43,8 +49,8 @@ impl Test {
     /// Operations of one measurement at most.
     fn most(self) -> u64 {
         match self.shape.op {
-            Op::Get | Op::MultiGet => u64::MAX,
-            Op::Set | Op::DurableSet => MAX_WRITES,
+            MeasuredOp::Get | MeasuredOp::MultiGet => u64::MAX,
+            MeasuredOp::Set | MeasuredOp::DurableSet => MAX_WRITES,
         }
     }
 
@@ -61,12 +67,13 @@ impl fmt::Display for Test {
 }
 
 /// Reads one at a time.
-pub(crate) const READ_ONE: Test = Test::new("read_depth_1", "Read, one at a time", Op::Get, 1, 1);
+pub(crate) const READ_ONE: Test =
+    Test::new("read_depth_1", "Read, one at a time", MeasuredOp::Get, 1, 1);
 /// Reads at depth 64 with the window kept filled: the server always has the next request.
 pub(crate) const READ_FULL: Test = Test::new(
     "read_depth_64",
     "Read, depth 64 kept filled (by 32)",
-    Op::Get,
+    MeasuredOp::Get,
     DEPTH / 2,
     DEPTH,
 );
@@ -74,7 +81,7 @@ pub(crate) const READ_FULL: Test = Test::new(
 pub(crate) const READ_BATCH: Test = Test::new(
     "read_batch_64",
     "Read, batches of 64, one at a time",
-    Op::Get,
+    MeasuredOp::Get,
     DEPTH,
     DEPTH,
 );
@@ -82,7 +89,7 @@ pub(crate) const READ_BATCH: Test = Test::new(
 pub(crate) const READ_MULTI: Test = Test::new(
     "multi_read_100",
     "Multi-read of 100 keys, two in flight",
-    Op::MultiGet,
+    MeasuredOp::MultiGet,
     MULTI,
     2 * MULTI,
 );
@@ -90,7 +97,7 @@ pub(crate) const READ_MULTI: Test = Test::new(
 pub(crate) const WRITE_ONE: Test = Test::new(
     "write_depth_1",
     "Write without copies, one at a time",
-    Op::Set,
+    MeasuredOp::Set,
     1,
     1,
 );
@@ -98,7 +105,7 @@ pub(crate) const WRITE_ONE: Test = Test::new(
 pub(crate) const WRITE_FULL: Test = Test::new(
     "write_depth_64",
     "Write without copies, depth 64 kept filled (by 32)",
-    Op::Set,
+    MeasuredOp::Set,
     DEPTH / 2,
     DEPTH,
 );
@@ -106,7 +113,7 @@ pub(crate) const WRITE_FULL: Test = Test::new(
 pub(crate) const DURABLE_ONE: Test = Test::new(
     "durable_write_depth_1",
     "Write with two copies, one at a time",
-    Op::DurableSet,
+    MeasuredOp::DurableSet,
     1,
     1,
 );
@@ -114,7 +121,7 @@ pub(crate) const DURABLE_ONE: Test = Test::new(
 pub(crate) const DURABLE_BATCH: Test = Test::new(
     "durable_write_batch_64",
     "Write with two copies, batches of 64",
-    Op::DurableSet,
+    MeasuredOp::DurableSet,
     DEPTH,
     DEPTH,
 );
@@ -158,7 +165,7 @@ fn is_echo(system: &AnySystem) -> bool {
 }
 
 /// Writes every key once.
-pub(crate) fn load(system: &AnySystem, write: Op, effort: Effort) -> Outcome<()> {
+pub(crate) fn load(system: &AnySystem, write: MeasuredOp, effort: Effort) -> BenchResult<()> {
     if is_echo(system) {
         return Ok(());
     }
@@ -168,7 +175,9 @@ pub(crate) fn load(system: &AnySystem, write: Op, effort: Effort) -> Outcome<()>
         window: DEPTH,
     };
     let all = Limit(Duration::MAX, effort.keys.into());
-    system.connect()?.run(shape, &mut Keys::InOrder(0), all)?;
+    system
+        .connect()?
+        .run(shape, &mut KeySequence::InOrder(0), all)?;
     Ok(())
 }
 
@@ -178,12 +187,12 @@ pub(crate) fn measure(
     test: Test,
     effort: Effort,
     round: u32,
-) -> Outcome<Option<Sample>> {
+) -> BenchResult<Option<Sample>> {
     if is_echo(system) && !test.is_latency() {
         return Ok(None);
     }
     let mut session = system.connect()?;
-    let mut keys = Keys::random(effort.keys, u64::from(round) + 1);
+    let mut keys = KeySequence::random(effort.keys, u64::from(round) + 1);
     let warm = Limit(effort.each / WARM_UP, test.most() / u64::from(WARM_UP));
     session.run(test.shape, &mut keys, warm)?;
     let pids = system.pids();

@@ -1,9 +1,9 @@
 //! Memcached's meta commands: `mg` and `ms`. A multi-get is many `mg` in one write.
 
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
-use crate::protocol::{Batch, Op, Progress, Protocol, line, unexpected};
-use crate::workload::{Asked, VALUE_BYTES, check, key, value};
+use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, line, unexpected};
+use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
 
 /// Replies come in the order of the requests.
 #[derive(Default)]
@@ -14,9 +14,15 @@ pub(crate) struct Memcache {
 
 impl Protocol for Memcache {
     #[inline]
-    fn encode(&mut self, op: Op, batch: Batch, asked: &Asked, out: &mut Vec<u8>) {
+    fn encode(
+        &mut self,
+        op: MeasuredOp,
+        batch: RequestBatch,
+        asked: &KeysInFlight,
+        out: &mut Vec<u8>,
+    ) {
         for n in batch.sequences().map(|s| asked.key_number(s)) {
-            if matches!(op, Op::Get | Op::MultiGet) {
+            if matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet) {
                 out.extend_from_slice(b"mg ");
                 out.extend_from_slice(&key(n));
                 out.extend_from_slice(b" v\r\n");
@@ -31,8 +37,13 @@ impl Protocol for Memcache {
     }
 
     #[inline]
-    fn parse(&mut self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Progress> {
-        let mut progress = Progress::default();
+    fn parse(
+        &mut self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<ParseProgress> {
+        let mut progress = ParseProgress::default();
         while let Some(bytes) = self.reply(op, &input[progress.consumed..], asked)? {
             progress.consumed += bytes;
             progress.completed += 1;
@@ -45,13 +56,18 @@ impl Protocol for Memcache {
 impl Memcache {
     /// The bytes of one whole reply.
     #[inline]
-    fn reply(&self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Option<usize>> {
+    fn reply(
+        &self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<Option<usize>> {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
         match (head, op) {
-            (b"HD", Op::Set) => Ok(Some(used)),
-            (b"VA 100", Op::Get | Op::MultiGet) => {
+            (b"HD", MeasuredOp::Set) => Ok(Some(used)),
+            (b"VA 100", MeasuredOp::Get | MeasuredOp::MultiGet) => {
                 let whole = used + VALUE_BYTES + 2;
                 if input.len() < whole {
                     return Ok(None);
@@ -71,19 +87,21 @@ mod tests {
 
     #[test]
     fn hits_are_checked_and_misses_refused() {
-        let mut asked = Asked::new();
+        let mut asked = KeysInFlight::new();
         asked.put(0, 5);
         let hit = [b"VA 100\r\n".as_slice(), &value(5), b"\r\n"].concat();
-        let progress = Memcache::default().parse(Op::Get, &hit, &asked).unwrap();
+        let progress = Memcache::default()
+            .parse(MeasuredOp::Get, &hit, &asked)
+            .unwrap();
         assert_eq!((progress.consumed, progress.completed), (hit.len(), 1));
         let cut = Memcache::default()
-            .parse(Op::Get, &hit[..50], &asked)
+            .parse(MeasuredOp::Get, &hit[..50], &asked)
             .unwrap();
-        assert_eq!(cut, Progress::default());
+        assert_eq!(cut, ParseProgress::default());
         asked.put(0, 6);
-        let wrong = Memcache::default().parse(Op::Get, &hit, &asked);
+        let wrong = Memcache::default().parse(MeasuredOp::Get, &hit, &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 6"));
-        let miss = Memcache::default().parse(Op::Get, b"EN\r\n", &asked);
+        let miss = Memcache::default().parse(MeasuredOp::Get, b"EN\r\n", &asked);
         assert_eq!(miss.unwrap_err().to_string(), r#"unexpected reply "EN""#);
     }
 }

@@ -4,13 +4,13 @@
 //! 1. Neither direction allocates once the buffers have grown to their size.
 //! 2. Every reply is checked against the key that was asked for; a wrong one ends the run.
 
-use ramkeep_benches::{Failure, Outcome};
+use ramkeep_benches::{BenchError, BenchResult};
 
-use crate::workload::Asked;
+use crate::workload::KeysInFlight;
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Op {
+pub(crate) enum MeasuredOp {
     /// Read one object.
     Get,
     /// Read a batch of objects with the protocol's own many-key request, where it has one.
@@ -23,14 +23,14 @@ pub(crate) enum Op {
 
 /// One batch of requests: consecutive sequence numbers, the first of them, and how many.
 #[derive(Clone, Copy)]
-pub(crate) struct Batch {
+pub(crate) struct RequestBatch {
     /// Sequence number of the first request.
     pub(crate) first: u32,
     /// How many requests.
     pub(crate) count: u32,
 }
 
-impl Batch {
+impl RequestBatch {
     /// The sequence numbers of the batch.
     #[inline]
     pub(crate) fn sequences(self) -> impl Iterator<Item = u32> {
@@ -40,7 +40,7 @@ impl Batch {
 
 /// How far a call of [`Protocol::parse`] came.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct ParseProgress {
     /// Bytes used up.
     pub(crate) consumed: usize,
     /// Requests answered, each as asked.
@@ -48,7 +48,7 @@ pub(crate) struct Progress {
 }
 
 /// What is wrong with a reply that is an error, or not of this protocol; shows its beginning.
-pub(crate) fn unexpected(reply: &[u8]) -> Failure {
+pub(crate) fn unexpected(reply: &[u8]) -> BenchError {
     let beginning = &reply[..reply.len().min(80)];
     format!(
         "unexpected reply {:?}",
@@ -60,10 +60,21 @@ pub(crate) fn unexpected(reply: &[u8]) -> Failure {
 /// A protocol's state for one connection.
 pub(crate) trait Protocol {
     /// Appends the requests of `batch` to `out`.
-    fn encode(&mut self, op: Op, batch: Batch, asked: &Asked, out: &mut Vec<u8>);
+    fn encode(
+        &mut self,
+        op: MeasuredOp,
+        batch: RequestBatch,
+        asked: &KeysInFlight,
+        out: &mut Vec<u8>,
+    );
 
     /// Takes whole replies from the front of `input`, checking each.
-    fn parse(&mut self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Progress>;
+    fn parse(
+        &mut self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<ParseProgress>;
 }
 
 /// The line at the front of `input` without its CR LF, and the bytes that it takes.

@@ -7,9 +7,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ramkeep_benches::cluster::Cluster;
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::{connect, eventually, resident};
-use ramkeep_benches::{Outcome, System};
+use ramkeep_benches::{BenchResult, System};
 use ramkeep_rpc::{Handshake, Identity, Opened, Proved};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Item, RejectRules, ResponseItem, Status};
@@ -18,10 +18,10 @@ use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
 use serde::Deserialize as _;
 
-use crate::engine::{Session, Wait};
-use crate::protocol::{Batch, Op, Progress, Protocol, unexpected};
+use crate::engine::{ProtocolConnection, Wait};
+use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, unexpected};
 use crate::systems::Setting;
-use crate::workload::{Asked, check, key, value};
+use crate::workload::{KeysInFlight, check, key, value};
 
 /// Memory of the server: room for everything that the write tests append. All of it is made resident
 /// before anything is measured, as the others' memory is by their first writes: Ramkeep's log moves
@@ -30,7 +30,7 @@ const MEMORY: u64 = 2 << 30;
 
 /// A running cluster with one master and a table in it.
 pub(crate) struct Ramkeep {
-    cluster: Cluster,
+    cluster: BenchCluster,
     identity: Identity,
     server: Party,
     address: SocketAddr,
@@ -40,12 +40,12 @@ pub(crate) struct Ramkeep {
 
 impl Ramkeep {
     /// Starts one server and, as backups, as many further processes as there are replicas.
-    pub(crate) fn start(setting: Setting) -> Outcome<Self> {
+    pub(crate) fn start(setting: Setting) -> BenchResult<Self> {
         let replicas = setting.replicas;
         let flags = format!(
             "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {MEMORY} --prefault"
         );
-        let cluster = Cluster::start(setting.cores, &flags)?;
+        let cluster = BenchCluster::start(setting.cores, &flags)?;
         let server = cluster.pids("server")[0];
         eventually("the server's memory to be resident", || {
             resident(server).ok().filter(|bytes| *bytes >= MEMORY)
@@ -74,7 +74,7 @@ impl Ramkeep {
 }
 
 impl System for Ramkeep {
-    type Connection = Session;
+    type Connection = ProtocolConnection;
 
     fn name(&self) -> &'static str {
         "ramkeep"
@@ -84,18 +84,18 @@ impl System for Ramkeep {
         [self.cluster.pids("server"), self.cluster.pids("backup")].concat()
     }
 
-    fn connect(&self) -> Outcome<Session> {
+    fn connect(&self) -> BenchResult<ProtocolConnection> {
         let (stream, _) = open(self.address, self.server, &self.identity)?;
-        let data = Data {
+        let data = DataProtocol {
             server: self.server,
             table: self.table,
         };
-        Session::new(stream, Box::new(data), self.wait)
+        ProtocolConnection::new(stream, Box::new(data), self.wait)
     }
 }
 
 /// Connects, and opens the connection as a cluster without a key wants it.
-fn open(address: SocketAddr, to: Party, identity: &Identity) -> Outcome<(TcpStream, Opened)> {
+fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(TcpStream, Opened)> {
     let mut stream = connect(address)?;
     let (mut out, mut chunk) = (Vec::new(), [0; MAX_HELLO]);
     // Without a key nothing hangs on the nonce.
@@ -112,14 +112,20 @@ fn open(address: SocketAddr, to: Party, identity: &Identity) -> Outcome<(TcpStre
 }
 
 /// Data envelopes: a batch is one request; its items are answered in any order.
-struct Data {
+struct DataProtocol {
     server: Party,
     table: TableId,
 }
 
-impl Protocol for Data {
+impl Protocol for DataProtocol {
     #[inline]
-    fn encode(&mut self, op: Op, batch: Batch, asked: &Asked, out: &mut Vec<u8>) {
+    fn encode(
+        &mut self,
+        op: MeasuredOp,
+        batch: RequestBatch,
+        asked: &KeysInFlight,
+        out: &mut Vec<u8>,
+    ) {
         let correlation = u64::from(batch.first);
         let header = Header::new(Kind::DataRequest, correlation, self.server, Party::NONE);
         let start = envelope::begin(out, header);
@@ -128,8 +134,8 @@ impl Protocol for Data {
             let n = asked.key_number(id);
             let (key, value) = (key(n), value(n));
             let (op, value) = match op {
-                Op::Get | Op::MultiGet => (data::Op::Read, &[][..]),
-                Op::Set | Op::DurableSet => (data::Op::Write, &value[..]),
+                MeasuredOp::Get | MeasuredOp::MultiGet => (data::Op::Read, &[][..]),
+                MeasuredOp::Set | MeasuredOp::DurableSet => (data::Op::Write, &value[..]),
             };
             let rules = RejectRules::default();
             Item {
@@ -148,9 +154,14 @@ impl Protocol for Data {
     }
 
     #[inline]
-    fn parse(&mut self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Progress> {
-        let mut progress = Progress::default();
-        let reads = matches!(op, Op::Get | Op::MultiGet);
+    fn parse(
+        &mut self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<ParseProgress> {
+        let mut progress = ParseProgress::default();
+        let reads = matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet);
         while let Some((answer, bytes)) = envelope::parse(&input[progress.consumed..])? {
             if answer.header.kind != Kind::DataResponse {
                 return Err(unexpected(answer.payload));
@@ -176,9 +187,9 @@ mod tests {
     use ramkeep_wire::Version;
 
     use super::*;
-    use crate::echo::Sizes;
+    use crate::echo::EchoSizes;
 
-    const DATA: Data = Data {
+    const DATA: DataProtocol = DataProtocol {
         server: Party(1),
         table: TableId(1),
     };
@@ -201,8 +212,8 @@ mod tests {
         out
     }
 
-    fn asked() -> Asked {
-        let mut asked = Asked::new();
+    fn asked() -> KeysInFlight {
+        let mut asked = KeysInFlight::new();
         asked.put(0, 5);
         asked.put(1, 9);
         asked
@@ -212,30 +223,37 @@ mod tests {
     fn items_are_known_by_their_id_in_any_order_and_in_any_envelope() {
         let (mut data, asked) = (DATA, asked());
         let one = answer(&[(1, 9, Status::Ok), (0, 5, Status::Ok)]);
-        let progress = data.parse(Op::MultiGet, &one, &asked).unwrap();
+        let progress = data.parse(MeasuredOp::MultiGet, &one, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (one.len(), 2));
         let two = [answer(&[(1, 9, Status::Ok)]), answer(&[(0, 5, Status::Ok)])].concat();
-        let cut = data.parse(Op::Get, &two[..two.len() - 1], &asked).unwrap();
+        let cut = data
+            .parse(MeasuredOp::Get, &two[..two.len() - 1], &asked)
+            .unwrap();
         assert_eq!(cut.completed, 1);
     }
 
     #[test]
     fn a_wrong_value_and_a_refusal_end_the_run() {
         let (mut data, asked) = (DATA, asked());
-        let wrong = data.parse(Op::Get, &answer(&[(0, 9, Status::Ok)]), &asked);
+        let wrong = data.parse(MeasuredOp::Get, &answer(&[(0, 9, Status::Ok)]), &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
-        let absent = data.parse(Op::Get, &answer(&[(0, 5, Status::Absent)]), &asked);
+        let absent = data.parse(MeasuredOp::Get, &answer(&[(0, 5, Status::Absent)]), &asked);
         assert_eq!(absent.unwrap_err().to_string(), "answered Absent");
     }
 
     #[test]
     fn the_echo_has_the_sizes_of_a_read() {
         let (mut data, asked, mut out) = (DATA, asked(), Vec::new());
-        data.encode(Op::Get, Batch { first: 0, count: 1 }, &asked, &mut out);
-        assert_eq!(out.len(), Sizes::REQUEST as usize);
+        data.encode(
+            MeasuredOp::Get,
+            RequestBatch { first: 0, count: 1 },
+            &asked,
+            &mut out,
+        );
+        assert_eq!(out.len(), EchoSizes::REQUEST as usize);
         assert_eq!(
             answer(&[(0, 5, Status::Ok)]).len(),
-            Sizes::RESPONSE as usize
+            EchoSizes::RESPONSE as usize
         );
     }
 }

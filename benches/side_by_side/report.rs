@@ -12,7 +12,7 @@ use crate::measure::{
 
 /// One system in one test.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Row {
+pub(crate) struct ComparisonRow {
     #[serde(skip)]
     test: Test,
     #[serde(rename = "test")]
@@ -39,17 +39,19 @@ struct Latency {
 
 /// All that was measured.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
-    rows: Vec<Row>,
+pub(crate) struct Comparison {
+    rows: Vec<ComparisonRow>,
     goals: Vec<Goal>,
 }
 
-impl Report {
+impl Comparison {
     /// Medians of the samples; rows stay in the order in which tests and systems first came.
     pub(crate) fn new(samples: &[Sample]) -> Self {
         let groups = by_key(samples, |sample| (sample.test, sample.system));
         let rows = groups.into_iter();
-        let rows: Vec<Row> = rows.map(|(key, samples)| Row::new(key, &samples)).collect();
+        let rows: Vec<ComparisonRow> = rows
+            .map(|(key, samples)| ComparisonRow::new(key, &samples))
+            .collect();
         let goals = goals(&rows);
         Self { rows, goals }
     }
@@ -68,19 +70,19 @@ impl Report {
 }
 
 /// A figure of a row.
-type Figure = fn(&Row) -> f64;
+type Figure = fn(&ComparisonRow) -> f64;
 const P50: Figure = |row| row.latency_us.map_or(f64::NAN, |latency| latency.p50);
 const PER_SECOND: Figure = |row| row.operations_per_s;
 const PER_CORE: Figure = |row| row.operations_per_server_core_s;
 
 /// One system's figure in a test.
-fn figure(rows: &[Row], test: Test, system: &str, figure: Figure) -> Option<f64> {
+fn figure(rows: &[ComparisonRow], test: Test, system: &str, figure: Figure) -> Option<f64> {
     let mut rows = rows.iter();
     let row = rows.find(|row| row.test == test && row.system == system);
     row.map(figure)
 }
 
-fn goals(rows: &[Row]) -> Vec<Goal> {
+fn goals(rows: &[ComparisonRow]) -> Vec<Goal> {
     let over = |system: &str, test: Test, of: Figure| {
         Some(figure(rows, test, "ramkeep", of)? / figure(rows, test, system, of)?)
     };
@@ -139,7 +141,7 @@ fn goals(rows: &[Row]) -> Vec<Goal> {
     goals.into_iter().flatten().collect()
 }
 
-impl Row {
+impl ComparisonRow {
     fn new((test, system): (Test, &'static str), samples: &[&Sample]) -> Self {
         let sum = |of: fn(&Sample) -> Duration| {
             let times = samples.iter().map(|sample| of(sample));
@@ -218,7 +220,7 @@ mod tests {
             sample(READ_FULL, "ramkeep", 0, 400),
             sample(READ_FULL, "redis", 0, 200),
         ];
-        let report = Report::new(&samples);
+        let report = Comparison::new(&samples);
         let read = &report.goals[0];
         assert!(
             read.reached && (read.measured - 1.3).abs() < 1e-9,

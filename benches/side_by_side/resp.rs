@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
-use crate::protocol::{Batch, Op, Progress, Protocol, line, unexpected};
-use crate::workload::{Asked, VALUE_BYTES, check, key, value};
+use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, line, unexpected};
+use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
 
 /// Replicas that a durable write waits for.
 const REPLICAS: u32 = 2;
@@ -23,32 +23,45 @@ pub(crate) struct Resp {
 
 impl Protocol for Resp {
     #[inline]
-    fn encode(&mut self, op: Op, batch: Batch, asked: &Asked, out: &mut Vec<u8>) {
-        if op == Op::MultiGet {
+    fn encode(
+        &mut self,
+        op: MeasuredOp,
+        batch: RequestBatch,
+        asked: &KeysInFlight,
+        out: &mut Vec<u8>,
+    ) {
+        if op == MeasuredOp::MultiGet {
             write!(out, "*{}\r\n$4\r\nMGET\r\n", batch.count + 1).expect("a Vec takes all");
         }
         for n in batch.sequences().map(|s| asked.key_number(s)) {
             match op {
-                Op::Get => out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$20\r\n"),
-                Op::MultiGet => out.extend_from_slice(b"$20\r\n"),
-                Op::Set | Op::DurableSet => out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n"),
+                MeasuredOp::Get => out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$20\r\n"),
+                MeasuredOp::MultiGet => out.extend_from_slice(b"$20\r\n"),
+                MeasuredOp::Set | MeasuredOp::DurableSet => {
+                    out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n")
+                }
             }
             out.extend_from_slice(&key(n));
             out.extend_from_slice(b"\r\n");
-            if matches!(op, Op::Set | Op::DurableSet) {
+            if matches!(op, MeasuredOp::Set | MeasuredOp::DurableSet) {
                 out.extend_from_slice(b"$100\r\n");
                 out.extend_from_slice(&value(n));
                 out.extend_from_slice(b"\r\n");
             }
         }
-        if op == Op::DurableSet {
+        if op == MeasuredOp::DurableSet {
             out.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n");
         }
     }
 
     #[inline]
-    fn parse(&mut self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Progress> {
-        let mut progress = Progress::default();
+    fn parse(
+        &mut self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<ParseProgress> {
+        let mut progress = ParseProgress::default();
         while let Some((bytes, completed)) = self.reply(op, &input[progress.consumed..], asked)? {
             progress.consumed += bytes;
             progress.completed += completed;
@@ -60,16 +73,21 @@ impl Protocol for Resp {
 impl Resp {
     /// One whole reply: its bytes and the requests that it completes.
     #[inline]
-    fn reply(&mut self, op: Op, input: &[u8], asked: &Asked) -> Outcome<Option<(usize, u32)>> {
+    fn reply(
+        &mut self,
+        op: MeasuredOp,
+        input: &[u8],
+        asked: &KeysInFlight,
+    ) -> BenchResult<Option<(usize, u32)>> {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
         match (head.first(), op) {
-            (Some(b'*'), Op::MultiGet) if self.values_left == 0 => {
+            (Some(b'*'), MeasuredOp::MultiGet) if self.values_left == 0 => {
                 self.values_left = number(head)?;
                 Ok(Some((used, 0)))
             }
-            (Some(b'$'), Op::Get | Op::MultiGet) => {
+            (Some(b'$'), MeasuredOp::Get | MeasuredOp::MultiGet) => {
                 if number(head)? as usize != VALUE_BYTES {
                     return Err(unexpected(head));
                 }
@@ -83,12 +101,12 @@ impl Resp {
                 self.values_left = self.values_left.saturating_sub(1);
                 Ok(Some((whole, 1)))
             }
-            (Some(b'+'), Op::Set) if head == b"+OK" => Ok(Some((used, 1))),
-            (Some(b'+'), Op::DurableSet) if head == b"+OK" => {
+            (Some(b'+'), MeasuredOp::Set) if head == b"+OK" => Ok(Some((used, 1))),
+            (Some(b'+'), MeasuredOp::DurableSet) if head == b"+OK" => {
                 self.not_durable += 1;
                 Ok(Some((used, 0)))
             }
-            (Some(b':'), Op::DurableSet) => match number(head)? {
+            (Some(b':'), MeasuredOp::DurableSet) => match number(head)? {
                 REPLICAS => Ok(Some((used, std::mem::take(&mut self.not_durable)))),
                 fewer => Err(format!("only {fewer} replicas acknowledged").into()),
             },
@@ -99,7 +117,7 @@ impl Resp {
 
 /// The number after the type byte of a reply's head line.
 #[inline]
-fn number(head: &[u8]) -> Outcome<u32> {
+fn number(head: &[u8]) -> BenchResult<u32> {
     let digits = str::from_utf8(&head[1..]).ok();
     let number = digits.and_then(|digits| digits.parse().ok());
     number.ok_or_else(|| unexpected(head))
@@ -109,8 +127,8 @@ fn number(head: &[u8]) -> Outcome<u32> {
 mod tests {
     use super::*;
 
-    fn asked(numbers: &[u32]) -> Asked {
-        let mut asked = Asked::new();
+    fn asked(numbers: &[u32]) -> KeysInFlight {
+        let mut asked = KeysInFlight::new();
         for (sequence, &n) in numbers.iter().enumerate() {
             asked.put(sequence as u32, n);
         }
@@ -126,9 +144,9 @@ mod tests {
         let stream = [bulk(5), bulk(9)].concat();
         for cut in 0..stream.len() {
             let (mut resp, asked) = (Resp::default(), asked(&[5, 9]));
-            let first = resp.parse(Op::Get, &stream[..cut], &asked).unwrap();
+            let first = resp.parse(MeasuredOp::Get, &stream[..cut], &asked).unwrap();
             let rest = resp
-                .parse(Op::Get, &stream[first.consumed..], &asked)
+                .parse(MeasuredOp::Get, &stream[first.consumed..], &asked)
                 .unwrap();
             assert_eq!(first.consumed + rest.consumed, stream.len());
             assert_eq!(first.completed + rest.completed, 2);
@@ -137,9 +155,9 @@ mod tests {
 
     #[test]
     fn another_keys_value_and_a_missing_key_are_refused() {
-        let wrong = Resp::default().parse(Op::Get, &bulk(6), &asked(&[5]));
+        let wrong = Resp::default().parse(MeasuredOp::Get, &bulk(6), &asked(&[5]));
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
-        let missing = Resp::default().parse(Op::Get, b"$-1\r\n", &asked(&[5]));
+        let missing = Resp::default().parse(MeasuredOp::Get, b"$-1\r\n", &asked(&[5]));
         assert_eq!(
             missing.unwrap_err().to_string(),
             r#"unexpected reply "$-1""#
@@ -150,12 +168,14 @@ mod tests {
     fn durable_writes_complete_only_with_the_wait() {
         let (mut resp, asked) = (Resp::default(), asked(&[1, 2]));
         let half = resp
-            .parse(Op::DurableSet, b"+OK\r\n+OK\r\n", &asked)
+            .parse(MeasuredOp::DurableSet, b"+OK\r\n+OK\r\n", &asked)
             .unwrap();
         assert_eq!(half.completed, 0);
-        let whole = resp.parse(Op::DurableSet, b":2\r\n", &asked).unwrap();
+        let whole = resp
+            .parse(MeasuredOp::DurableSet, b":2\r\n", &asked)
+            .unwrap();
         assert_eq!(whole.completed, 2);
-        let fewer = resp.parse(Op::DurableSet, b"+OK\r\n:1\r\n", &asked);
+        let fewer = resp.parse(MeasuredOp::DurableSet, b"+OK\r\n:1\r\n", &asked);
         assert!(
             fewer
                 .unwrap_err()
@@ -167,10 +187,15 @@ mod tests {
     #[test]
     fn a_multi_get_is_one_request_of_many_keys() {
         let (mut resp, asked, mut out) = (Resp::default(), asked(&[1, 2]), Vec::new());
-        resp.encode(Op::MultiGet, Batch { first: 0, count: 2 }, &asked, &mut out);
+        resp.encode(
+            MeasuredOp::MultiGet,
+            RequestBatch { first: 0, count: 2 },
+            &asked,
+            &mut out,
+        );
         assert!(out.starts_with(b"*3\r\n$4\r\nMGET\r\n$20\r\n"));
         let stream = [b"*2\r\n".to_vec(), bulk(1), bulk(2)].concat();
-        let progress = resp.parse(Op::MultiGet, &stream, &asked).unwrap();
+        let progress = resp.parse(MeasuredOp::MultiGet, &stream, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (stream.len(), 2));
     }
 }

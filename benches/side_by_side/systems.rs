@@ -4,10 +4,10 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ramkeep_benches::process::{Child, Cores, connect, eventually, free_address, installed};
-use ramkeep_benches::{Outcome, System};
+use ramkeep_benches::{BenchResult, System};
 
-use crate::echo::{Echo, Sizes};
-use crate::engine::{Session, Wait};
+use crate::echo::{EchoProtocol, EchoSizes};
+use crate::engine::{ProtocolConnection, Wait};
 use crate::memcache::Memcache;
 use crate::protocol::Protocol;
 use crate::ramkeep::Ramkeep;
@@ -17,7 +17,7 @@ use crate::resp::Resp;
 pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
 
 /// Any of the systems that are compared.
-pub(crate) type AnySystem = dyn System<Connection = Session>;
+pub(crate) type AnySystem = dyn System<Connection = ProtocolConnection>;
 
 /// What every start needs to know.
 #[derive(Clone, Copy)]
@@ -25,7 +25,7 @@ pub(crate) struct Setting {
     /// Where processes run.
     pub(crate) cores: Cores,
     /// The echo's sizes.
-    pub(crate) sizes: Sizes,
+    pub(crate) sizes: EchoSizes,
     /// Copies beside the server's own.
     pub(crate) replicas: usize,
     /// How the client waits.
@@ -33,7 +33,7 @@ pub(crate) struct Setting {
 }
 
 /// Starts the systems that are asked for and can keep so many copies; none named: all.
-pub(crate) fn start(only: &[String], setting: Setting) -> Outcome<Vec<Box<AnySystem>>> {
+pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<AnySystem>>> {
     let wants = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
     let mut systems: Vec<Box<AnySystem>> = Vec::new();
     if wants("echo") && setting.replicas == 0 {
@@ -62,7 +62,7 @@ struct Rival {
 }
 
 impl System for Rival {
-    type Connection = Session;
+    type Connection = ProtocolConnection;
 
     fn name(&self) -> &'static str {
         self.name
@@ -72,15 +72,15 @@ impl System for Rival {
         self.processes.iter().map(Child::pid).collect()
     }
 
-    fn connect(&self) -> Outcome<Session> {
-        Session::new(connect(self.address)?, (self.protocol)(), self.wait)
+    fn connect(&self) -> BenchResult<ProtocolConnection> {
+        ProtocolConnection::new(connect(self.address)?, (self.protocol)(), self.wait)
     }
 }
 
 /// The bare echo, both sides waiting alike.
-fn echo(name: &'static str, wait: Wait, setting: Setting) -> Outcome<Rival> {
+fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Rival> {
     let sizes = setting.sizes;
-    let Sizes { request, response } = sizes;
+    let EchoSizes { request, response } = sizes;
     let way = if wait == Wait::Spin { "spin" } else { "yield" };
     let args = format!("echo-server {way} --echo-request {request} --echo-response {response}");
     let mut child = Child::start(setting.cores, &std::env::current_exe()?, &args)?;
@@ -89,11 +89,11 @@ fn echo(name: &'static str, wait: Wait, setting: Setting) -> Outcome<Rival> {
         address: child.line()?.trim().parse()?,
         processes: vec![child],
         wait,
-        protocol: Box::new(move || Box::new(Echo(sizes))),
+        protocol: Box::new(move || Box::new(EchoProtocol(sizes))),
     })
 }
 
-fn redis(setting: Setting) -> Outcome<Rival> {
+fn redis(setting: Setting) -> BenchResult<Rival> {
     let program = installed("redis-server")?;
     let primary = free_address()?;
     let mut processes = Vec::new();
@@ -135,7 +135,7 @@ fn replication(redis: SocketAddr) -> Option<String> {
     Some(answer)
 }
 
-fn memcached(setting: Setting) -> Outcome<Rival> {
+fn memcached(setting: Setting) -> BenchResult<Rival> {
     let address = free_address()?;
     // -R: a worker may answer a whole batch before it looks at other connections; the default of
     // 20 would only cost it here. -u: memcached refuses root unless told so, and a change of user

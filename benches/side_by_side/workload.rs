@@ -4,7 +4,7 @@
 //! 1. Key `n` and its value are functions of `n` alone, so that any reply can be checked.
 //! 2. Every system sees the same sequence of keys in the same round.
 
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
 /// Bytes of every key.
 pub(crate) const KEY_BYTES: usize = 20;
@@ -37,7 +37,7 @@ pub(crate) fn value(n: u32) -> [u8; VALUE_BYTES] {
 
 /// Fails unless `bytes` is the value of key `n`, by its length and the key that it begins with.
 #[inline]
-pub(crate) fn check(n: u32, bytes: &[u8]) -> Outcome<()> {
+pub(crate) fn check(n: u32, bytes: &[u8]) -> BenchResult<()> {
     if bytes.len() == VALUE_BYTES && bytes[..KEY_BYTES] == key(n) {
         return Ok(());
     }
@@ -45,7 +45,7 @@ pub(crate) fn check(n: u32, bytes: &[u8]) -> Outcome<()> {
 }
 
 /// An endless sequence of key numbers.
-pub(crate) enum Keys {
+pub(crate) enum KeySequence {
     /// Each key once, in order; for loading.
     InOrder(u32),
     /// Uniformly random below `bound`, from a seed (xorshift64*).
@@ -57,7 +57,7 @@ pub(crate) enum Keys {
     },
 }
 
-impl Keys {
+impl KeySequence {
     /// Uniform keys below `bound`; the same seed gives the same keys.
     pub(crate) fn random(bound: u32, seed: u64) -> Self {
         let state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -84,9 +84,9 @@ impl Keys {
 }
 
 /// Which key each unanswered request asked for, by the request's sequence number on its connection.
-pub(crate) struct Asked([u32; MAX_WINDOW]);
+pub(crate) struct KeysInFlight([u32; MAX_WINDOW]);
 
-impl Asked {
+impl KeysInFlight {
     /// Nothing asked yet.
     pub(crate) fn new() -> Self {
         Self([0; MAX_WINDOW])
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn one_seed_gives_one_sequence_within_its_bound() {
         let draw = |seed| {
-            let mut keys = Keys::random(1000, seed);
+            let mut keys = KeySequence::random(1000, seed);
             (0..5000).map(|_| keys.draw()).collect::<Vec<_>>()
         };
         assert_eq!(draw(3), draw(3));

@@ -7,31 +7,31 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::Outcome;
+use crate::BenchResult;
 use crate::process::{Child, Cores, find};
 
 /// A line of `ramkeep up --json`.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-enum Event {
+enum UpLine {
     Process { role: String, pid: u32 },
     Ready { coordinators: Vec<SocketAddr> },
 }
 
 /// A running cluster, gone when it is dropped.
-pub struct Cluster {
+pub struct BenchCluster {
     up: Child,
     processes: Vec<(String, u32)>,
     /// Where its coordinators listen.
     pub coordinators: Vec<SocketAddr>,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts `ramkeep up` with these flags, and waits until the cluster is ready.
     ///
     /// # Errors
     /// If there is no such program, or it ends before that.
-    pub fn start(cores: Cores, flags: &str) -> Outcome<Self> {
+    pub fn start(cores: Cores, flags: &str) -> BenchResult<Self> {
         let up = format!("up --json --port 0 {flags}");
         let mut cluster = Self {
             up: Child::start(cores, &program()?, &up)?,
@@ -40,8 +40,8 @@ impl Cluster {
         };
         while cluster.coordinators.is_empty() {
             match serde_json::from_str(&cluster.up.line()?)? {
-                Event::Process { role, pid } => cluster.processes.push((role, pid)),
-                Event::Ready { coordinators } => cluster.coordinators = coordinators,
+                UpLine::Process { role, pid } => cluster.processes.push((role, pid)),
+                UpLine::Ready { coordinators } => cluster.coordinators = coordinators,
             }
         }
         Ok(cluster)
@@ -58,7 +58,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the command fails; it has said why on standard error.
-    pub fn run(&self, command: &str) -> Outcome<Value> {
+    pub fn run(&self, command: &str) -> BenchResult<Value> {
         let coordinators: Vec<_> = self.coordinators.iter().map(ToString::to_string).collect();
         let done = Command::new(program()?)
             .args(command.split_whitespace())
@@ -73,7 +73,7 @@ impl Cluster {
 }
 
 /// The `ramkeep` that was built beside this program, or else the one on `PATH`.
-fn program() -> Outcome<PathBuf> {
+fn program() -> BenchResult<PathBuf> {
     let own = std::env::current_exe()?.with_file_name("ramkeep");
     let own = Some(own).filter(|file| file.is_file());
     own.or_else(|| find("ramkeep")).ok_or_else(|| {

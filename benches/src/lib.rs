@@ -14,14 +14,14 @@ pub use report::{Goal, by_key, median, short};
 pub use system::{System, Turns};
 
 /// Why a comparison ended early, as a person reads it.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub type BenchError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The result of anything that can end a comparison.
-pub type Outcome<T> = Result<T, Failure>;
+pub type BenchResult<T> = Result<T, BenchError>;
 
 /// How a program ends; says on standard error why it failed.
 #[must_use]
-pub fn end(program: &str, outcome: Outcome<()>) -> ExitCode {
+pub fn end(program: &str, outcome: BenchResult<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::Outcome;
+use crate::BenchResult;
 
 /// How long a system may take to be ready.
 const START: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
 }
 
 /// Where another system's program lies.
-pub fn installed(program: &str) -> Outcome<PathBuf> {
+pub fn installed(program: &str) -> BenchResult<PathBuf> {
     find(program).ok_or_else(|| {
         format!("{program} is not on PATH: install it, or name the systems to run with --only")
             .into()
@@ -40,17 +40,17 @@ pub fn installed(program: &str) -> Outcome<PathBuf> {
 }
 
 /// An address of loopback where nobody listens now.
-pub fn free_address() -> Outcome<SocketAddr> {
+pub fn free_address() -> BenchResult<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
 /// Connects as soon as something listens there.
-pub fn connect(address: SocketAddr) -> Outcome<TcpStream> {
+pub fn connect(address: SocketAddr) -> BenchResult<TcpStream> {
     eventually("a server to listen", || TcpStream::connect(address).ok())
 }
 
 /// Asks until there is an answer, for at most [`START`].
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Outcome<T> {
+pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> BenchResult<T> {
     let begin = Instant::now();
     loop {
         if let Some(answer) = ask() {
@@ -73,7 +73,7 @@ pub struct Cores {
 
 impl Cores {
     /// Two cores of those that this process may use, if pinning is wanted and there are two.
-    pub fn choose(pin: bool) -> Outcome<Self> {
+    pub fn choose(pin: bool) -> BenchResult<Self> {
         let all = sched_getaffinity(None)?;
         let mut usable = (0..CpuSet::MAX_CPU).filter(|&core| all.is_set(core));
         let apart = usable.next().zip(usable.next()).filter(|_| pin);
@@ -89,11 +89,11 @@ impl Cores {
     }
 
     /// Moves this process to the client's core.
-    pub fn enter_client(self) -> Outcome<()> {
+    pub fn enter_client(self) -> BenchResult<()> {
         self.enter(self.apart.map(|(_, client)| client))
     }
 
-    fn enter(self, core: Option<usize>) -> Outcome<()> {
+    fn enter(self, core: Option<usize>) -> BenchResult<()> {
         let set = core.map_or(self.all, |core| {
             let mut one = CpuSet::new();
             one.set(core);
@@ -121,7 +121,7 @@ pub struct Child {
 impl Child {
     /// Starts a program on the server's core, with a piped standard output. A space ends an argument; one at the end
     /// of `arguments` makes an empty one.
-    pub fn start(cores: Cores, program: &Path, arguments: &str) -> Outcome<Self> {
+    pub fn start(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Self> {
         let mut command = match find("setpriv") {
             Some(setpriv) => {
                 let mut command = Command::new(setpriv);
@@ -151,7 +151,7 @@ impl Child {
     }
 
     /// The next line of the child's standard output.
-    pub fn line(&mut self) -> Outcome<String> {
+    pub fn line(&mut self) -> BenchResult<String> {
         let mut line = String::new();
         if self.stdout.read_line(&mut line)? == 0 {
             return Err("a server ended before it was ready; see its message above".into());
@@ -182,7 +182,7 @@ impl Drop for Child {
 }
 
 /// Processor time that the processes have used so far, user and system, all threads.
-pub fn cpu_time(pids: &[u32]) -> Outcome<Duration> {
+pub fn cpu_time(pids: &[u32]) -> BenchResult<Duration> {
     let per_second = rustix::param::clock_ticks_per_second();
     let mut ticks = 0;
     for pid in pids {
@@ -198,7 +198,7 @@ pub fn cpu_time(pids: &[u32]) -> Outcome<Duration> {
 }
 
 /// Bytes of a process that are in memory.
-pub fn resident(pid: u32) -> Outcome<u64> {
+pub fn resident(pid: u32) -> BenchResult<u64> {
     let pages = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
     let resident = pages.split_whitespace().nth(1);
     let resident = resident.and_then(|pages| pages.parse::<u64>().ok());

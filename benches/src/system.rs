@@ -7,7 +7,7 @@
 
 use std::fmt::Display;
 
-use crate::{Failure, Outcome};
+use crate::{BenchError, BenchResult};
 
 /// A system that is up. Its processes end when it is dropped.
 pub trait System {
@@ -24,7 +24,7 @@ pub trait System {
     ///
     /// # Errors
     /// If the system does not take it.
-    fn connect(&self) -> Outcome<Self::Connection>;
+    fn connect(&self) -> BenchResult<Self::Connection>;
 }
 
 /// The systems that still take part, and the first failure of the others.
@@ -32,7 +32,7 @@ pub struct Turns<S: ?Sized> {
     /// In the order of this round.
     pub systems: Vec<Box<S>>,
     /// Of which system, in which test, and why.
-    pub failure: Option<Failure>,
+    pub failure: Option<BenchError>,
 }
 
 impl<S: System + ?Sized> Turns<S> {
@@ -49,7 +49,7 @@ impl<S: System + ?Sized> Turns<S> {
     pub fn round<T: Copy + Display>(
         &mut self,
         tests: &[T],
-        mut measure: impl FnMut(&S, T) -> Outcome<()>,
+        mut measure: impl FnMut(&S, T) -> BenchResult<()>,
     ) {
         for &test in tests {
             self.systems.retain(|system| {
@@ -84,7 +84,7 @@ mod tests {
             Vec::new()
         }
 
-        fn connect(&self) -> Outcome<()> {
+        fn connect(&self) -> BenchResult<()> {
             Ok(())
         }
     }

@@ -12,13 +12,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use ramkeep_benches::{Outcome, end};
+use ramkeep_benches::{BenchResult, end};
 
 use series::{SERIES, Series};
 
 /// Measures overwriting at 30 to 95 per cent of what fits in memory.
 #[derive(Debug, clap::Parser)]
-struct Args {
+struct UtilizationArgs {
     /// Memory of the master
     #[arg(long, default_value = "128MiB")]
     memory: String,
@@ -40,10 +40,10 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    end("utilization", measure(&Args::parse()))
+    end("utilization", measure(&UtilizationArgs::parse()))
 }
 
-fn measure(args: &Args) -> Outcome<()> {
+fn measure(args: &UtilizationArgs) -> BenchResult<()> {
     if !args.reads {
         let mut measured = Vec::new();
         println!(

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use plotters::prelude::*;
-use ramkeep_benches::Outcome;
+use ramkeep_benches::BenchResult;
 
 use crate::series::Point;
 
 const SIZE: (u32, u32) = (800, 480);
 
 /// A line for each series: overwrites a second, as part of those at half live, over utilization.
-pub(crate) fn draw(file: &Path, measured: &[(String, Vec<Point>)]) -> Outcome<()> {
+pub(crate) fn draw(file: &Path, measured: &[(String, Vec<Point>)]) -> BenchResult<()> {
     let points = measured.iter().flat_map(|(_, points)| points);
     let most = points.map(|one| one.ratio).fold(1.2, f64::max) + 0.1;
     let root = SVGBackend::new(file, SIZE).into_drawing_area();

@@ -1,8 +1,8 @@
 //! How long reads take while the cleaner is at work, and while it is not.
 
-use ramkeep_benches::{Outcome, median};
+use ramkeep_benches::{BenchResult, median};
 
-use crate::Args;
+use crate::UtilizationArgs;
 use crate::series::Own;
 
 /// Operations a second, half of them reads: far from saturated.
@@ -14,7 +14,7 @@ const PLENTY: &str = "2GiB";
 /// The two are measured in turns so often.
 const TURNS: usize = 5;
 
-pub(crate) fn report(args: &Args) -> Outcome<()> {
+pub(crate) fn report(args: &UtilizationArgs) -> BenchResult<()> {
     let small = Own::start(2, &args.memory)?;
     let large = Own::start(2, PLENTY)?;
     let flags = |keys: u64| {

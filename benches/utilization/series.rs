@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use ramkeep_benches::cluster::Cluster;
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{Outcome, median};
+use ramkeep_benches::{BenchResult, median};
 use serde_json::Value;
 
-use crate::Args;
+use crate::UtilizationArgs;
 
 /// Per cent of what fits.
 const FILLED: [u64; 7] = [30, 50, 60, 70, 80, 90, 95];
@@ -78,8 +78,8 @@ impl fmt::Display for Point {
 
 impl Series {
     /// All utilizations, each in every round.
-    pub(crate) fn measure(self, args: &Args) -> Outcome<Vec<Point>> {
-        let rounds: Outcome<Vec<_>> = (0..args.rounds).map(|_| self.round(args)).collect();
+    pub(crate) fn measure(self, args: &UtilizationArgs) -> BenchResult<Vec<Point>> {
+        let rounds: BenchResult<Vec<_>> = (0..args.rounds).map(|_| self.round(args)).collect();
         let rounds = rounds?;
         let middle = |at: usize, figure: fn(&Point) -> f64| {
             median(rounds.iter().map(|round| figure(&round[at])))
@@ -94,7 +94,7 @@ impl Series {
         Ok(points.collect())
     }
 
-    fn round(self, args: &Args) -> Outcome<Vec<Point>> {
+    fn round(self, args: &UtilizationArgs) -> BenchResult<Vec<Point>> {
         let own = Own::start(self.replicas, &args.memory)?;
         let load = |keys, more: &str| {
             let Self {
@@ -133,15 +133,15 @@ impl Series {
 }
 
 /// A cluster with one master.
-pub(crate) struct Own(Cluster);
+pub(crate) struct Own(BenchCluster);
 
 /// What `ramkeep bench` measured.
-pub(crate) struct Measured {
+pub(crate) struct BenchFigures {
     each_second: f64,
     latencies: Value,
 }
 
-impl Measured {
+impl BenchFigures {
     /// Microseconds.
     pub(crate) fn p99(&self, of: &str) -> f64 {
         self.latencies[of]["p99"].as_f64().unwrap_or(f64::NAN)
@@ -149,27 +149,27 @@ impl Measured {
 }
 
 impl Own {
-    pub(crate) fn start(replicas: u8, memory: &str) -> Outcome<Self> {
+    pub(crate) fn start(replicas: u8, memory: &str) -> BenchResult<Self> {
         let flags = format!(
             "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {memory}"
         );
-        Ok(Self(Cluster::start(Cores::choose(false)?, &flags)?))
+        Ok(Self(BenchCluster::start(Cores::choose(false)?, &flags)?))
     }
 
     /// Runs `ramkeep bench` with four clients; no operation may fail.
-    pub(crate) fn bench(&self, flags: &str) -> Outcome<Measured> {
+    pub(crate) fn bench(&self, flags: &str) -> BenchResult<BenchFigures> {
         let measured = self.0.run(&format!("bench --clients 4 {flags}"))?;
         if measured["errors"] != 0 {
             return Err(format!("{flags}: {}", measured["error_kinds"]).into());
         }
-        Ok(Measured {
+        Ok(BenchFigures {
             each_second: measured["throughput_per_s"].as_f64().unwrap_or(f64::NAN),
             latencies: measured["latency_us"].clone(),
         })
     }
 
     /// Of those that are there now, so many fit.
-    pub(crate) fn objects_that_fit(&self) -> Outcome<u64> {
+    pub(crate) fn objects_that_fit(&self) -> BenchResult<u64> {
         let status = self.0.run("status")?;
         let memory = &status["servers"][0]["memory"];
         let figure = |name: &str| memory[name].as_u64().unwrap_or(0);

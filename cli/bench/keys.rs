@@ -49,7 +49,7 @@ pub(super) enum Distribution {
 
 /// Chooses keys among `0..items`.
 #[derive(Clone, Debug)]
-pub(super) struct Keys {
+pub(super) struct KeyChooser {
     distribution: Distribution,
     items: u64,
     zeta: f64,
@@ -58,7 +58,7 @@ pub(super) struct Keys {
     half_power: f64,
 }
 
-impl Keys {
+impl KeyChooser {
     /// Over `items` keys. Takes time in proportion to `items` for all but uniform.
     pub(super) fn new(distribution: Distribution, items: u64) -> Self {
         let items = items.max(1);
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     fn counts(distribution: Distribution) -> Vec<u32> {
-        let (keys, mut random) = (Keys::new(distribution, 1000), Random::new(1));
+        let (keys, mut random) = (KeyChooser::new(distribution, 1000), Random::new(1));
         let mut counts = vec![0; 1000];
         for _ in 0..100_000 {
             counts[keys.choose(&mut random, 999) as usize] += 1;

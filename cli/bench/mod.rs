@@ -14,13 +14,13 @@ use ramkeep_client::Client;
 use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::Plan;
+use crate::cluster::plan::ClusterPlan;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::process::StopSignals;
 use crate::units::{self, Size};
-use workload::Workload;
+use workload::OperationMix;
 
 /// The table that is used unless another is named.
 const TABLE: &str = "bench";
@@ -33,7 +33,7 @@ const TABLE: &str = "bench";
 pub(crate) struct BenchArgs {
     /// a, b, c, d, e, f, read, write, write-hot or mixed
     #[arg(long, default_value = "a")]
-    workload: Workload,
+    workload: OperationMix,
     /// Keys in the table, put there first
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
@@ -117,11 +117,11 @@ impl BenchArgs {
                 self.servers, self.backups, self.replicas
             );
         }
-        Cluster::start(Plan::new(&args, global, &[])?, |_| {}).await
+        Cluster::start(ClusterPlan::new(&args, global, &[])?, |_| {}).await
     }
 
-    fn plan(&self) -> run::Plan {
-        run::Plan {
+    fn plan(&self) -> run::BenchPlan {
+        run::BenchPlan {
             workload: self.workload,
             keys: self.keys,
             value_size: self.value_size,
@@ -155,7 +155,7 @@ impl BenchArgs {
         let end = tokio::time::sleep(plan.duration);
         let (measured, elapsed) = run::run(clients, &self.table, plan, end).await?;
         let name = self.workload.name;
-        let output = Output::new(global.json);
+        let output = Printer::new(global.json);
         output.line(measured.text(name, elapsed), &measured.json(name, elapsed))?;
         if let Some(cluster) = cluster {
             cluster.stop().await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use super::workload::Action;
+use super::workload::BenchOp;
 
 /// Longest latency that is told apart, microseconds.
 const LONGEST_US: u64 = 600_000_000;
@@ -22,7 +22,7 @@ pub(crate) struct Measured {
 
 impl Measured {
     /// Notes an operation that succeeded.
-    pub(super) fn done(&mut self, action: Action, latency: Duration) {
+    pub(super) fn done(&mut self, action: BenchOp, latency: Duration) {
         self.operations += 1;
         let histogram = self.histograms.entry(action.label()).or_insert_with(|| {
             Histogram::new_with_bounds(1, LONGEST_US * 1000, 3).expect("constant bounds fit")
@@ -132,7 +132,7 @@ mod tests {
         let mut all = Measured::default();
         for latency in [10, 20, 30] {
             let mut one = Measured::default();
-            one.done(Action::Read, Duration::from_micros(latency));
+            one.done(BenchOp::Read, Duration::from_micros(latency));
             one.failed(&"no answer in time");
             all.merge(one);
         }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use ramkeep_client::{Client, Error, Table};
 use tokio::task::JoinSet;
 
-use super::keys::{Keys, Random, key_text};
+use super::keys::{KeyChooser, Random, key_text};
 use super::report::Measured;
-use super::workload::{Action, Workload};
+use super::workload::{BenchOp, OperationMix};
 
 /// Keys in one batch while the table is filled.
 const FILL_BATCH: u64 = 500;
@@ -24,8 +24,8 @@ const COARSE: Duration = Duration::from_millis(2);
 
 /// What to run.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
-    pub(crate) workload: Workload,
+pub(crate) struct BenchPlan {
+    pub(crate) workload: OperationMix,
     pub(crate) keys: u64,
     pub(crate) value_size: usize,
     pub(crate) depth: usize,
@@ -36,9 +36,9 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
 }
 
-struct Shared {
-    plan: Plan,
-    keys: Keys,
+struct BenchState {
+    plan: BenchPlan,
+    keys: KeyChooser,
     /// Keys that exist: inserts add to it.
     newest: AtomicU64,
     /// Number of the next intended operation, in an open loop.
@@ -50,7 +50,7 @@ struct Shared {
 /// Puts every key into the table.
 pub(crate) async fn fill(
     table: &Table,
-    plan: &Plan,
+    plan: &BenchPlan,
     mut progress: impl FnMut(u64),
 ) -> Result<(), Error> {
     let value = vec![b'v'; plan.value_size];
@@ -75,11 +75,11 @@ pub(crate) async fn fill(
 pub(crate) async fn run(
     clients: Vec<Client>,
     table: &str,
-    plan: Plan,
+    plan: BenchPlan,
     end: impl Future<Output = ()>,
 ) -> Result<(Measured, Duration), Error> {
-    let shared = Arc::new(Shared {
-        keys: Keys::new(plan.workload.distribution, plan.keys),
+    let shared = Arc::new(BenchState {
+        keys: KeyChooser::new(plan.workload.distribution, plan.keys),
         newest: AtomicU64::new(plan.keys.saturating_sub(1)),
         ticket: AtomicU64::new(0),
         stop: AtomicBool::new(false),
@@ -104,7 +104,7 @@ pub(crate) async fn run(
     Ok((all, elapsed))
 }
 
-async fn work(shared: Arc<Shared>, table: Table, seed: u64) -> Measured {
+async fn work(shared: Arc<BenchState>, table: Table, seed: u64) -> Measured {
     let mut random = Random::new(seed);
     let mut value = vec![b'v'; shared.plan.value_size];
     let mut measured = Measured::default();
@@ -133,7 +133,7 @@ async fn scan(table: &Table, key: &[u8], count: u64) -> Result<(), Error> {
     Ok(())
 }
 
-impl Shared {
+impl BenchState {
     /// When the next operation is meant to start; `None`: after the end of the run.
     async fn next_start(&self) -> Option<Instant> {
         let Some(rate) = self.plan.rate else {
@@ -161,7 +161,7 @@ impl Shared {
     async fn act(
         &self,
         table: &Table,
-        action: Action,
+        action: BenchOp,
         random: &mut Random,
         value: &mut [u8],
     ) -> Result<(), Error> {
@@ -172,14 +172,14 @@ impl Shared {
             *stamp = random.next_u64().to_le_bytes();
         }
         match action {
-            Action::Read => self.read(table, number, &key).await,
-            Action::Update => table.write(&key, value).await.map(drop),
-            Action::Insert => {
+            BenchOp::Read => self.read(table, number, &key).await,
+            BenchOp::Update => table.write(&key, value).await.map(drop),
+            BenchOp::Insert => {
                 let key = key_text(self.newest.fetch_add(1, Ordering::Relaxed) + 1);
                 table.write(&key, value).await.map(drop)
             }
-            Action::Scan => scan(table, &key, 1 + random.below(MAX_SCAN)).await,
-            Action::ReadModifyWrite => {
+            BenchOp::Scan => scan(table, &key, 1 + random.below(MAX_SCAN)).await,
+            BenchOp::ReadModifyWrite => {
                 self.read(table, number, &key).await?;
                 table.write(&key, value).await.map(drop)
             }

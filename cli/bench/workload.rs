@@ -6,7 +6,7 @@ use super::keys::{Distribution, Random};
 
 /// What one operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Action {
+pub(super) enum BenchOp {
     /// Read a key.
     Read,
     /// Write a key that exists.
@@ -19,7 +19,7 @@ pub(super) enum Action {
     ReadModifyWrite,
 }
 
-impl Action {
+impl BenchOp {
     /// Under which name its latency is reported.
     pub(super) fn label(self) -> &'static str {
         match self {
@@ -33,29 +33,29 @@ impl Action {
 
 /// A named mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Workload {
+pub(crate) struct OperationMix {
     /// Its name on the command line.
     pub(super) name: &'static str,
     pub(super) distribution: Distribution,
     /// Per cent of each.
-    shares: [(Action, u8); 2],
+    shares: [(BenchOp, u8); 2],
 }
 
 const fn mix(
     name: &'static str,
     distribution: Distribution,
-    first: (Action, u8),
-    second: (Action, u8),
-) -> Workload {
-    Workload {
+    first: (BenchOp, u8),
+    second: (BenchOp, u8),
+) -> OperationMix {
+    OperationMix {
         name,
         distribution,
         shares: [first, second],
     }
 }
 
-const WORKLOADS: [Workload; 10] = {
-    use Action::{Insert, Read, ReadModifyWrite, Scan, Update};
+const WORKLOADS: [OperationMix; 10] = {
+    use BenchOp::{Insert, Read, ReadModifyWrite, Scan, Update};
     use Distribution::{Latest, Uniform, Zipfian};
     [
         mix("a", Zipfian, (Read, 50), (Update, 50)),
@@ -71,9 +71,9 @@ const WORKLOADS: [Workload; 10] = {
     ]
 };
 
-impl Workload {
+impl OperationMix {
     /// The next operation's kind.
-    pub(super) fn next(&self, random: &mut Random) -> Action {
+    pub(super) fn next(&self, random: &mut Random) -> BenchOp {
         let [(first, share), (second, _)] = self.shares;
         if random.below(100) < u64::from(share) {
             first
@@ -83,7 +83,7 @@ impl Workload {
     }
 }
 
-impl FromStr for Workload {
+impl FromStr for OperationMix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -108,12 +108,12 @@ mod tests {
                 100
             );
         }
-        let workload: Workload = "b".parse().expect("a workload of that name");
+        let workload: OperationMix = "b".parse().expect("a workload of that name");
         let mut random = Random::new(3);
         let reads = (0..10_000)
-            .filter(|_| workload.next(&mut random) == Action::Read)
+            .filter(|_| workload.next(&mut random) == BenchOp::Read)
             .count();
         assert!((9_300..9_700).contains(&reads));
-        assert!("g".parse::<Workload>().is_err());
+        assert!("g".parse::<OperationMix>().is_err());
     }
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A process is signalled only while it has not been waited for, so that its pid is still its own.
 //! 2. A process ends when this one ends, however this one ends (the child sees to that itself), and
-//!    when its [`Member`] is dropped.
+//!    when its [`ChildProcess`] is dropped.
 //! 3. A process keeps its arguments, so its directory and its port, from one start to the next.
 
 use std::ffi::OsString;
@@ -17,10 +17,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::Event;
+use super::ClusterEvent;
 use super::plan::Planned;
 use crate::failure::Failure;
-use crate::process::{Announcement, Role};
+use crate::process::{Announcement, ProcessRole};
 
 /// From SIGTERM to SIGKILL.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const SETTINGS: &str = "RAMKEEP_";
 
 /// A process, which may be down.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct ChildProcess {
     planned: Planned,
     process: Child,
     /// What it prints from now on.
@@ -40,7 +40,7 @@ pub(crate) struct Member {
     pub(crate) announcement: Announcement,
 }
 
-impl Member {
+impl ChildProcess {
     /// Starts this very program as planned, and waits until it announces itself.
     pub(super) async fn start(planned: Planned) -> Result<Self, Failure> {
         let mut command = command(&planned.arguments)?;
@@ -90,7 +90,7 @@ impl Member {
 
     /// Whether it runs only a backup.
     pub(crate) fn is_backup(&self) -> bool {
-        self.announcement.role == Role::Backup
+        self.announcement.role == ProcessRole::Backup
     }
 
     /// Whether its end is known.
@@ -100,18 +100,18 @@ impl Member {
 
     /// Waits for its end, or until it announces itself again, as another server. Loses nothing when
     /// dropped half-way.
-    pub(super) async fn next(&mut self) -> Event {
+    pub(super) async fn next(&mut self) -> ClusterEvent {
         let mut talks = true;
         loop {
             tokio::select! {
-                status = self.process.wait() => return Event::Exited {
+                status = self.process.wait() => return ClusterEvent::Exited {
                     process: self.announcement.clone(),
                     status: status.map_or_else(|error| format!("unknown ({error})"), describe),
                 },
                 line = self.lines.next_line(), if talks => match line {
                     Ok(Some(line)) => if let Some(announcement) = Announcement::parse(&line) {
                         self.announcement = announcement.clone();
-                        return Event::Process(announcement);
+                        return ClusterEvent::Process(announcement);
                     },
                     Ok(None) | Err(_) => talks = false,
                 },

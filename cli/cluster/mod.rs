@@ -22,14 +22,14 @@ use tokio::task::JoinSet;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::process::Announcement;
-pub(crate) use member::Member;
-use place::Place;
-use plan::{Plan, Planned};
+pub(crate) use member::ChildProcess;
+use place::ClusterDirectory;
+use plan::{ClusterPlan, Planned};
 use watch::{ASK_EVERY, PATIENCE, state};
 
 /// What happens to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum ClusterEvent {
     /// A process is there.
     Process(Announcement),
     /// All are in service.
@@ -49,9 +49,9 @@ pub(crate) enum Event {
 /// The cluster. Its processes end with it.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(crate) coordinators: Vec<Member>,
+    pub(crate) coordinators: Vec<ChildProcess>,
     /// Servers, then backups.
-    pub(crate) servers: Vec<Member>,
+    pub(crate) servers: Vec<ChildProcess>,
     /// Of the coordinators.
     pub(crate) addresses: Vec<String>,
     /// Ids of the servers that were killed.
@@ -59,14 +59,17 @@ pub(crate) struct Cluster {
     /// With what this process proves itself.
     credentials: CredentialArgs,
     /// Keeps the directories.
-    _place: Place,
+    _place: ClusterDirectory,
 }
 
 impl Cluster {
     /// Starts what is planned, tells of each process, and returns when all are in service.
     ///
     /// Stops what it has started when it fails.
-    pub(crate) async fn start(plan: Plan, tell: impl FnMut(&Event)) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        plan: ClusterPlan,
+        tell: impl FnMut(&ClusterEvent),
+    ) -> Result<Self, Failure> {
         let mut cluster = Self {
             coordinators: Vec::new(),
             servers: Vec::new(),
@@ -88,11 +91,11 @@ impl Cluster {
         &mut self,
         coordinators: Vec<Planned>,
         servers: Vec<Planned>,
-        mut tell: impl FnMut(&Event),
+        mut tell: impl FnMut(&ClusterEvent),
     ) -> Result<(), Failure> {
         for planned in coordinators {
-            let member = Member::start(planned).await?;
-            tell(&Event::Process(member.announcement.clone()));
+            let member = ChildProcess::start(planned).await?;
+            tell(&ClusterEvent::Process(member.announcement.clone()));
             self.addresses.push(member.address());
             self.coordinators.push(member);
         }
@@ -100,8 +103,8 @@ impl Cluster {
             let coordinators = self.addresses.join(",").into();
             let more = ["--coordinators".into(), coordinators];
             planned.arguments.extend(more);
-            let member = Member::start(planned).await?;
-            tell(&Event::Process(member.announcement.clone()));
+            let member = ChildProcess::start(planned).await?;
+            tell(&ClusterEvent::Process(member.announcement.clone()));
             self.servers.push(member);
         }
         self.until_ready().await
@@ -113,7 +116,7 @@ impl Cluster {
         loop {
             let status = self.led().await?.status;
             let is_up =
-                |one: &&Member| state(&status, one.announcement.id) == Some(ServerState::Up);
+                |one: &&ChildProcess| state(&status, one.announcement.id) == Some(ServerState::Up);
             let Some(waiting) = self.servers.iter().find(|one| !is_up(one)) else {
                 return Ok(());
             };
@@ -138,7 +141,7 @@ impl Cluster {
 
     /// The next process that ends by itself or by somebody else's hand, or that has joined anew;
     /// `None` when all have ended.
-    pub(crate) async fn next_event(&mut self) -> Option<Event> {
+    pub(crate) async fn next_event(&mut self) -> Option<ClusterEvent> {
         let members = self.coordinators.iter_mut().chain(&mut self.servers);
         let running = members.filter(|member| !member.is_down());
         let mut events: Vec<_> = running.map(|member| Box::pin(member.next())).collect();
@@ -157,7 +160,7 @@ impl Cluster {
     /// they don't take the servers' end for a crash.
     pub(crate) async fn stop(self) {
         for members in [self.coordinators, self.servers] {
-            let stopping: JoinSet<()> = members.into_iter().map(Member::stop).collect();
+            let stopping: JoinSet<()> = members.into_iter().map(ChildProcess::stop).collect();
             stopping.join_all().await;
         }
     }
@@ -209,7 +212,7 @@ impl Cluster {
     }
 
     /// The coordinator with this number.
-    pub(crate) fn coordinator(&mut self, id: u32) -> Result<&mut Member, Failure> {
+    pub(crate) fn coordinator(&mut self, id: u32) -> Result<&mut ChildProcess, Failure> {
         let mut members = self.coordinators.iter_mut();
         let found = members.find(|member| member.announcement.id == u64::from(id));
         found

@@ -18,13 +18,13 @@ const LOCK: &str = "lock";
 
 /// A directory for the files of a cluster's processes.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ClusterDirectory {
     root: PathBuf,
     /// Held for life when the directory ends with this.
     temporary: Option<File>,
 }
 
-impl Place {
+impl ClusterDirectory {
     /// `data`, which is kept, or else a fresh directory with room for `bytes`, in memory if there
     /// is enough.
     pub(crate) fn open(data: Option<&Path>, bytes: u64) -> Result<Self, Failure> {
@@ -75,7 +75,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ClusterDirectory {
     fn drop(&mut self) {
         if self.temporary.is_some()
             && let Err(error) = fs::remove_dir_all(&self.root)
@@ -132,14 +132,14 @@ mod tests {
 
     #[test]
     fn a_temporary_place_ends_with_its_holder_and_a_given_one_stays() {
-        let place = Place::open(None, 0).unwrap();
+        let place = ClusterDirectory::open(None, 0).unwrap();
         let inside = place.directory("server-1").unwrap();
         assert!(inside.is_dir());
         drop(place);
         assert!(!inside.exists());
 
         let given = tempfile::tempdir().unwrap();
-        let place = Place::open(Some(given.path()), 0).unwrap();
+        let place = ClusterDirectory::open(Some(given.path()), 0).unwrap();
         let inside = place.directory("server-1").unwrap();
         drop(place);
         assert!(inside.is_dir());

@@ -18,12 +18,12 @@ use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 
 use super::args::UpArgs;
 use super::namespace::Namespace;
-use super::place::Place;
+use super::place::ClusterDirectory;
 use crate::args::Global;
 use crate::cert;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
-use crate::process::Role;
+use crate::process::ProcessRole;
 
 /// From the first coordinator's port to where servers' ports begin.
 const SERVER_PORTS_ABOVE: u16 = 10;
@@ -38,7 +38,7 @@ const SPARE_FRAMES: u64 = 32;
 
 /// What to start.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct ClusterPlan {
     /// In the order in which they start; coordinators come first.
     pub(crate) coordinators: Vec<Planned>,
     /// Servers, then backups.
@@ -46,7 +46,7 @@ pub(crate) struct Plan {
     /// With what whoever starts them proves itself.
     pub(crate) credentials: CredentialArgs,
     /// Their directories, which end with it.
-    pub(crate) place: Place,
+    pub(crate) place: ClusterDirectory,
 }
 
 /// One process to start.
@@ -77,14 +77,14 @@ impl Host {
     };
 }
 
-impl Plan {
+impl ClusterPlan {
     /// Checks what was asked for and makes directories. `hosts`: where the processes run, coordinators
     /// first; those without one run on loopback.
     pub(crate) fn new(args: &UpArgs, global: &Global, hosts: &[Host]) -> Result<Self, Failure> {
         check(args)?;
         let coordinator_ports = coordinator_ports(args)?;
         let server_ports = server_ports(args)?;
-        let place = Place::open(args.data.as_deref(), bytes_of_frames(args))?;
+        let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
         let mut hosts = hosts
             .iter()
             .cloned()
@@ -100,8 +100,8 @@ impl Plan {
             .into_iter()
             .map(|at| coordinator((args, global), at, &peers, makes, &place))
             .collect::<Result<_, _>>()?;
-        let masters = (1..=args.servers).map(|n| (Role::Server, n));
-        let backups = (1..=args.backups).map(|n| (Role::Backup, n));
+        let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
+        let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
         let servers = masters
             .chain(backups)
             .zip(hosts.zip(server_ports))
@@ -121,7 +121,7 @@ fn credentials(
     args: &UpArgs,
     role: ramkeep_wire::Role,
     name: &str,
-    place: &Place,
+    place: &ClusterDirectory,
 ) -> Result<CredentialArgs, Failure> {
     /// Days. There are new ones whenever the cluster is started.
     const LIFE: u32 = 3_650;
@@ -299,11 +299,11 @@ fn coordinator(
     (id, host, port): (u32, Host, u16),
     peers: &str,
     makes_cluster: bool,
-    place: &Place,
+    place: &ClusterDirectory,
 ) -> Result<Planned, Failure> {
     let name = format!("coordinator-{id}");
     let directory = place.directory(&name)?;
-    let mut line = Line::new("coordinator", global);
+    let mut line = CommandLine::new("coordinator", global);
     if makes_cluster {
         line.0.push("--new-cluster".into());
     }
@@ -336,14 +336,14 @@ fn coordinator(
 
 fn server(
     (args, global): (&UpArgs, &Global),
-    role: Role,
+    role: ProcessRole,
     number: u32,
     (host, port): (Host, u16),
-    place: &Place,
+    place: &ClusterDirectory,
 ) -> Result<Planned, Failure> {
     let name = format!("{}-{number}", role.name());
     let directory = place.directory(&name)?;
-    let mut line = Line::new("server", global);
+    let mut line = CommandLine::new("server", global);
     line.flag("--listen", listen(&host, port, &directory))
         .flag("--data", &directory)
         .flag("--memory", args.memory.0.to_string())
@@ -357,7 +357,7 @@ fn server(
             &name,
             place,
         )?);
-    if role == Role::Backup {
+    if role == ProcessRole::Backup {
         line.0.push("--no-master".into());
     }
     if args.prefault {
@@ -385,9 +385,9 @@ fn listen(host: &Host, port: u16, data: &Path) -> String {
     }
 }
 
-struct Line(Vec<OsString>);
+struct CommandLine(Vec<OsString>);
 
-impl Line {
+impl CommandLine {
     fn new(command: &str, global: &Global) -> Self {
         let mut line = Self(vec![command.into(), "--json".into()]);
         if global.verbose {
@@ -477,7 +477,7 @@ mod tests {
     #[test]
     fn each_process_gets_a_directory_and_the_ports_are_apart() {
         let args = args("--port 0 --servers 2 --backups 1 --replicas 2 --memory 64MiB");
-        let plan = Plan::new(&args, &Global::default(), &[]).unwrap();
+        let plan = ClusterPlan::new(&args, &Global::default(), &[]).unwrap();
         let directories: std::collections::BTreeSet<_> = plan
             .coordinators
             .iter()

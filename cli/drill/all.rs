@@ -11,7 +11,7 @@ use super::report::{Report, facts, table};
 use super::stage::Round;
 use super::timeline::Timeline;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::units::Size;
 
 /// Flags of `drill all`.
@@ -76,7 +76,7 @@ impl AllArgs {
             };
             for seed in round.seed..round.seed + u64::from(times) {
                 // What each of them tells is not told here.
-                let timeline = Timeline::new(Output::new(true));
+                let timeline = Timeline::new(Printer::new(true));
                 let one = Round {
                     timeline,
                     seed,

@@ -9,12 +9,12 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 
 use super::Common;
 use super::background::{Background, Stop};
-use super::faults::{Fault, Faults};
+use super::faults::{DrillFault, FaultBatch};
 use super::report::{Facts, Report, facts, line};
 use super::stage::{Round, Stage};
 use super::values::{key, sizes};
-use super::workload::{Amount, Data, RECOVERY_DEADLINE, Reach};
-use crate::cluster::Member;
+use super::workload::{Amount, ClusterAccess, DataSet, RECOVERY_DEADLINE};
+use crate::cluster::ChildProcess;
 use crate::failure::Failure;
 use crate::status::frames_bound;
 use crate::units;
@@ -67,7 +67,7 @@ impl ChurnArgs {
         }
         // Others take over what a killed server had: there is room for it as less is loaded.
         let mut setup = self.common.setup(0, 1)?;
-        setup.data = Data {
+        setup.data = DataSet {
             amount: Amount::Room(share),
             sizes: self.value_size.clone(),
             tables: 1,
@@ -91,16 +91,16 @@ impl ChurnArgs {
     }
 
     /// Tells how the cluster is, and has servers die.
-    async fn watch(&self, stage: &mut Stage) -> Result<Seen, Failure> {
-        let (began, mut seen) = (Instant::now(), Seen::default());
+    async fn watch(&self, stage: &mut Stage) -> Result<ChurnFigures, Failure> {
+        let (began, mut seen) = (Instant::now(), ChurnFigures::default());
         let mut kill_at = KILL_EVERY;
         while began.elapsed() < self.time {
             tokio::time::sleep(LOOK.min(self.time.saturating_sub(began.elapsed()))).await;
             if self.kill && began.elapsed() >= kill_at {
                 let at = (seen.killed % stage.cluster.servers.len() as u64) as usize;
-                let faults = Faults {
-                    at_once: vec![Fault::Server(at)],
-                    ..Faults::default()
+                let faults = FaultBatch {
+                    at_once: vec![DrillFault::Server(at)],
+                    ..FaultBatch::default()
                 };
                 stage.suffer(faults).await?;
                 stage.cluster.servers[at].restart().await?;
@@ -109,7 +109,11 @@ impl ChurnArgs {
             }
             let cluster = &stage.cluster;
             seen.look(&cluster.led().await?.status);
-            seen.anonymous = cluster.servers.iter().map(Member::anonymous_memory).sum();
+            seen.anonymous = cluster
+                .servers
+                .iter()
+                .map(ChildProcess::anonymous_memory)
+                .sum();
             if began.elapsed() >= self.time / SETTLES {
                 seen.settled.get_or_insert(seen.anonymous);
             }
@@ -123,7 +127,7 @@ impl ChurnArgs {
 
 /// What the servers that are up said last.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct ChurnFigures {
     used: u64,
     live: u64,
     memory: u64,
@@ -140,7 +144,7 @@ struct Seen {
     cleaned: u64,
 }
 
-impl Seen {
+impl ChurnFigures {
     fn look(&mut self, status: &ClusterStatus) {
         let up = status.servers.iter();
         let up = up.filter(|one| one.entry.state == ServerState::Up);
@@ -180,7 +184,7 @@ impl Seen {
 }
 
 /// Makes tables, fills and drops them. How many.
-async fn drop_tables(reach: Reach, stop: Stop) -> Result<u64, Failure> {
+async fn drop_tables(reach: ClusterAccess, stop: Stop) -> Result<u64, Failure> {
     let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
     let mut dropped = 0;
     while !stop.is_set() {

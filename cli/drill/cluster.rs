@@ -10,7 +10,7 @@ use super::values::Random;
 use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::{Host, Plan};
+use crate::cluster::plan::{ClusterPlan, Host};
 use crate::failure::Failure;
 
 /// Where ports are looked for.
@@ -25,7 +25,7 @@ pub(super) async fn start(
     hosts: &[Host],
 ) -> Result<Cluster, Failure> {
     args.port = free_ports()?;
-    Cluster::start(Plan::new(&args, global, hosts)?, |_| {}).await
+    Cluster::start(ClusterPlan::new(&args, global, hosts)?, |_| {}).await
 }
 
 /// The first of enough ports that are free now.

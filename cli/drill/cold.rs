@@ -8,7 +8,7 @@ use ramkeep_client::{Table, Version};
 
 use super::Common;
 use super::counts::ms;
-use super::faults::{Fault, Faults, Recovery};
+use super::faults::{Aftermath, DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::TABLE;
@@ -49,14 +49,14 @@ impl ColdArgs {
             true => (1, self.kills - 1),
             false => (self.kills, 0),
         };
-        let mut all = Recovery::default();
+        let mut all = Aftermath::default();
         for _ in 0..times {
             let wait = stage.random.next() % LONGEST_BEFORE;
             tokio::time::sleep(Duration::from_millis(wait)).await;
-            let faults = Faults {
-                at_once: vec![Fault::Everything],
-                while_recovering: vec![Fault::Everything; more as usize],
-                ..Faults::default()
+            let faults = FaultBatch {
+                at_once: vec![DrillFault::Everything],
+                while_recovering: vec![DrillFault::Everything; more as usize],
+                ..FaultBatch::default()
             };
             let recovery = stage.suffer(faults).await?;
             all.deaths.extend(recovery.deaths);

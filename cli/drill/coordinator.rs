@@ -20,7 +20,7 @@ const SECONDS_PER_KILL: u64 = 4;
 
 /// Flags of `drill coordinator`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct CoordinatorArgs {
+pub(crate) struct CoordinatorDrillArgs {
     /// How often the leader is killed
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     kills: u64,
@@ -31,7 +31,7 @@ pub(crate) struct CoordinatorArgs {
     common: Common,
 }
 
-impl CoordinatorArgs {
+impl CoordinatorDrillArgs {
     /// The drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);

@@ -8,14 +8,14 @@ use ramkeep_client::{Client, PollMode};
 
 use super::background::{Background, Times, repeat};
 use super::down::Down;
-use super::faults::{Fault, Faults, Recovery};
-use super::fill::Memory;
+use super::faults::{Aftermath, DrillFault, FaultBatch};
+use super::fill::ClusterMemory;
 use super::healing::felt;
 use super::puts::Puts;
 use super::report::{Report, facts};
-use super::stage::{LEAST_MEMORY, Round, Setup, Stage};
+use super::stage::{DrillSetup, LEAST_MEMORY, Round, Stage};
 use super::values::sizes;
-use super::workload::{Amount, Group, RECOVERY_DEADLINE, TABLE};
+use super::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
 use super::{Common, Rounds};
 use crate::failure::Failure;
 use crate::units::Size;
@@ -102,7 +102,7 @@ impl CrashArgs {
         let calm = Instant::now();
         tokio::time::sleep(self.steady).await;
         let victims = self.victims(&mut stage);
-        let before = Memory::of(&stage.cluster.led().await?.status);
+        let before = ClusterMemory::of(&stage.cluster.led().await?.status);
         let fits = before.holds(&victims.iter().map(|(_, id)| *id).collect::<Vec<_>>());
 
         let recovery = self.kill(&mut stage, victims, fits).await?;
@@ -129,14 +129,14 @@ impl CrashArgs {
         }
         let tally = stage.read_back().await?;
         // What failed on tablets that are down for a reason is excused.
-        let is_excused = |group: &Group| {
+        let is_excused = |group: &KeyGroup| {
             !fits && !stage.down.is_empty() && stage.cluster.gone.contains(&group.owner.0)
         };
         let excused = stage.workload.shared.tally(is_excused);
         stage.end(tally.excuse(excused.failed, excused.uncertain))
     }
 
-    fn setup(&self) -> Result<Setup, Failure> {
+    fn setup(&self) -> Result<DrillSetup, Failure> {
         let (servers, kills) = (u64::from(self.common.servers), u64::from(self.kills));
         let left = match self.role {
             Victims::Server => servers - kills,
@@ -196,24 +196,27 @@ impl CrashArgs {
         stage: &mut Stage,
         victims: Vec<(usize, u64)>,
         fits: bool,
-    ) -> Result<Recovery, Failure> {
-        let mut victims: Vec<Fault> = victims.iter().map(|(at, _)| Fault::Server(*at)).collect();
+    ) -> Result<Aftermath, Failure> {
+        let mut victims: Vec<DrillFault> = victims
+            .iter()
+            .map(|(at, _)| DrillFault::Server(*at))
+            .collect();
         let together = if self.at_once { victims.len() } else { 1 };
-        let mut all = Recovery::default();
+        let mut all = Aftermath::default();
         while !victims.is_empty() {
             let wait = stage.random.next() % MOMENTS;
             tokio::time::sleep(Duration::from_millis(wait)).await;
-            let mut faults = Faults {
+            let mut faults = FaultBatch {
                 at_once: victims.drain(..together).collect(),
                 heal: self.heal || self.role == Victims::Backup,
                 may_stay_down: !fits,
-                ..Faults::default()
+                ..FaultBatch::default()
             };
             if self.during_recovery {
                 faults.while_recovering = std::mem::take(&mut victims);
             }
             if self.coordinator && all.deaths.is_empty() {
-                faults.while_recovering.push(Fault::Leader);
+                faults.while_recovering.push(DrillFault::Leader);
             }
             let recovery = stage.suffer(faults).await?;
             all.deaths.extend(recovery.deaths);
@@ -229,7 +232,7 @@ impl CrashArgs {
     async fn look_around(
         &self,
         stage: &mut Stage,
-        before: &Memory,
+        before: &ClusterMemory,
         fits: bool,
     ) -> Result<(), Failure> {
         let puts = Puts::everywhere(&stage.reach).await?;
@@ -246,7 +249,7 @@ impl CrashArgs {
         });
         stage.down = down;
         if self.fill.is_some() {
-            let after = Memory::of(&status);
+            let after = ClusterMemory::of(&status);
             stage.report.add(facts! {
                 fits: fits,
                 fullest_before: before.fullest(),

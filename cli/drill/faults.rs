@@ -14,8 +14,8 @@ use super::healing::{lacking, newest_list};
 use super::picture::Part;
 use super::report::{Facts, facts};
 use super::stage::Stage;
-use super::steps::Steps;
-use super::workload::{Group, Reach, TABLE};
+use super::steps::RecoverySteps;
+use super::workload::{ClusterAccess, KeyGroup, TABLE};
 use crate::cluster::watch::{ASK_EVERY, Led, PATIENCE, state};
 use crate::failure::Failure;
 
@@ -24,7 +24,7 @@ const STUCK_FOR: Duration = Duration::from_secs(5);
 
 /// What a drill does to a cluster.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
+pub(super) enum DrillFault {
     /// Kills the server at this place.
     Server(usize),
     /// Kills the coordinator that leads; it is started again when all is recovered.
@@ -35,11 +35,11 @@ pub(super) enum Fault {
 
 /// Faults that are recovered together.
 #[derive(Default)]
-pub(super) struct Faults {
+pub(super) struct FaultBatch {
     /// One right after the other.
-    pub(super) at_once: Vec<Fault>,
+    pub(super) at_once: Vec<DrillFault>,
     /// Each while tablets are recovered, the last one first.
-    pub(super) while_recovering: Vec<Fault>,
+    pub(super) while_recovering: Vec<DrillFault>,
     /// One of the victims that is started again at once, with frames as they were before.
     pub(super) revival: Option<Revival>,
     /// Wait until every segment has all its copies again.
@@ -53,8 +53,8 @@ pub(super) type Revival = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>)
 
 /// What came of faults.
 #[derive(Debug, Default)]
-pub(super) struct Recovery {
-    pub(super) deaths: Vec<Recovered>,
+pub(super) struct Aftermath {
+    pub(super) deaths: Vec<RecoveredDeath>,
     /// From killing everything until all processes were there again.
     pub(super) restart: Duration,
     /// From when it was over for clients until every segment had all its copies, if that was waited for.
@@ -63,7 +63,7 @@ pub(super) struct Recovery {
 
 /// What came of one death, with times from the kill on.
 #[derive(Debug)]
-pub(super) struct Recovered {
+pub(super) struct RecoveredDeath {
     pub(super) id: u64,
     pub(super) killed: Instant,
     /// Until it was decided crashed.
@@ -79,10 +79,10 @@ pub(super) struct Recovered {
     parts: Vec<Part>,
 }
 
-impl Recovery {
+impl Aftermath {
     /// The longest of what was measured; parts are those of the longest outage.
     pub(super) fn facts(&self) -> Facts {
-        let longest = |of: fn(&Recovered) -> Duration| {
+        let longest = |of: fn(&RecoveredDeath) -> Duration| {
             let longest = self.deaths.iter().map(of).max();
             ms(longest.unwrap_or_default())
         };
@@ -107,18 +107,18 @@ impl Recovery {
     }
 }
 
-struct Death {
+struct WatchedDeath {
     id: u64,
     is_backup: bool,
     killed: Instant,
-    steps: Steps,
+    steps: RecoverySteps,
     /// When keys of it were served again: any of them, and all of them. Nothing if it owned none.
     reads: JoinSet<Result<(Instant, Instant), Failure>>,
 }
 
-struct Watch<'a> {
+struct RecoveryWatch<'a> {
     stage: &'a mut Stage,
-    deaths: Vec<Death>,
+    deaths: Vec<WatchedDeath>,
     /// The last fault.
     since: Instant,
     /// Since when all tablets that are down are said to be so for good.
@@ -128,13 +128,13 @@ struct Watch<'a> {
 
 impl Stage {
     /// Does the damage, and watches until all tablets are served again, and the workload goes on.
-    pub(super) async fn suffer(&mut self, faults: Faults) -> Result<Recovery, Failure> {
+    pub(super) async fn suffer(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
         if !self.down.is_empty() {
             return Err(Failure::new("tablets are down since an earlier fault"));
         }
         let known = newest_list(&self.cluster.led().await?.status);
         self.timeline.begin_picture();
-        let mut watch = Watch {
+        let mut watch = RecoveryWatch {
             stage: self,
             deaths: Vec::new(),
             since: Instant::now(),
@@ -169,10 +169,10 @@ impl Stage {
         let over = deaths.iter().map(|one| one.killed + one.unavailable);
         let over = over.max().unwrap_or(served).max(served);
         let gone = &self.cluster.gone;
-        let is_whole = |group: &Group| down.is_empty() || !gone.contains(&group.owner.0);
+        let is_whole = |group: &KeyGroup| down.is_empty() || !gone.contains(&group.owner.0);
         self.workload.goes_on(is_whole).await?;
         self.down = down;
-        Ok(Recovery {
+        Ok(Aftermath {
             deaths,
             restart,
             healing: healed.map(|healed| (over, healed.max(over))),
@@ -180,25 +180,25 @@ impl Stage {
     }
 }
 
-impl Watch<'_> {
-    async fn strike(&mut self, fault: Fault) -> Result<(), Failure> {
+impl RecoveryWatch<'_> {
+    async fn strike(&mut self, fault: DrillFault) -> Result<(), Failure> {
         let timeline = self.stage.timeline;
         let shared = self.stage.workload.shared.clone();
         self.since = Instant::now();
         match fault {
-            Fault::Server(at) => {
+            DrillFault::Server(at) => {
                 let is_backup = self.stage.cluster.servers[at].is_backup();
                 let id = self.stage.cluster.kill_server(at).await?;
                 timeline.note(self.since, format_args!("server {id} killed"));
                 self.mourn(id, is_backup, shared.of(id));
             }
-            Fault::Leader => {
+            DrillFault::Leader => {
                 let leader = self.stage.cluster.led().await?.status.leader;
                 self.since = Instant::now();
                 self.stage.cluster.coordinator(leader.0)?.kill().await?;
                 timeline.note(self.since, format_args!("leader {leader} killed"));
             }
-            Fault::Everything => {
+            DrillFault::Everything => {
                 let cluster = &mut self.stage.cluster;
                 let old = cluster.servers.iter().map(|one| one.announcement.id);
                 let old: Vec<u64> = old.collect();
@@ -216,16 +216,16 @@ impl Watch<'_> {
     }
 
     /// Watches from now on when a dead server's keys are served again.
-    fn mourn(&mut self, id: u64, is_backup: bool, keys: Option<&Group>) {
+    fn mourn(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
         let mut reads = JoinSet::new();
         if let Some(group) = keys {
             reads.spawn(read_again(self.stage.reach.clone(), group.probes.clone()));
         }
-        self.deaths.push(Death {
+        self.deaths.push(WatchedDeath {
             id,
             is_backup,
             killed: self.since,
-            steps: Steps::default(),
+            steps: RecoverySteps::default(),
             reads,
         });
     }
@@ -244,7 +244,7 @@ impl Watch<'_> {
     /// Until every tablet is served, or no more is waited for. When that was, and what is down then.
     async fn until_served(
         &mut self,
-        mut next: Vec<Fault>,
+        mut next: Vec<DrillFault>,
         may_stay_down: bool,
     ) -> Result<(Instant, Down), Failure> {
         loop {
@@ -339,17 +339,17 @@ impl Watch<'_> {
 }
 
 /// Whether a recovery is so far that this fault comes in the middle of it.
-fn is_disturbed_by(status: &ClusterStatus, fault: Fault) -> bool {
+fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
     let mut tablets = status.tables.iter().flat_map(|table| &table.tablets);
     match fault {
-        Fault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
-        Fault::Server(_) | Fault::Leader => !status.recoveries.is_empty(),
+        DrillFault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
+        DrillFault::Server(_) | DrillFault::Leader => !status.recoveries.is_empty(),
     }
 }
 
-impl Death {
+impl WatchedDeath {
     /// What came of it. `served`: when all tablets were, or when no more was waited for.
-    async fn end(mut self, served: Instant, is_whole: bool) -> Result<Recovered, Failure> {
+    async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredDeath, Failure> {
         self.steps.close(served);
         let committed = self.steps.committed().unwrap_or(served);
         let (first, last) = match is_whole {
@@ -361,7 +361,7 @@ impl Death {
         };
         let last = last.max(served);
         let after = |at: Instant| at.duration_since(self.killed);
-        Ok(Recovered {
+        Ok(RecoveredDeath {
             id: self.id,
             killed: self.killed,
             detect: self.steps.detected().map_or(Duration::ZERO, after),
@@ -374,13 +374,13 @@ impl Death {
     }
 
     /// The same of a process that served nothing: what is recovered are copies.
-    fn end_of_backup(self, detected: Instant, healed: Instant) -> Recovered {
+    fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredDeath {
         let part = |name: &str, from, to| Part {
             name: name.to_owned(),
             from,
             to,
         };
-        Recovered {
+        RecoveredDeath {
             id: self.id,
             killed: self.killed,
             detect: detected.duration_since(self.killed),
@@ -397,7 +397,10 @@ impl Death {
 }
 
 /// Reads keys of a dead server until each is served again. When the first was, and the last.
-async fn read_again(reach: Reach, probes: Vec<String>) -> Result<(Instant, Instant), Failure> {
+async fn read_again(
+    reach: ClusterAccess,
+    probes: Vec<String>,
+) -> Result<(Instant, Instant), Failure> {
     let client = reach.connect().await?.with_deadline(PATIENCE);
     let table = client.table(TABLE).await?;
     let mut reads = JoinSet::new();

@@ -9,9 +9,9 @@ const MARGIN_PERCENT: u64 = 5;
 
 /// Of the masters that are up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Memory(Vec<(u64, MasterStats)>);
+pub(super) struct ClusterMemory(Vec<(u64, MasterStats)>);
 
-impl Memory {
+impl ClusterMemory {
     /// As the servers reported it last.
     pub(super) fn of(status: &ClusterStatus) -> Self {
         let living = status.servers.iter();
@@ -75,7 +75,7 @@ fn share(part: u64, whole: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn memory(used_mib: u64) -> Memory {
+    fn memory(used_mib: u64) -> ClusterMemory {
         let one = |id| {
             let stats = MasterStats {
                 memory: 128 << 20,
@@ -86,7 +86,7 @@ mod tests {
             };
             (id, stats)
         };
-        Memory((1..=4).map(one).collect())
+        ClusterMemory((1..=4).map(one).collect())
     }
 
     #[test]

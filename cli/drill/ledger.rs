@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_client::TableId;
-use ramkeep_wire::coordinator::Table;
+use ramkeep_wire::coordinator::MappedTable;
 
 use super::report::{Report, facts};
 
@@ -145,7 +145,7 @@ impl Ledger {
 
     /// Compares with the tables that are there in the end, and with the ids given out between the
     /// table `first`, made before all others, and `last`, made after them.
-    pub(super) fn close(&mut self, tables: &[Table], first: TableId, last: TableId) {
+    pub(super) fn close(&mut self, tables: &[MappedTable], first: TableId, last: TableId) {
         let there: BTreeMap<&str, TableId> = (tables.iter())
             .filter(|table| table.name.starts_with(PREFIX))
             .map(|table| (table.name.as_str(), table.table))
@@ -186,8 +186,8 @@ mod tests {
         format!("{PREFIX}{of}")
     }
 
-    fn table(of: &str, id: u32) -> Table {
-        Table {
+    fn table(of: &str, id: u32) -> MappedTable {
+        MappedTable {
             table: TableId(id),
             name: name(of),
             tablets: Vec::new(),
@@ -204,7 +204,7 @@ mod tests {
         ledger
     }
 
-    fn closed(tables: &[Table], last: u32) -> (u64, u64) {
+    fn closed(tables: &[MappedTable], last: u32) -> (u64, u64) {
         let mut ledger = ledger();
         ledger.close(tables, TableId(1), TableId(last));
         (ledger.twice, ledger.lost)

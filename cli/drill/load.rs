@@ -10,13 +10,13 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
 
 use super::Common;
 use super::background::Background;
-use super::faults::{Fault, Faults};
+use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
-use super::workload::{RECOVERY_DEADLINE, Reach};
+use super::workload::{ClusterAccess, RECOVERY_DEADLINE};
 use crate::bench::report::Measured;
-use crate::bench::run::{self, Plan};
-use crate::bench::workload::Workload;
+use crate::bench::run::{self, BenchPlan};
+use crate::bench::workload::OperationMix;
 use crate::failure::Failure;
 use crate::units;
 
@@ -39,7 +39,7 @@ const REPORTS: u32 = 10;
 
 /// Flags of `drill load`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct LoadArgs {
+pub(crate) struct LoadDrillArgs {
     /// For how long
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = units::duration)]
     time: Duration,
@@ -56,7 +56,7 @@ pub(crate) struct LoadArgs {
     common: Common,
 }
 
-impl LoadArgs {
+impl LoadDrillArgs {
     /// The drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.time.as_secs() + SECONDS_AROUND;
@@ -73,9 +73,9 @@ impl LoadArgs {
         stage.workload.goes_on(|_| true).await?;
         if self.kill {
             let last = stage.cluster.servers.len() - 1;
-            let faults = Faults {
-                at_once: vec![Fault::Server(last)],
-                ..Faults::default()
+            let faults = FaultBatch {
+                at_once: vec![DrillFault::Server(last)],
+                ..FaultBatch::default()
             };
             let recovery = stage.suffer(faults).await?;
             stage.report.add(recovery.facts());
@@ -98,10 +98,13 @@ impl LoadArgs {
     }
 
     /// Clients that read as fast as they can, and write a little.
-    async fn start_clients(&self, reach: &Reach) -> Result<Vec<Background<Measured>>, Failure> {
-        let [read, write] = ["read", "write"].map(str::parse::<Workload>);
+    async fn start_clients(
+        &self,
+        reach: &ClusterAccess,
+    ) -> Result<Vec<Background<Measured>>, Failure> {
+        let [read, write] = ["read", "write"].map(str::parse::<OperationMix>);
         let (read, write) = (read.map_err(Failure::new)?, write.map_err(Failure::new)?);
-        let plan = |number: u16| Plan {
+        let plan = |number: u16| BenchPlan {
             workload: read,
             keys: KEYS,
             value_size: VALUE,
@@ -114,7 +117,7 @@ impl LoadArgs {
         run::fill(&table, &plan(0), |_| {}).await?;
         let clients = (0..self.clients).map(|number| {
             let (reach, reads) = (reach.clone(), plan(number));
-            let writes = Plan {
+            let writes = BenchPlan {
                 workload: write,
                 depth: 1,
                 rate: Some(WRITES_PER_SECOND as f64 / f64::from(self.clients)),
@@ -135,9 +138,9 @@ impl LoadArgs {
     }
 
     /// Lets the load run, and keeps an eye on the leader.
-    async fn watch(&self, stage: &Stage) -> Result<Seen, Failure> {
+    async fn watch(&self, stage: &Stage) -> Result<DetectorFigures, Failure> {
         let (began, mut told) = (Instant::now(), 0);
-        let mut seen = Seen::default();
+        let mut seen = DetectorFigures::default();
         while began.elapsed() < self.time {
             tokio::time::sleep(LOOK.min(self.time.saturating_sub(began.elapsed()))).await;
             let led = stage.cluster.led().await?;
@@ -155,7 +158,7 @@ impl LoadArgs {
 
 /// What was seen of the detector.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct DetectorFigures {
     ballot: Option<Ballot>,
     leader_changes: u64,
     declared_dead: u64,
@@ -164,7 +167,7 @@ struct Seen {
     now: SuspicionCounts,
 }
 
-impl Seen {
+impl DetectorFigures {
     fn look(&mut self, ballot: Ballot, status: &ClusterStatus) {
         let suspected = status.servers.iter().map(|server| server.suspected);
         let suspected = suspected.fold(SuspicionCounts::default(), SuspicionCounts::and);
@@ -265,7 +268,7 @@ mod tests {
             reports,
             ..SuspicionCounts::default()
         };
-        let mut seen = Seen::default();
+        let mut seen = DetectorFigures::default();
         seen.count(ballot(1), counted(3));
         seen.count(ballot(1), counted(5));
         assert_eq!((seen.leader_changes, seen.suspected().reports), (0, 5));

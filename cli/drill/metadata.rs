@@ -55,7 +55,7 @@ impl Metadata {
         let background = Background::start(move |stop| async move {
             let mut tasks = JoinSet::new();
             for number in 0..TASKS {
-                let task = Task::new(&addresses, count.clone()).await?;
+                let task = MetadataTask::new(&addresses, count.clone()).await?;
                 tasks.spawn(task.run(format!("{PREFIX}{number}"), stop.clone()));
             }
             let mut all = Ledger::default();
@@ -97,7 +97,7 @@ impl Metadata {
 }
 
 /// Who issues commands, on names that nobody else uses.
-struct Task {
+struct MetadataTask {
     addresses: Vec<String>,
     client: Client,
     own: OwnWords,
@@ -105,7 +105,7 @@ struct Task {
     answered: Arc<AtomicU64>,
 }
 
-impl Task {
+impl MetadataTask {
     async fn new(addresses: &[String], answered: Arc<AtomicU64>) -> Result<Self, Failure> {
         Ok(Self {
             addresses: addresses.to_vec(),

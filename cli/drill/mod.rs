@@ -51,7 +51,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::Global;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::process::StopSignals;
 use crate::runtime;
 use crate::units::Size;
@@ -70,7 +70,7 @@ pub(crate) enum DrillArgs {
     /// Kill everything at once, and see it all come back from frames and journals
     Cold(cold::ColdArgs),
     /// Kill the leading coordinator, again and again, while tables are made and dropped
-    Coordinator(coordinator::CoordinatorArgs),
+    Coordinator(coordinator::CoordinatorDrillArgs),
     /// Stop a server beyond its lease, and wake it when it is fenced
     Pause(pause::PauseArgs),
     /// Have no coordinator for a long time while clients read and write
@@ -78,7 +78,7 @@ pub(crate) enum DrillArgs {
     /// Empty a coordinator's disk and see it come back
     Rejoin(rejoin::RejoinArgs),
     /// Keep every core busy for long, and see nobody taken for dead
-    Load(load::LoadArgs),
+    Load(load::LoadDrillArgs),
     /// Overwrite, remove and drop while memory is nearly full, and see it last
     Churn(churn::ChurnArgs),
     /// Hold very many clients, and see a server join and another recovered
@@ -146,7 +146,7 @@ pub(crate) fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
 
 impl DrillArgs {
     async fn run(&self, global: &Global) -> Result<(), Failure> {
-        let output = Output::new(global.json);
+        let output = Printer::new(global.json);
         // A seed that a person can type.
         let random = Random::new()?.next() >> 32;
         let mut round = Round {

@@ -14,7 +14,7 @@ use super::down::Down;
 use super::healing::newest_list;
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
-use super::workload::Group;
+use super::workload::KeyGroup;
 use super::zombie::OldMap;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
@@ -47,7 +47,7 @@ impl PauseArgs {
         let mut stage = Stage::begin("pause", round, &self.common, setup).await?;
         let timeline = stage.timeline;
         let victim = ServerId(stage.cluster.servers[0].announcement.id);
-        let elsewhere = |group: &Group| group.owner != victim;
+        let elsewhere = |group: &KeyGroup| group.owner != victim;
         let mut old = old_map(&stage, victim).await?;
 
         let known = newest_list(&stage.cluster.led().await?.status);

@@ -7,7 +7,7 @@ use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
 use tokio::task::{JoinError, JoinSet};
 
-use super::workload::Reach;
+use super::workload::ClusterAccess;
 use crate::failure::Failure;
 
 /// Writes to each tablet.
@@ -32,7 +32,7 @@ type Put = Result<Result<Version, Error>, JoinError>;
 
 impl Puts {
     /// Writes to each tablet of every table.
-    pub(super) async fn everywhere(reach: &Reach) -> Result<Self, Failure> {
+    pub(super) async fn everywhere(reach: &ClusterAccess) -> Result<Self, Failure> {
         let client = reach.connect().await?.with_deadline(DEADLINE);
         let status = client.status().await?;
         let hasher = client.key_hasher();

@@ -20,7 +20,7 @@ pub(super) fn removes(sequence: u64) -> bool {
 /// An object with one writer, or a counter with one incrementer, whose sequence number is its sum.
 /// Sequence 0: it was never written.
 #[derive(Debug, Default)]
-pub(super) struct Record {
+pub(super) struct TrackedObject {
     attempted: AtomicU64,
     acknowledged: AtomicU64,
     seen: AtomicU64,
@@ -28,7 +28,7 @@ pub(super) struct Record {
 
 /// What a read returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ReadValue {
     /// The value that the write of this sequence number left.
     Written(u64),
     /// No object.
@@ -41,7 +41,7 @@ pub(super) enum Found {
 
 /// What a read shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ReadVerdict {
     /// What it may.
     Fine,
     /// Something older than was acknowledged or seen before it began.
@@ -50,7 +50,7 @@ pub(super) enum Verdict {
     Wrong,
 }
 
-impl Record {
+impl TrackedObject {
     /// The sequence number of the write that begins now.
     pub(super) fn begin(&self) -> u64 {
         self.attempted.fetch_add(1, SeqCst) + 1
@@ -77,21 +77,21 @@ impl Record {
     }
 
     /// Judges a read that began when the floor was `floor`.
-    pub(super) fn judge(&self, floor: u64, found: Found) -> Verdict {
+    pub(super) fn judge(&self, floor: u64, found: ReadValue) -> ReadVerdict {
         let sequence = match found {
-            Found::Written(sequence) if removes(sequence) => return Verdict::Wrong,
-            Found::Written(sequence) | Found::Sum(sequence) => sequence,
-            Found::Absent => self.removal(floor),
-            Found::Foreign => return Verdict::Wrong,
+            ReadValue::Written(sequence) if removes(sequence) => return ReadVerdict::Wrong,
+            ReadValue::Written(sequence) | ReadValue::Sum(sequence) => sequence,
+            ReadValue::Absent => self.removal(floor),
+            ReadValue::Foreign => return ReadVerdict::Wrong,
         };
         if sequence > self.attempted() {
-            return Verdict::Wrong;
+            return ReadVerdict::Wrong;
         }
         self.seen.fetch_max(sequence, SeqCst);
         if sequence < floor {
-            Verdict::Stale
+            ReadVerdict::Stale
         } else {
-            Verdict::Fine
+            ReadVerdict::Fine
         }
     }
 
@@ -109,10 +109,10 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Found::{Absent, Foreign, Sum, Written};
+    use ReadValue::{Absent, Foreign, Sum, Written};
 
-    fn written(times: u64) -> Record {
-        let record = Record::default();
+    fn written(times: u64) -> TrackedObject {
+        let record = TrackedObject::default();
         (0..times).for_each(|_| record.acknowledge(record.begin()));
         record
     }
@@ -122,36 +122,40 @@ mod tests {
         let record = written(1);
         let floor = record.floor();
         assert_eq!((floor, record.begin()), (1, 2));
-        assert_eq!(record.judge(floor, Written(1)), Verdict::Fine);
+        assert_eq!(record.judge(floor, Written(1)), ReadVerdict::Fine);
         assert_eq!(
             record.judge(floor, Written(2)),
-            Verdict::Fine,
+            ReadVerdict::Fine,
             "it may have run"
         );
-        assert_eq!(record.judge(floor, Written(3)), Verdict::Wrong);
-        assert_eq!(record.judge(floor, Absent), Verdict::Stale);
-        assert_eq!(record.judge(floor, Foreign), Verdict::Wrong);
+        assert_eq!(record.judge(floor, Written(3)), ReadVerdict::Wrong);
+        assert_eq!(record.judge(floor, Absent), ReadVerdict::Stale);
+        assert_eq!(record.judge(floor, Foreign), ReadVerdict::Wrong);
         assert_eq!(record.floor(), 2, "nobody may read 1 any more");
-        assert_eq!(record.judge(record.floor(), Written(1)), Verdict::Stale);
+        assert_eq!(record.judge(record.floor(), Written(1)), ReadVerdict::Stale);
     }
 
     #[test]
     fn nothing_is_found_after_a_removal_alone() {
         let record = written(7);
-        assert_eq!(record.judge(7, Absent), Verdict::Stale);
+        assert_eq!(record.judge(7, Absent), ReadVerdict::Stale);
         assert!(removes(record.begin()));
-        assert_eq!(record.judge(7, Absent), Verdict::Fine, "it may have run");
+        assert_eq!(
+            record.judge(7, Absent),
+            ReadVerdict::Fine,
+            "it may have run"
+        );
         assert_eq!(record.floor(), 8);
-        assert_eq!(record.judge(8, Written(7)), Verdict::Stale);
+        assert_eq!(record.judge(8, Written(7)), ReadVerdict::Stale);
         assert_eq!(
             record.judge(8, Written(8)),
-            Verdict::Wrong,
+            ReadVerdict::Wrong,
             "it wrote nothing"
         );
         record.acknowledge(record.begin());
         assert_eq!(
             record.judge(record.floor(), Absent),
-            Verdict::Stale,
+            ReadVerdict::Stale,
             "9 is there"
         );
     }
@@ -159,8 +163,8 @@ mod tests {
     #[test]
     fn a_counter_has_no_removals() {
         let record = written(16);
-        assert_eq!(record.judge(16, Sum(16)), Verdict::Fine);
-        assert_eq!(record.judge(16, Sum(15)), Verdict::Stale);
-        assert_eq!(record.judge(16, Sum(17)), Verdict::Wrong);
+        assert_eq!(record.judge(16, Sum(16)), ReadVerdict::Fine);
+        assert_eq!(record.judge(16, Sum(15)), ReadVerdict::Stale);
+        assert_eq!(record.judge(16, Sum(17)), ReadVerdict::Wrong);
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::columns::Columns;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::units::Size;
 
 /// Facts that a table shows of each round.
@@ -124,7 +124,7 @@ impl Report {
     }
 
     /// Tells all of it. A failure if it has what must not be.
-    pub(super) fn end(&self, table: &str, output: Output) -> Result<(), Failure> {
+    pub(super) fn end(&self, table: &str, output: Printer) -> Result<(), Failure> {
         output.line(table.to_owned() + &self.text(), &Value::Object(self.json()))?;
         let found = self.spoilt();
         if found.is_empty() {

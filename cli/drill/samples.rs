@@ -9,7 +9,7 @@ const MAX_SAMPLES: usize = 2 << 20;
 
 /// One operation that was answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+pub(super) struct LatencySample {
     /// When.
     pub(super) at: Instant,
     /// After how long.
@@ -20,14 +20,14 @@ pub(super) struct Sample {
 
 /// All of them, in the order in which they ended.
 #[derive(Debug, Default)]
-pub(super) struct Samples(Mutex<Vec<Sample>>);
+pub(super) struct Samples(Mutex<Vec<LatencySample>>);
 
 impl Samples {
     /// An operation on a key of that group is answered now.
     pub(super) fn note(&self, group: usize, took: Duration) {
         let mut all = self.0.lock();
         if all.len() < MAX_SAMPLES {
-            all.push(Sample {
+            all.push(LatencySample {
                 at: Instant::now(),
                 took,
                 group: u16::try_from(group).unwrap_or(u16::MAX),
@@ -36,7 +36,7 @@ impl Samples {
     }
 
     /// Those that ended between these two.
-    pub(super) fn between(&self, from: Instant, to: Instant) -> Vec<Sample> {
+    pub(super) fn between(&self, from: Instant, to: Instant) -> Vec<LatencySample> {
         let all = self.0.lock();
         let first = all.partition_point(|sample| sample.at < from);
         let after = all.partition_point(|sample| sample.at < to);

@@ -11,7 +11,9 @@ use super::picture;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
 use super::values::Random;
-use super::workload::{DEFAULT_DEADLINE, Data, RECOVERY_DEADLINE, Reach, Workload, read_back};
+use super::workload::{
+    ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
+};
 use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
@@ -37,9 +39,9 @@ pub(super) struct Round<'a> {
 
 /// What a drill needs before it breaks anything.
 #[derive(Debug)]
-pub(super) struct Setup {
+pub(super) struct DrillSetup {
     pub(super) cluster: UpArgs,
-    pub(super) data: Data,
+    pub(super) data: DataSet,
     /// How long an operation may wait.
     deadline: Duration,
     /// The last process is ended before data is loaded, to join later.
@@ -47,13 +49,13 @@ pub(super) struct Setup {
     /// Where the processes run; without any, on loopback.
     pub(super) hosts: Vec<Host>,
     /// Where clients run, and how they prove themselves.
-    pub(super) clients: Reach,
+    pub(super) clients: ClusterAccess,
 }
 
 impl Common {
     /// With memory for `seconds` of writes, and for as many bytes as one master may take over from dead
     /// ones; 0 where no master dies.
-    pub(super) fn setup(&self, seconds: u64, taken_over: u64) -> Result<Setup, Failure> {
+    pub(super) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
         if self.coordinators < 3 {
             return Err(Failure::usage(
                 "--coordinators: a drill needs 3 or 5, so that one can be lost",
@@ -61,7 +63,7 @@ impl Common {
         }
         let loaded = self.size.0 * LOAD_TAKES / u64::from(self.servers.max(1));
         let usual = LEAST_MEMORY + loaded + seconds * WRITES_PER_SECOND + taken_over;
-        Ok(Setup {
+        Ok(DrillSetup {
             cluster: UpArgs {
                 coordinators: self.coordinators,
                 servers: self.servers,
@@ -70,14 +72,14 @@ impl Common {
                 prefault: self.prefault,
                 ..UpArgs::default()
             },
-            data: Data::of(self.size.0),
+            data: DataSet::of(self.size.0),
             deadline: match taken_over {
                 0 => DEFAULT_DEADLINE,
                 _ => RECOVERY_DEADLINE,
             },
             sets_one_aside: false,
             hosts: Vec::new(),
-            clients: Reach::default(),
+            clients: ClusterAccess::default(),
         })
     }
 }
@@ -86,14 +88,14 @@ impl Common {
 #[derive(Debug)]
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
-    pub(super) workload: Workload,
+    pub(super) workload: VerifiedWorkload,
     pub(super) timeline: Timeline,
     pub(super) random: Random,
     pub(super) report: Report,
     /// What nobody serves after the last fault.
     pub(super) down: Down,
     /// How clients reach the cluster.
-    pub(super) reach: Reach,
+    pub(super) reach: ClusterAccess,
     svg: Option<PathBuf>,
 }
 
@@ -103,7 +105,7 @@ impl Stage {
         drill: &'static str,
         round: Round<'_>,
         common: &Common,
-        setup: Setup,
+        setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
         let mut cluster = cluster::start(setup.cluster, round.global, &setup.hosts).await?;
@@ -111,11 +113,11 @@ impl Stage {
             cluster.set_aside_last().await?;
         }
         timeline.tell("cluster ready");
-        let reach = Reach {
+        let reach = ClusterAccess {
             addresses: cluster.addresses.clone(),
             ..setup.clients
         };
-        let workload = Workload::start(&reach, &setup.data, setup.deadline).await?;
+        let workload = VerifiedWorkload::start(&reach, &setup.data, setup.deadline).await?;
         let bytes = workload.shared.bytes;
         timeline.tell(format_args!("{} loaded, workload runs", Size(bytes)));
         let mut report = Report::new(drill);
@@ -159,7 +161,7 @@ impl Stage {
         if let Some(path) = &self.svg {
             let what = (self.report.drill(), self.report.ms("unavailable_ms"));
             let gone = &self.cluster.gone;
-            let hurt = |group: &super::workload::Group| gone.contains(&group.owner.0);
+            let hurt = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
             self.timeline
                 .draw(path, what, &self.workload.shared, hurt)?;
         }

@@ -34,9 +34,9 @@ const TEXTS: [&str; STEPS] = [
 
 /// When each step of one recovery came.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Steps([Option<Instant>; STEPS]);
+pub(super) struct RecoverySteps([Option<Instant>; STEPS]);
 
-impl Steps {
+impl RecoverySteps {
     /// Takes what a status of the moment `at` says. Returns what is new, and when it came.
     pub(super) fn follow(
         &mut self,
@@ -123,7 +123,7 @@ mod tests {
     fn parts_add_up_to_the_outage_whatever_was_told() {
         let killed = Instant::now();
         let after = |ms: u64| killed + Duration::from_millis(ms);
-        let mut steps = Steps::default();
+        let mut steps = RecoverySteps::default();
         let moments = RecoveryMoments {
             fenced_us: Some(5_000),
             ..<_>::default()
@@ -145,7 +145,7 @@ mod tests {
             .map(|part| (part.to - part.from).as_millis())
             .collect();
         assert_eq!(took, [100, 5, 0, 4, 71, 70, 0]);
-        let nothing = Steps::default().parts(killed, after(70));
+        let nothing = RecoverySteps::default().parts(killed, after(70));
         let sum: Duration = nothing.iter().map(|part| part.to - part.from).sum();
         assert_eq!(sum, Duration::from_millis(70));
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn a_new_leader_does_not_make_the_crash_younger() {
         let at = Instant::now() + Duration::from_secs(9);
-        let mut steps = Steps::default();
+        let mut steps = RecoverySteps::default();
         steps.follow(at, &report(1_000_000, RecoveryMoments::default()));
         let detected = steps.detected();
         steps.follow(

@@ -9,15 +9,15 @@ use serde_json::Value;
 
 use super::counts::ms;
 use super::picture::{self, Mark, Part, Scene};
-use super::workload::{Group, Shared};
+use super::workload::{KeyGroup, WorkloadState};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 
 /// Tells of a drill from its start on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeline {
     start: Instant,
-    output: Output,
+    output: Printer,
     /// Lives as long as the process.
     story: &'static Mutex<Story>,
 }
@@ -33,7 +33,7 @@ struct Story {
 
 impl Timeline {
     /// It starts now.
-    pub(super) fn new(output: Output) -> Self {
+    pub(super) fn new(output: Printer) -> Self {
         Self {
             start: Instant::now(),
             output,
@@ -82,8 +82,8 @@ impl Timeline {
         self,
         path: &Path,
         (drill, outage_ms): (&str, f64),
-        shared: &Shared,
-        hurt: impl Fn(&Group) -> bool,
+        shared: &WorkloadState,
+        hurt: impl Fn(&KeyGroup) -> bool,
     ) -> Result<(), Failure> {
         let mut story = self.story.lock();
         if story.drawn_ms.is_some_and(|drawn| drawn >= outage_ms) {

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use rows::{Row, Rows};
 
 /// Rows in one batch.
@@ -70,7 +70,7 @@ struct Loaded {
 
 impl LoadArgs {
     /// Loads the file.
-    pub(crate) fn run(self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(self, output: Printer) -> Result<(), Failure> {
         let format = self.format.unwrap_or_else(|| Format::of(&self.file));
         let rows = Rows::open(&self.file, format, self.key.as_deref())?;
         let bar = progress(rows.total_bytes());
@@ -134,7 +134,7 @@ async fn write(table: &Table, batch: &[Row]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(output: Output, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {
+fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {
     let rate = loaded.rows as f64 / elapsed.as_secs_f64().max(1e-9);
     let text = format!(
         "{} rows, {} bytes into {table} in {:.2} s: {rate:.0} rows/s",

@@ -22,12 +22,12 @@ pub(super) struct Row {
 
 /// Reads rows.
 pub(super) struct Rows {
-    source: Source,
+    source: RowSource,
     read: Arc<AtomicU64>,
     total: Option<u64>,
 }
 
-enum Source {
+enum RowSource {
     Csv {
         reader: csv::Reader<Counted>,
         header: csv::StringRecord,
@@ -78,14 +78,14 @@ impl Rows {
             read: read.clone(),
         };
         let source = match format {
-            Format::Csv => Source::csv(counted, key)?,
-            Format::Jsonl => Source::lines(counted, key),
+            Format::Csv => RowSource::csv(counted, key)?,
+            Format::Jsonl => RowSource::lines(counted, key),
             Format::Lines if key.is_some() => {
                 return Err(Failure::usage(
                     "plain lines have no columns: leave out --key",
                 ));
             }
-            Format::Lines => Source::lines(counted, None),
+            Format::Lines => RowSource::lines(counted, None),
         };
         Ok(Self {
             source,
@@ -119,7 +119,7 @@ impl Rows {
     }
 }
 
-impl Source {
+impl RowSource {
     fn csv(counted: Counted, key: Option<&str>) -> Result<Self, Failure> {
         let mut reader = csv::Reader::from_reader(counted);
         let header = reader

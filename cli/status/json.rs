@@ -2,8 +2,8 @@
 
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{
-    BackupStats, CleaningStats, ClusterStatus, DamagedReplica, MasterStats, RecoveryReport, Roles,
-    ServerReport, ServerState, Shortage, ShortageKind, Table, Tablet, TabletState,
+    BackupStats, CleaningStats, ClusterStatus, DamagedReplica, MappedTable, MasterStats,
+    RecoveryReport, Roles, ServerReport, ServerState, Shortage, ShortageKind, Tablet, TabletState,
 };
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
     })
 }
 
-fn table(table: &Table) -> Value {
+fn table(table: &MappedTable) -> Value {
     json!({ "id": table.table.0, "name": table.name, "tablets": table.tablets.len() })
 }
 

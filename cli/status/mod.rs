@@ -13,9 +13,9 @@ use ramkeep_wire::coordinator::{Answer, CleaningStats, ClusterStatus, MasterStat
 use serde_json::Value;
 
 use crate::connect::ConnectArgs;
-use crate::coordinators::Coordinators;
+use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::Printer;
 use crate::runtime;
 
 /// Flags of `status`.
@@ -36,7 +36,7 @@ const INSECURE: &str =
     "INSECURE: whoever reaches its processes may read, change and remove everything\n";
 
 /// Asks the coordinator, or one server, and prints the answer.
-pub(crate) fn run(args: &StatusArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     if args.prometheus && output.is_json() {
         return Err(Failure::usage(
             "--prometheus is a format of its own: leave --json out",
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &StatusArgs, output: Output) -> Result<(), Failure> {
         let status = runtime::current_thread()?.block_on(asked)?;
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
-    let coordinators = Coordinators::of(&args.connect)?;
+    let coordinators = CoordinatorClient::of(&args.connect)?;
     let response = runtime::current_thread()?.block_on(coordinators.ask(&Request::Status))?;
     let Answer::Status(status) = &response.answer else {
         return Err(Failure::new(

@@ -13,7 +13,7 @@ use ramkeep_wire::{KeyHasher, TableId};
 
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
-use crate::session::Session;
+use crate::session::ClientSession;
 use crate::shell::{Lane, ask, drive, wait_for_map};
 use crate::table::Table;
 
@@ -21,23 +21,23 @@ use crate::table::Table;
 /// tokio runtime that it was connected on, and ends with it.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ClientState>,
     deadline: Duration,
 }
 
 /// What the clones of a client share.
-pub(crate) struct Shared {
+pub(crate) struct ClientState {
     lanes: Vec<Arc<Lane>>,
     next_lane: AtomicUsize,
 }
 
-impl Drop for Shared {
+impl Drop for ClientState {
     fn drop(&mut self) {
         self.lanes.iter().for_each(|lane| lane.shut());
     }
 }
 
-impl Shared {
+impl ClientState {
     /// Lanes are given out in turn.
     pub(crate) fn next_lane(&self) -> Arc<Lane> {
         let next = self.next_lane.fetch_add(1, Ordering::Relaxed);
@@ -180,11 +180,11 @@ impl Builder {
         for _ in 0..self.connections {
             let mut nonce = [0; 16];
             getrandom::fill(&mut nonce).map_err(|error| unavailable(error.to_string()))?;
-            let session = Session::new(identity.clone(), self.coordinators.clone(), nonce);
+            let session = ClientSession::new(identity.clone(), self.coordinators.clone(), nonce);
             let lane = Lane::new(session, identity.clone(), self.poll_mode);
             lanes.push(Arc::new(lane));
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ClientState {
             lanes,
             next_lane: AtomicUsize::new(0),
         });
@@ -303,7 +303,7 @@ impl Client {
         let number = lane.refresh_map();
         wait_for_map(&lane, number, self.deadline).await?;
         Ok(lane.with_tables(|tables| {
-            let info = |table: &ramkeep_wire::coordinator::Table| TableInfo {
+            let info = |table: &ramkeep_wire::coordinator::MappedTable| TableInfo {
                 name: table.name.clone(),
                 id: table.table,
                 tablets: table.tablets.len(),

@@ -16,12 +16,12 @@ pub struct ScanPosition {
     /// Whoever has this hash is asked first.
     near: KeyHash,
     /// What is left, the next last.
-    groups: Vec<Group>,
+    groups: Vec<ScannedRanges>,
 }
 
 /// Hashes of which the objects before some place were seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Group {
+struct ScannedRanges {
     hashes: Vec<RangeInclusive<KeyHash>>,
     at: Spot,
     after: Bytes,
@@ -37,7 +37,7 @@ impl ScanPosition {
     /// For a scan of some objects only: those at this place or after it, beginning with those of the server that has this
     /// hash.
     pub(crate) fn sample(near: KeyHash, at: Spot) -> Self {
-        let everything = Group {
+        let everything = ScannedRanges {
             hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
             at,
             after: Bytes::new(),
@@ -46,7 +46,7 @@ impl ScanPosition {
         Self { near, groups }
     }
 
-    fn next(&self) -> &Group {
+    fn next(&self) -> &ScannedRanges {
         self.groups.last().expect("a position is before something")
     }
 
@@ -61,7 +61,7 @@ impl ScanPosition {
 
     /// What is asked for next.
     pub(crate) fn cursor(&self) -> ScanCursor<'_> {
-        let Group { hashes, at, after } = self.next();
+        let ScannedRanges { hashes, at, after } = self.next();
         ScanCursor {
             hashes: hashes.clone(),
             at: *at,
@@ -79,7 +79,7 @@ impl ScanPosition {
         };
         for hashes in divide(&group.hashes).into_iter().rev() {
             if !hashes.is_empty() {
-                self.groups.push(Group {
+                self.groups.push(ScannedRanges {
                     hashes,
                     ..group.clone()
                 });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{TableId, Version};
 
-use crate::client::Shared;
+use crate::client::ClientState;
 use crate::error::Error;
 use crate::position::ScanPosition;
 use crate::scan::Scan;
@@ -17,7 +17,7 @@ use crate::types::{Object, Operation, Outcome, Reject};
 /// All calls end at the client's deadline at the latest. They may be given up by dropping their
 /// future; a mutation may be applied nonetheless.
 pub struct Table {
-    shared: Arc<Shared>,
+    shared: Arc<ClientState>,
     lane: Arc<Lane>,
     id: TableId,
     name: Arc<str>,
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Table {
 
 impl Table {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<ClientState>,
         id: TableId,
         name: Arc<str>,
         deadline: Duration,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ramkeep_client::{Client, PollMode};
 use ramkeep_rpc::{Batch, Identity, Peer, Router, Serving, Session, Wake, WorkerPool};
-use ramkeep_wire::coordinator::{Answer, Once, Refused, Request, Response, Table, TabletMap};
+use ramkeep_wire::coordinator::{Answer, MappedTable, Once, Refused, Request, Response, TabletMap};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{
@@ -184,7 +184,7 @@ impl World {
         self.map.version = MapVersion(self.made.into());
         let table = TableId(self.made);
         let tablets = Vec::new();
-        let answer = Answer::Table(Table {
+        let answer = Answer::Table(MappedTable {
             table,
             name,
             tablets,

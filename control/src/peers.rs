@@ -39,7 +39,7 @@ const MAX_DOUBLINGS: u32 = 7;
 const _: () = assert!(FIRST_REST.as_millis() << MAX_DOUBLINGS == LONGEST_REST.as_millis());
 
 #[derive(Debug)]
-struct Peer {
+struct KnownPeer {
     number: usize,
     address: String,
     /// This process was started with it.
@@ -61,7 +61,7 @@ struct Peer {
 #[derive(Debug)]
 pub struct Peers {
     identity: Identity,
-    all: Vec<Peer>,
+    all: Vec<KnownPeer>,
     /// So many numbers were given.
     numbers: usize,
     /// The group as the leader says.
@@ -113,18 +113,18 @@ impl Peers {
         peers
     }
 
-    fn add(&mut self, address: String) -> &mut Peer {
+    fn add(&mut self, address: String) -> &mut KnownPeer {
         let number = self.numbers;
         self.numbers += 1;
-        self.all.push(Peer::new(number, address));
+        self.all.push(KnownPeer::new(number, address));
         self.all.last_mut().expect("it was just put there")
     }
 
-    fn get(&self, number: usize) -> Option<&Peer> {
+    fn get(&self, number: usize) -> Option<&KnownPeer> {
         self.all.iter().find(|peer| peer.number == number)
     }
 
-    fn get_mut(&mut self, number: usize) -> Option<&mut Peer> {
+    fn get_mut(&mut self, number: usize) -> Option<&mut KnownPeer> {
         self.all.iter_mut().find(|peer| peer.number == number)
     }
 
@@ -160,7 +160,7 @@ impl Peers {
     /// Whether the current one can be sent to.
     #[must_use]
     pub fn is_usable(&self) -> bool {
-        let connecting = |peer: &Peer| peer.connecting.is_some();
+        let connecting = |peer: &KnownPeer| peer.connecting.is_some();
         self.resting.is_none() && !self.get(self.current).is_none_or(connecting)
     }
 
@@ -301,7 +301,7 @@ impl Peers {
 
     /// Takes what an answer says of the group that answers nothing any more: it is said once.
     pub fn hear_facts(&mut self, peer: usize, response: &Response) {
-        let ours = |peer: &Peer| peer.cluster == self.identity.cluster();
+        let ours = |peer: &KnownPeer| peer.cluster == self.identity.cluster();
         let known = self.get(peer).is_some_and(ours);
         if let Some(facts) = &response.group
             && known
@@ -318,7 +318,7 @@ impl Peers {
         if self.known.as_ref().is_some_and(older) {
             return;
         }
-        let named = |peer: &Peer| facts.coordinators.contains(&peer.address);
+        let named = |peer: &KnownPeer| facts.coordinators.contains(&peer.address);
         let current = self.current;
         self.all
             .iter_mut()
@@ -355,7 +355,7 @@ impl Peers {
         self.answered = true;
         let named = leader.and_then(|address| self.number(address));
         let fit = |&number: &usize| {
-            let rested = |peer: &Peer| peer.avoided_until <= now;
+            let rested = |peer: &KnownPeer| peer.avoided_until <= now;
             number != self.current && self.get(number).is_some_and(rested)
         };
         let named = named.filter(fit);
@@ -427,7 +427,7 @@ impl Peers {
     }
 
     /// Whether one is asked in turn as long as any such one answers.
-    fn counts(&self, peer: &Peer) -> bool {
+    fn counts(&self, peer: &KnownPeer) -> bool {
         self.known.is_none() || peer.member || !peer.configured
     }
 
@@ -438,7 +438,7 @@ impl Peers {
     }
 
     fn troubles(&self) -> String {
-        let said = |peer: &Peer| {
+        let said = |peer: &KnownPeer| {
             let trouble = peer.trouble.as_ref()?;
             Some(format!("coordinator {}: {trouble}", peer.address))
         };
@@ -487,7 +487,7 @@ impl Peers {
     }
 }
 
-impl Peer {
+impl KnownPeer {
     fn new(number: usize, address: String) -> Self {
         Self {
             number,

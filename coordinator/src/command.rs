@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 /// Who wants a command, if rights count for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asker {
+pub struct Principal {
     /// The name in its certificate; none: it may do everything.
     pub user: Option<String>,
     /// It runs once.
@@ -74,7 +74,7 @@ pub enum Command {
         /// Its name.
         name: String,
         /// Who wants it.
-        by: Asker,
+        by: Principal,
     },
     /// An owner serves tablets that it was given.
     TabletsTaken {
@@ -88,7 +88,7 @@ pub enum Command {
         /// Its name.
         name: String,
         /// Who wants it.
-        by: Asker,
+        by: Principal,
     },
     /// An owner serves nothing of a dropped table any more. In old journals: [`Command::TablesDropped`] has
     /// taken its place.
@@ -190,7 +190,7 @@ pub enum Command {
         /// What changes.
         change: AccessChange,
         /// Who wants it.
-        by: Asker,
+        by: Principal,
     },
     /// Certificates count no more, or count again.
     Block {
@@ -215,4 +215,4 @@ pub enum Applied {
 }
 
 /// What came of a command.
-pub type Outcome = Result<Applied, Refused>;
+pub type CommandOutcome = Result<Applied, Refused>;

@@ -16,7 +16,7 @@ use crate::limits::{MAX_COMMAND, MAX_PROPOSALS, MAX_PROPOSED_BYTES};
 
 /// What must be done, or has happened.
 #[derive(Debug)]
-pub enum Event<T> {
+pub enum ConsensusEvent<T> {
     /// Send a message to a peer at one of these addresses; may be lost.
     Send(Vec<String>, paxos::Envelope),
     /// Put records into the journal for good.
@@ -172,7 +172,7 @@ impl<T> Consensus<T> {
     ///
     /// # Errors
     /// When another build's command is decided: this peer can't go on.
-    pub fn poll(&mut self) -> Result<Option<Event<T>>, Unreadable> {
+    pub fn poll(&mut self) -> Result<Option<ConsensusEvent<T>>, Unreadable> {
         let Some(action) = self.node.poll_action() else {
             return Ok(None);
         };
@@ -180,27 +180,29 @@ impl<T> Consensus<T> {
             Action::Send(envelope) => {
                 let addresses = self.node.addresses_of(envelope.to);
                 let addresses = addresses.into_iter().map(str::to_owned).collect();
-                Event::Send(addresses, envelope)
+                ConsensusEvent::Send(addresses, envelope)
             }
-            Action::Persist { seq, records } => Event::Persist(seq, records),
+            Action::Persist { seq, records } => ConsensusEvent::Persist(seq, records),
             Action::SaveSnapshot {
                 seq,
                 snapshot,
                 records,
-            } => Event::SaveSnapshot(seq, snapshot, records),
-            Action::Restore(snapshot) => Event::Restore(snapshot.slot.0, snapshot.state.to_vec()),
+            } => ConsensusEvent::SaveSnapshot(seq, snapshot, records),
+            Action::Restore(snapshot) => {
+                ConsensusEvent::Restore(snapshot.slot.0, snapshot.state.to_vec())
+            }
             Action::Apply {
                 slot,
                 entry,
                 tokens,
-            } => Event::Decided(self.decided(slot.0, entry, tokens)?),
-            Action::Leads(by) => Event::Leads(ballot(by)),
-            Action::Deposed => Event::Deposed,
+            } => ConsensusEvent::Decided(self.decided(slot.0, entry, tokens)?),
+            Action::Leads(by) => ConsensusEvent::Leads(ballot(by)),
+            Action::Deposed => ConsensusEvent::Deposed,
             Action::Lost { token, .. } => match self.take_origin(token) {
-                Some(origin) => Event::Lost(origin),
+                Some(origin) => ConsensusEvent::Lost(origin),
                 None => return self.poll(),
             },
-            Action::Removed => Event::Removed,
+            Action::Removed => ConsensusEvent::Removed,
         }))
     }
 

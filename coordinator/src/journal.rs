@@ -49,7 +49,7 @@ pub const MAX_INDEX: u64 = 1 << 62;
 
 /// Whose disk it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct JournalOwner {
     /// Which peer.
     pub peer: PeerId,
     /// Random, chosen when its directory was made.
@@ -113,7 +113,7 @@ pub enum JournalError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Journal {
     /// Whose.
-    pub owner: Owner,
+    pub owner: JournalOwner,
     /// The index before the first record.
     pub after: u64,
     /// The records, in order.
@@ -124,7 +124,7 @@ pub struct Journal {
     pub torn: usize,
 }
 
-fn opening(magic: [u8; 8], owner: Owner, slot: u64) -> Vec<u8> {
+fn opening(magic: [u8; 8], owner: JournalOwner, slot: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SNAPSHOT_HEADER_LEN);
     bytes.extend_from_slice(&magic);
     bytes.extend_from_slice(&owner.peer.0.to_le_bytes());
@@ -136,7 +136,7 @@ fn opening(magic: [u8; 8], owner: Owner, slot: u64) -> Vec<u8> {
 
 /// The header of a journal whose first record has index `after + 1`.
 #[must_use]
-pub fn header(owner: Owner, after: u64) -> Vec<u8> {
+pub fn header(owner: JournalOwner, after: u64) -> Vec<u8> {
     let mut bytes = opening(JOURNAL_MAGIC, owner, after);
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
@@ -236,7 +236,7 @@ fn read_opening(
     magic: [u8; 8],
     what: &'static str,
     len: usize,
-) -> Result<(Owner, u64), JournalError> {
+) -> Result<(JournalOwner, u64), JournalError> {
     let foreign = JournalError::Foreign(what);
     if bytes.len() < len {
         return Err(foreign);
@@ -253,7 +253,7 @@ fn read_opening(
     let mut opening = || {
         let (peer, reserved) = (PeerId(reader.u32()?), reader.u32()?);
         let incarnation = reader.array()?;
-        let owner = Owner { peer, incarnation };
+        let owner = JournalOwner { peer, incarnation };
         Ok::<_, ramkeep_wire::bytes::Short>((reserved, owner, reader.u64()?))
     };
     match opening() {
@@ -263,7 +263,7 @@ fn read_opening(
 }
 
 /// A snapshot file, after record `index`.
-pub fn snapshot(owner: Owner, index: u64, payload: &[u8]) -> Result<Vec<u8>, JournalError> {
+pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u8>, JournalError> {
     check_snapshot_len(payload.len() as u64)?;
     let mut bytes = opening(SNAPSHOT_MAGIC, owner, index);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
@@ -274,7 +274,7 @@ pub fn snapshot(owner: Owner, index: u64, payload: &[u8]) -> Result<Vec<u8>, Jou
 }
 
 /// Reads a snapshot file: whose it is, after which record, and its payload.
-pub fn read_snapshot(bytes: &[u8]) -> Result<(Owner, u64, &[u8]), JournalError> {
+pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), JournalError> {
     let (owner, index) = read_opening(bytes, SNAPSHOT_MAGIC, "snapshot", SNAPSHOT_HEADER_LEN)?;
     let (head, payload) = bytes.split_at(SNAPSHOT_HEADER_LEN);
     let mut reader = Reader(&head[40..]);
@@ -316,7 +316,7 @@ mod tests {
 
     use super::*;
 
-    const OWNER: Owner = Owner {
+    const OWNER: JournalOwner = JournalOwner {
         peer: PeerId(3),
         incarnation: [7; 16],
     };

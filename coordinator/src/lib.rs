@@ -27,7 +27,7 @@ pub mod rescue;
 pub mod shell;
 pub mod state;
 
-pub use crate::command::{Applied, Asker, Command};
-pub use crate::core::{Config, Coordinator, Output};
+pub use crate::command::{Applied, Command, Principal};
+pub use crate::core::{Config, Coordinator, CoreOutput};
 pub use crate::desk::{Desk, DeskEnd, DeskOutput, DiskJob, SessionId};
 pub use crate::state::State;

@@ -17,7 +17,7 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, Micros, PeerId, postcards};
 
 use crate::core::{Config, Coordinator, RecoverError, default_settings};
-use crate::journal::Owner;
+use crate::journal::JournalOwner;
 
 /// More changes of members than lost coordinators can have made without this one.
 const GENERATIONS: u32 = 1 << 10;
@@ -28,9 +28,9 @@ const ROUND_BITS: u32 = 32;
 
 /// A coordinator of the new group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct RescueSeat {
     /// Its number, and its disk.
-    pub owner: Owner,
+    pub owner: JournalOwner,
     /// Where it will be.
     pub address: String,
 }
@@ -81,14 +81,14 @@ pub struct Rescue {
 
 /// What was accepted since the snapshot, as a life of its own would load it.
 #[derive(Default)]
-struct Accepted {
+struct AcceptedTail {
     by_slot: BTreeMap<Slot, Ballot>,
     decided: Slot,
     /// The highest ballot that was promised, or accepted under.
     highest: Ballot,
 }
 
-impl Accepted {
+impl AcceptedTail {
     fn of(stored: &Stored) -> Self {
         let base = stored
             .snapshot
@@ -125,9 +125,9 @@ impl Accepted {
 ///
 /// # Errors
 /// When there is nothing to go on from, or that can't be a group.
-pub fn rescue(places: &[Place], mut stored: Stored) -> Result<Rescue, RescueError> {
+pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, RescueError> {
     let survivor = places.first().ok_or(RescueError::Group)?;
-    let accepted = Accepted::of(&stored);
+    let accepted = AcceptedTail::of(&stored);
     let (decided, mut last) = (accepted.decided, accepted.last());
     if mutants::active(Mutant::RescueForgets) {
         last = decided;
@@ -185,7 +185,7 @@ pub fn rescue(places: &[Place], mut stored: Stored) -> Result<Rescue, RescueErro
 }
 
 /// The coordinator as its disk has it; nothing of what it wants done is done.
-fn load(survivor: &Place, stored: Stored) -> Result<Coordinator, RecoverError> {
+fn load(survivor: &RescueSeat, stored: Stored) -> Result<Coordinator, RecoverError> {
     let config = Config {
         peer: survivor.owner.peer,
         incarnation: survivor.owner.incarnation,
@@ -200,7 +200,7 @@ fn load(survivor: &Place, stored: Stored) -> Result<Coordinator, RecoverError> {
 }
 
 fn new_group(
-    places: &[Place],
+    places: &[RescueSeat],
     id: GroupId,
     generation: u32,
     highest: Ballot,

@@ -34,7 +34,7 @@ struct Message {
 }
 
 #[derive(Arbitrary, Debug)]
-enum Step {
+enum BackupInput {
     Send(Message),
     RawReplicate {
         master: u8,
@@ -70,7 +70,7 @@ enum Step {
 /// What was acknowledged last of a replica: its epoch, length, and whether it is closed.
 type Acknowledged = BTreeMap<(ServerId, SegmentId), (u32, bool)>;
 
-fuzz_target!(|steps: Vec<Step>| {
+fuzz_target!(|steps: Vec<BackupInput>| {
     let geometry = Geometry::new(FRAMES, SEGMENT).expect("a possible geometry");
     let mut store = MemoryStore::new(geometry);
     Frames::format(&mut store, BOOT).expect("a new store");
@@ -80,15 +80,15 @@ fuzz_target!(|steps: Vec<Step>| {
     for step in steps {
         now = Micros(now.0 + 1);
         match step {
-            Step::Send(message) => send(&mut backup, now, &message, &mut acknowledged),
-            Step::RawReplicate { master, bytes } => {
+            BackupInput::Send(message) => send(&mut backup, now, &message, &mut acknowledged),
+            BackupInput::RawReplicate { master, bytes } => {
                 if let Ok(message) = Replicate::read(&bytes) {
                     let master = ServerId(master.into());
                     let ack = backup.handle_replicate(now, master, &message);
                     note(master, &message, &ack, &mut acknowledged);
                 }
             }
-            Step::Free {
+            BackupInput::Free {
                 from,
                 master,
                 segments,
@@ -104,7 +104,7 @@ fuzz_target!(|steps: Vec<Step>| {
                     }
                 }
             }
-            Step::Inventory {
+            BackupInput::Inventory {
                 from,
                 master,
                 after,
@@ -115,7 +115,7 @@ fuzz_target!(|steps: Vec<Step>| {
                 };
                 ask(&mut backup, now, from, request);
             }
-            Step::Fetch {
+            BackupInput::Fetch {
                 from,
                 master,
                 segment,
@@ -130,21 +130,21 @@ fuzz_target!(|steps: Vec<Step>| {
                 };
                 ask(&mut backup, now, from, request);
             }
-            Step::RawRequest { from, bytes } => {
+            BackupInput::RawRequest { from, bytes } => {
                 if let Ok(request) = postcards::decode::<BackupRequest>(&bytes)
                     && !matches!(request, BackupRequest::Free { .. })
                 {
                     ask(&mut backup, now, from, request);
                 }
             }
-            Step::Fence(master) => backup.fence(ServerId(master.into())),
-            Step::FreeMaster(master) => {
+            BackupInput::Fence(master) => backup.fence(ServerId(master.into())),
+            BackupInput::FreeMaster(master) => {
                 let master = ServerId(master.into());
                 backup.free_master(master);
                 acknowledged.retain(|(of, _), _| *of != master);
             }
-            Step::Wait(micros) => now = Micros(now.0 + u64::from(micros)),
-            Step::Kill => backup = opened(backup.into_store(), now),
+            BackupInput::Wait(micros) => now = Micros(now.0 + u64::from(micros)),
+            BackupInput::Kill => backup = opened(backup.into_store(), now),
         }
         assert!(backup.stats().used <= FRAMES);
     }

@@ -38,7 +38,11 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
     if !is_deposed {
         let answers = lab.answers;
         let asks = postcards::encode(&Request::Status);
-        lab.say(Kind::CoordinatorRequest, (Role::Operator, Party::NONE), &asks);
+        lab.say(
+            Kind::CoordinatorRequest,
+            (Role::Operator, Party::NONE),
+            &asks,
+        );
         assert!(lab.desk.core().leads() && lab.answers > answers);
     }
 });

@@ -4,7 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use ramkeep_backup::layout::{
-    CERTIFICATE_SLOT, HEADER, Header, SLOT_LEN, SUPERBLOCK_LEN, SUPERBLOCK_SLOT, Slot, Superblock,
+    CERTIFICATE_SLOT, CertificateSlot, FrameHeader, HEADER, SLOT_LEN, SUPERBLOCK_LEN,
+    SUPERBLOCK_SLOT, Superblock,
 };
 use ramkeep_backup::{Area, Backup, FrameStore, Geometry, MemoryStore};
 use ramkeep_coordinator::core::default_settings;
@@ -36,16 +37,16 @@ fn fitting<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
 
 fn slots(bytes: &[u8]) {
     let _ = Superblock::choose(bytes);
-    let _ = Header::read(bytes, SEGMENT);
+    let _ = FrameHeader::read(bytes, SEGMENT);
     if let Some(slot) = fitting::<SUPERBLOCK_LEN>(bytes)
         && let Ok(superblock) = Superblock::read(&slot)
     {
         assert_eq!(superblock.to_bytes(), slot);
     }
     if let Some(slot) = fitting::<SLOT_LEN>(bytes)
-        && let Ok(read) = Slot::read(&slot, SEGMENT)
+        && let Ok(read) = CertificateSlot::read(&slot, SEGMENT)
     {
-        assert_eq!(Slot::read(&read.to_bytes(), SEGMENT), Ok(read));
+        assert_eq!(CertificateSlot::read(&read.to_bytes(), SEGMENT), Ok(read));
     }
 }
 
@@ -98,7 +99,7 @@ fn journal_file(bytes: &[u8]) {
 
 /// Lays the input out as a journal whose header and first records fit, and recovers from it.
 fn journal_that_fits(bytes: &[u8]) {
-    let owner = journal::Owner {
+    let owner = journal::JournalOwner {
         peer: PeerId(1),
         incarnation: [5; 16],
     };

@@ -15,15 +15,16 @@ use ramkeep_wire::data::{
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
-    ClientId, ClusterId, KeyHash, LeaseSecret, KeyHasher, Party, RpcId, SegmentId, ServerId, TableId,
-    Version, Secrets};
+    ClientId, ClusterId, KeyHash, KeyHasher, LeaseSecret, Party, RpcId, Secrets, SegmentId,
+    ServerId, TableId, Version,
+};
 
 const SEGMENT: u32 = 64 << 10;
 const MEMORY: u64 = 1 << 20;
 const HALF: u64 = 1 << 63;
 
 #[derive(Arbitrary, Clone, Debug)]
-enum Act {
+enum FuzzedOp {
     Read,
     Write {
         len: u16,
@@ -39,8 +40,8 @@ enum Act {
 }
 
 #[derive(Arbitrary, Clone, Debug)]
-struct Ask {
-    act: Act,
+struct FuzzedItem {
+    act: FuzzedOp,
     table: u8,
     key: u8,
     long_key: bool,
@@ -51,9 +52,9 @@ struct Ask {
 }
 
 #[derive(Arbitrary, Debug)]
-enum Step {
+enum MasterInput {
     Batch {
-        envelopes: Vec<Vec<Ask>>,
+        envelopes: Vec<Vec<FuzzedItem>>,
         lease: bool,
     },
     Raw(Vec<u8>),
@@ -69,49 +70,49 @@ enum Step {
 #[derive(Arbitrary, Debug)]
 struct Input {
     replicated: bool,
-    steps: Vec<Step>,
+    steps: Vec<MasterInput>,
 }
 
-type Name = (TableId, Vec<u8>);
-type Answer = (Status, u64, Vec<u8>);
+type ObjectName = (TableId, Vec<u8>);
+type ModelAnswer = (Status, u64, Vec<u8>);
 
 /// What happened to the store, in the order in which it did.
-enum Event {
-    Item(u32, Name, Ask),
+enum StoreEvent {
+    Item(u32, ObjectName, FuzzedItem),
     Dropped(TableId),
     TakenAgain,
 }
 
 /// Objects as a map has them. Follows the store as its answers become known.
 #[derive(Default)]
-struct Model {
-    objects: BTreeMap<Name, (u64, Vec<u8>)>,
+struct ModelStore {
+    objects: BTreeMap<ObjectName, (u64, Vec<u8>)>,
     /// The highest version that a key ever had.
-    highest: BTreeMap<Name, u64>,
+    highest: BTreeMap<ObjectName, u64>,
     dropped: BTreeSet<TableId>,
     /// All that a key ever was.
-    ever: BTreeSet<(Name, u64, Vec<u8>)>,
+    ever: BTreeSet<(ObjectName, u64, Vec<u8>)>,
 }
 
-struct Run {
+struct StoreRun {
     store: Store,
     session: DataSession,
     out: Vec<u8>,
-    model: Model,
+    model: ModelStore,
     next_id: u32,
     /// Not replayed on the model yet, for want of an answer.
-    events: VecDeque<Event>,
-    answers: BTreeMap<u32, Answer>,
+    events: VecDeque<StoreEvent>,
+    answers: BTreeMap<u32, ModelAnswer>,
     scans: BTreeMap<u32, (TableId, u64, u64)>,
-    pages: Vec<((TableId, u64, u64), Answer)>,
+    pages: Vec<((TableId, u64, u64), ModelAnswer)>,
 }
 
 fuzz_target!(|input: Input| {
-    let mut run = Run {
+    let mut run = StoreRun {
         store: store(input.replicated),
         session: DataSession::new(),
         out: Vec::new(),
-        model: Model::default(),
+        model: ModelStore::default(),
         next_id: 0,
         events: VecDeque::new(),
         answers: BTreeMap::new(),
@@ -161,31 +162,31 @@ fn lease(held: bool) -> MasterLease {
     }
 }
 
-impl Run {
-    fn step(&mut self, step: Step) {
+impl StoreRun {
+    fn step(&mut self, step: MasterInput) {
         match step {
-            Step::Batch {
+            MasterInput::Batch {
                 envelopes,
                 lease: held,
             } => self.batch(&envelopes, lease(held)),
-            Step::Raw(bytes) => raw(&bytes),
-            Step::Release { lease: held } => {
+            MasterInput::Raw(bytes) => raw(&bytes),
+            MasterInput::Release { lease: held } => {
                 self.session
                     .release(&self.store, || lease(held), &mut self.out);
             }
-            Step::Durable => self.make_durable(),
-            Step::TakeAgain => {
+            MasterInput::Durable => self.make_durable(),
+            MasterInput::TakeAgain => {
                 self.store
                     .take_tablets(&grants())
                     .expect("the same grants as ever");
-                self.events.push_back(Event::TakenAgain);
+                self.events.push_back(StoreEvent::TakenAgain);
             }
-            Step::DropTable(table) => {
+            MasterInput::DropTable(table) => {
                 let table = TableId(u32::from(table % 4));
                 self.store.drop_table(table);
-                self.events.push_back(Event::Dropped(table));
+                self.events.push_back(StoreEvent::Dropped(table));
             }
-            Step::Sweep(buckets) => {
+            MasterInput::Sweep(buckets) => {
                 self.store.sweep(usize::from(buckets) * 16);
             }
         }
@@ -194,7 +195,7 @@ impl Run {
         assert!(stats.used <= MEMORY, "{stats:?}");
     }
 
-    fn batch(&mut self, envelopes: &[Vec<Ask>], lease: MasterLease) {
+    fn batch(&mut self, envelopes: &[Vec<FuzzedItem>], lease: MasterLease) {
         let header = Header::new(
             Kind::DataRequest,
             7,
@@ -205,14 +206,18 @@ impl Run {
         for asks in envelopes.iter().take(8) {
             let asks = &asks[..asks.len().min(40)];
             let mut payload = Vec::new();
-            let start = data::begin_request(&mut payload, LeaseSecret::default().lease(ClientId(1)), RpcId(1));
+            let start = data::begin_request(
+                &mut payload,
+                LeaseSecret::default().lease(ClientId(1)),
+                RpcId(1),
+            );
             for ask in asks {
                 self.next_id += 1;
                 let name = write_item(&mut payload, ask, self.next_id);
-                if let Act::Scan { hash, until, .. } = ask.act {
+                if let FuzzedOp::Scan { hash, until, .. } = ask.act {
                     self.scans.insert(self.next_id, (name.0, hash, until));
                 } else {
-                    let event = Event::Item(self.next_id, name, ask.clone());
+                    let event = StoreEvent::Item(self.next_id, name, ask.clone());
                     self.events.push_back(event);
                 }
             }
@@ -252,17 +257,17 @@ impl Run {
         }
         while let Some(event) = self.events.front() {
             let answer = match event {
-                Event::Item(id, ..) => match self.answers.remove(id) {
+                StoreEvent::Item(id, ..) => match self.answers.remove(id) {
                     Some(answer) => Some(answer),
                     None => return,
                 },
                 _ => None,
             };
             match (self.events.pop_front(), answer) {
-                (Some(Event::Item(_, name, ask)), Some(answer)) => {
+                (Some(StoreEvent::Item(_, name, ask)), Some(answer)) => {
                     self.model.item(name, &ask, answer);
                 }
-                (Some(Event::Dropped(table)), _) => self.model.drop_table(table),
+                (Some(StoreEvent::Dropped(table)), _) => self.model.drop_table(table),
                 _ => self.model.dropped.clear(),
             }
         }
@@ -290,8 +295,8 @@ impl Run {
     }
 }
 
-impl Model {
-    fn owned(&self, (table, key): &Name) -> bool {
+impl ModelStore {
+    fn owned(&self, (table, key): &ObjectName) -> bool {
         match table.0 {
             _ if self.dropped.contains(table) => false,
             1 => true,
@@ -306,8 +311,8 @@ impl Model {
         self.highest.retain(|(of, _), _| *of != table);
     }
 
-    fn item(&mut self, name: Name, ask: &Ask, (status, version, value): Answer) {
-        let mutates = !matches!(ask.act, Act::Read);
+    fn item(&mut self, name: ObjectName, ask: &FuzzedItem, (status, version, value): ModelAnswer) {
+        let mutates = !matches!(ask.act, FuzzedOp::Read);
         if status == Status::RetryLater
             || mutates && matches!(status, Status::OutOfMemory | Status::TooLarge)
         {
@@ -325,19 +330,19 @@ impl Model {
             return;
         }
         match (&ask.act, current) {
-            (Act::Read, None) => assert_eq!((status, version), (Status::Absent, 0)),
-            (Act::Read, Some(object)) => {
+            (FuzzedOp::Read, None) => assert_eq!((status, version), (Status::Absent, 0)),
+            (FuzzedOp::Read, Some(object)) => {
                 assert_eq!((status, (version, value)), (Status::Ok, object));
             }
-            (Act::Write { len, filler }, _) => {
+            (FuzzedOp::Write { len, filler }, _) => {
                 assert_eq!(status, Status::Ok);
                 self.set(name, version, vec![*filler; usize::from(*len)]);
             }
-            (Act::Remove, _) => {
+            (FuzzedOp::Remove, _) => {
                 assert_eq!((status, version), (Status::Ok, old));
                 self.objects.remove(&name);
             }
-            (Act::Increment(by), current) => {
+            (FuzzedOp::Increment(by), current) => {
                 let counter = match current {
                     None => Some(0),
                     Some((_, value)) => value.try_into().ok().map(i64::from_le_bytes),
@@ -353,11 +358,11 @@ impl Model {
                 assert_eq!((status, &value[..]), (Status::Ok, &sum.to_le_bytes()[..]));
                 self.set(name, version, value);
             }
-            (Act::Scan { .. }, _) => unreachable!("checked as a page"),
+            (FuzzedOp::Scan { .. }, _) => unreachable!("checked as a page"),
         }
     }
 
-    fn set(&mut self, name: Name, version: u64, value: Vec<u8>) {
+    fn set(&mut self, name: ObjectName, version: u64, value: Vec<u8>) {
         let highest = self.highest.entry(name.clone()).or_default();
         assert!(version > *highest, "version {version} after {highest}");
         *highest = version;
@@ -365,7 +370,7 @@ impl Model {
         self.objects.insert(name, (version, value));
     }
 
-    fn check_page(&self, table: TableId, hashes: RangeInclusive<u64>, answer: &Answer) {
+    fn check_page(&self, table: TableId, hashes: RangeInclusive<u64>, answer: &ModelAnswer) {
         let (status, _, page) = answer;
         if *status != Status::Ok {
             assert!(matches!(
@@ -390,7 +395,7 @@ impl Model {
     }
 }
 
-fn rules(ask: &Ask) -> RejectRules {
+fn rules(ask: &FuzzedItem) -> RejectRules {
     RejectRules {
         exists: ask.exists,
         absent: ask.absent,
@@ -399,23 +404,23 @@ fn rules(ask: &Ask) -> RejectRules {
 }
 
 /// Appends the item; returns what it is about.
-fn write_item(out: &mut Vec<u8>, ask: &Ask, id: u32) -> Name {
+fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
     let table = TableId(u32::from(ask.table % 4));
     let len = if ask.long_key { 3_000 } else { 1 };
     let key = vec![ask.key % 32; len];
     let mut value = Vec::new();
     let op = match &ask.act {
-        Act::Read => Op::Read,
-        Act::Write { len, filler } => {
+        FuzzedOp::Read => Op::Read,
+        FuzzedOp::Write { len, filler } => {
             value.resize(usize::from(*len), *filler);
             Op::Write
         }
-        Act::Remove => Op::Remove,
-        Act::Increment(by) => {
+        FuzzedOp::Remove => Op::Remove,
+        FuzzedOp::Increment(by) => {
             value.extend_from_slice(&by.to_le_bytes());
             Op::Increment
         }
-        Act::Scan { hash, until, after } => {
+        FuzzedOp::Scan { hash, until, after } => {
             let (first, last) = (KeyHash(*hash), KeyHash(*until));
             ScanCursor {
                 hashes: vec![first..=last],
@@ -445,7 +450,7 @@ fn write_item(out: &mut Vec<u8>, ask: &Ask, id: u32) -> Name {
 }
 
 /// The items of all envelopes in `out`, which must be whole.
-fn answers(out: &[u8]) -> Vec<(u32, Answer)> {
+fn answers(out: &[u8]) -> Vec<(u32, ModelAnswer)> {
     let (mut answers, mut at) = (Vec::new(), 0);
     while at < out.len() {
         let (envelope, len) = envelope::parse(&out[at..]).expect("sealed").expect("whole");

@@ -25,14 +25,15 @@ use ramkeep_wire::limits::MAX_VALUE;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, EndedClients, KeyHash, LeaseSecret, Micros, Party, PeerId, RpcId,
-    ServerId, TableId, postcards, Secrets};
+    Secrets, ServerId, TableId, postcards,
+};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const SERVER: ServerId = ServerId(1);
 /// A connection that neither answers nor closes within this is a finding.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-struct Server {
+struct FuzzedServer {
     path: PathBuf,
     _serving: [Serving; 2],
     _pool: WorkerPool,
@@ -40,7 +41,7 @@ struct Server {
 }
 
 fuzz_target!(|input: &[u8]| {
-    static SERVER: OnceLock<Server> = OnceLock::new();
+    static SERVER: OnceLock<FuzzedServer> = OnceLock::new();
     let server = SERVER.get_or_init(start);
     let Some((&which, bytes)) = input.split_first() else {
         return;
@@ -65,14 +66,14 @@ fuzz_target!(|input: &[u8]| {
     still_serves(server);
 });
 
-fn start() -> Server {
+fn start() -> FuzzedServer {
     let directory = tempfile::tempdir().expect("a directory");
     let pool = WorkerPool::start(1, PollMode::Never).expect("a worker");
     let at_leader = Address::Unix(directory.path().join("leader"));
     let identity = Identity::new(None)
         .with_party(Party::coordinator(PeerId(1)))
         .with_cluster(CLUSTER);
-    let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(Leader) };
+    let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(FakeLeader) };
     let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
     let leader = pool
         .serve(&at_leader, &identity, router)
@@ -111,7 +112,7 @@ fn start() -> Server {
             last: KeyHash(u64::MAX),
         }])
         .expect("the first tablet");
-    let server = Server {
+    let server = FuzzedServer {
         path,
         _serving: [leader, serving],
         _pool: pool,
@@ -122,9 +123,9 @@ fn start() -> Server {
 }
 
 /// The leader of the coordinators, who takes in whoever comes.
-struct Leader;
+struct FakeLeader;
 
-impl Session for Leader {
+impl Session for FakeLeader {
     fn handle_batch(
         &mut self,
         _: Micros,
@@ -169,7 +170,7 @@ impl Session for Leader {
     }
 }
 
-fn connect(server: &Server) -> UnixStream {
+fn connect(server: &FuzzedServer) -> UnixStream {
     let stream = UnixStream::connect(&server.path).expect("the server listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
     stream.set_write_timeout(Some(PATIENCE)).expect("a socket");
@@ -251,7 +252,11 @@ fn request(op: Op, key: &[u8], value: &[u8]) -> Vec<u8> {
         Party::client(ClientId(1)),
     );
     let start = envelope::begin(&mut out, header);
-    let items = data::begin_request(&mut out, LeaseSecret::default().lease(ClientId(1)), RpcId(0));
+    let items = data::begin_request(
+        &mut out,
+        LeaseSecret::default().lease(ClientId(1)),
+        RpcId(0),
+    );
     let (table, rules) = (TableId(1), RejectRules::default());
     Item {
         op,
@@ -268,7 +273,7 @@ fn request(op: Op, key: &[u8], value: &[u8]) -> Vec<u8> {
     out
 }
 
-fn ask(server: &Server, bytes: &[u8]) -> Status {
+fn ask(server: &FuzzedServer, bytes: &[u8]) -> Status {
     let mut stream = connect(server);
     say_hello(&mut stream, Party::client(ClientId(1)));
     stream.write_all(bytes).expect("a request is taken");
@@ -283,12 +288,12 @@ fn ask(server: &Server, bytes: &[u8]) -> Status {
 }
 
 /// So that small requests may have large answers. Its key is one byte, 0.
-fn write_big_value(server: &Server) {
+fn write_big_value(server: &FuzzedServer) {
     let status = ask(server, &request(Op::Write, &[0], &vec![7; MAX_VALUE]));
     assert_eq!(status, Status::Ok);
 }
 
-fn still_serves(server: &Server) {
+fn still_serves(server: &FuzzedServer) {
     let status = ask(server, &request(Op::Read, &[1], b""));
     assert!(
         matches!(status, Status::Ok | Status::Absent | Status::WrongServer),

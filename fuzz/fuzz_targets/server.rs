@@ -16,11 +16,14 @@ use ramkeep_wire::{Party, PeerId, ServerId, postcards};
 use stage::{BOTH, ME, Stage, ballot, list};
 
 #[derive(Arbitrary, Debug)]
-enum Step {
+enum ServerInput {
     /// A coordinator gives an order; these are the bytes of its command.
     Order(Vec<u8>),
     /// Another server says something.
-    Say { kind: u8, payload: Vec<u8> },
+    Say {
+        kind: u8,
+        payload: Vec<u8>,
+    },
     /// A backup answers what it was asked first: the end of a log, or a piece of it.
     Answer(Vec<u8>),
     /// A backup acknowledges.
@@ -28,27 +31,32 @@ enum Step {
     Wait(u8),
 }
 
-fuzz_target!(|steps: Vec<Step>| {
+fuzz_target!(|steps: Vec<ServerInput>| {
     let servers = [(ME.0, Up), (2, Up), (3, Crashed)];
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &servers));
     for step in steps {
         match step {
-            Step::Order(command) => {
+            ServerInput::Order(command) => {
                 let order = [postcards::encode(&ballot(5)), command].concat();
-                say(&mut stage, Kind::Order, Party::coordinator(PeerId(1)), &order);
+                say(
+                    &mut stage,
+                    Kind::Order,
+                    Party::coordinator(PeerId(1)),
+                    &order,
+                );
             }
-            Step::Say { kind, payload } => {
+            ServerInput::Say { kind, payload } => {
                 let kind = Kind::from_code(kind.into()).unwrap_or(Kind::Probe);
                 say(&mut stage, kind, Party::server(ServerId(2)), &payload);
             }
-            Step::Answer(payload) => {
+            ServerInput::Answer(payload) => {
                 if let Some(asked) = stage.sent.pop_front() {
                     let header = asked.header.reply(Kind::BackupResponse);
                     stage.receive(asked.wire, header, &payload);
                 }
             }
-            Step::Acknowledge(payload) => acknowledge(&stage, &payload),
-            Step::Wait(time) => stage.run(Duration::from_millis(time.into())),
+            ServerInput::Acknowledge(payload) => acknowledge(&stage, &payload),
+            ServerInput::Wait(time) => stage.run(Duration::from_millis(time.into())),
         }
         for asked in std::mem::take(&mut stage.connects) {
             stage.up(asked.wire, asked.to);
@@ -59,7 +67,11 @@ fuzz_target!(|steps: Vec<Step>| {
 /// Refused or answered, now or later.
 fn say(stage: &mut Stage, kind: Kind, from: Party, payload: &[u8]) {
     let (mut bytes, mut out) = (Vec::new(), Vec::new());
-    envelope::append(&mut bytes, Header::new(kind, 1, Party::server(ME), from), payload);
+    envelope::append(
+        &mut bytes,
+        Header::new(kind, 1, Party::server(ME), from),
+        payload,
+    );
     let mut batch = Batch::new(&bytes);
     let _ = stage.core.handle_requests(stage.now, &mut batch, &mut out);
     stage.drain();
@@ -70,7 +82,12 @@ fn acknowledge(stage: &Stage, payload: &[u8]) {
         return;
     };
     let mut bytes = Vec::new();
-    let header = Header::new(Kind::ReplicateAck, 0, Party::server(ME), Party::server(ServerId(2)));
+    let header = Header::new(
+        Kind::ReplicateAck,
+        0,
+        Party::server(ME),
+        Party::server(ServerId(2)),
+    );
     envelope::append(&mut bytes, header, payload);
     let (envelope, _) = envelope::parse(&bytes).expect("sealed").expect("whole");
     for link in stage.links() {

@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{
     Answer, Request, Response, Roles, ServerEntry, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
-use ramkeep_wire::order::{Command, Order};
+use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, EndedClients, ListVersion, Micros, ReplicationEpoch, Secrets,
@@ -60,7 +60,7 @@ fn told(master: &Master, version: u64, servers: &[(u64, ServerState)]) {
     };
     master.handle_order(Order {
         ballot: Ballot::default(),
-        command: Command::UpdateServers(list),
+        command: OrderCommand::UpdateServers(list),
     });
 }
 

@@ -12,7 +12,7 @@ use ramkeep_wire::coordinator::{
     DamagedReplica, Roles, ServerEntry, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::order::{Command, Order, TabletGrant};
+use ramkeep_wire::order::{Order, OrderCommand, TabletGrant};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{
     Ballot, BootId, ClusterId, KeyHash, ListVersion, Micros, Secrets, SegmentId, ServerId, TableId,
@@ -159,7 +159,7 @@ impl World {
         };
         self.master.handle_order(Order {
             ballot: Ballot::default(),
-            command: Command::UpdateServers(list),
+            command: OrderCommand::UpdateServers(list),
         });
     }
 

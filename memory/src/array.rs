@@ -24,7 +24,7 @@ use crate::mapping::Mapping;
 pub const WORDS_PER_LINE: usize = if cfg!(loom) { 3 } else { 8 };
 
 /// One cache line of atomic words.
-pub type Line = [AtomicWord; WORDS_PER_LINE];
+pub type CacheLine = [AtomicWord; WORDS_PER_LINE];
 
 /// A fixed number of cache lines of atomic words, zero at first.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct AtomicArray {
     #[cfg(not(loom))]
     mapping: Mapping,
     #[cfg(loom)]
-    words: Vec<Line>,
+    words: Vec<CacheLine>,
     lines: usize,
 }
 
@@ -62,7 +62,7 @@ impl AtomicArray {
     /// The system's, if it refuses the address space.
     pub fn new(lines: usize) -> io::Result<Self> {
         let bytes = lines
-            .checked_mul(size_of::<Line>())
+            .checked_mul(size_of::<CacheLine>())
             .filter(|&bytes| bytes < isize::MAX as usize);
         let Some(bytes) = bytes else {
             return Err(io::Error::new(
@@ -82,7 +82,7 @@ impl AtomicArray {
     /// If the array has no such line.
     #[must_use]
     #[inline]
-    pub fn line(&self, index: usize) -> &Line {
+    pub fn line(&self, index: usize) -> &CacheLine {
         assert!(
             index < self.lines,
             "line {index} of an array of {}",
@@ -91,7 +91,7 @@ impl AtomicArray {
         // SAFETY: the line lies in the mapping, which lives as long as `self`; the base is page
         // aligned, so lines are aligned to 64; the bytes are initialised (zeroed by the system) and
         // nothing but atomics ever refers to them: this module makes no other reference.
-        unsafe { &*self.mapping.base().cast::<Line>().add(index) }
+        unsafe { &*self.mapping.base().cast::<CacheLine>().add(index) }
     }
 
     /// Asks the processor to fetch the line `index`. Only a hint; `index` may be anything.
@@ -100,7 +100,7 @@ impl AtomicArray {
         crate::mapping::prefetch(
             self.mapping
                 .base()
-                .cast::<Line>()
+                .cast::<CacheLine>()
                 .wrapping_add(index)
                 .cast(),
         );
@@ -111,7 +111,7 @@ impl AtomicArray {
     pub fn populate(&self, range: Range<usize>) {
         let (start, end) = (range.start.min(self.lines), range.end.min(self.lines));
         self.mapping
-            .populate(start * size_of::<Line>()..end * size_of::<Line>());
+            .populate(start * size_of::<CacheLine>()..end * size_of::<CacheLine>());
     }
 
     /// Sets the lines of `range` to zero, as by Release stores, and gives their pages back to the
@@ -125,7 +125,7 @@ impl AtomicArray {
             range.start <= range.end && range.end <= self.lines,
             "release past the end"
         );
-        let line = size_of::<Line>();
+        let line = size_of::<CacheLine>();
         // SAFETY: only references to atomics into this mapping exist (see `line`).
         let released = unsafe { self.mapping.release(range.start * line..range.end * line) };
         // What is not in whole pages, or was not taken by the system.
@@ -150,7 +150,7 @@ impl AtomicArray {
 
     /// As without loom.
     #[must_use]
-    pub fn line(&self, index: usize) -> &Line {
+    pub fn line(&self, index: usize) -> &CacheLine {
         &self.words[index]
     }
 

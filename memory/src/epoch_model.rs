@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError};
 
 use loom::sync::Mutex;
 
-type Deferred = Box<dyn FnOnce() + Send>;
+type DeferredFree = Box<dyn FnOnce() + Send>;
 
 thread_local! {
     static WAITS_FOR_NOBODY: Cell<bool> = const { Cell::new(false) };
@@ -26,7 +26,7 @@ struct Pins {
     next: u64,
     pinned: Vec<u64>,
     /// Each with the first pin that does not hold it back.
-    deferred: Vec<(u64, Deferred)>,
+    deferred: Vec<(u64, DeferredFree)>,
 }
 
 /// A thread is pinned until this is dropped.

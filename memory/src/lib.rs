@@ -22,10 +22,10 @@ mod segment;
 mod shared;
 mod sync;
 
-pub use array::{AtomicArray, AtomicWord, Line, WORDS_PER_LINE};
+pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
 pub use guard::Guard;
 pub use heap::give_back_large_buffers;
-pub use segment::{Appender, Closed, Full, SegmentMemory, Slot};
+pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Region, RegionTaken, SharedFile, SharedFileError};

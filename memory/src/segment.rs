@@ -1,7 +1,7 @@
 //! Segment memory: one mapping cut into equal slots, each appended to by one owner.
 //!
 //! # Invariants
-//! 1. A slot is on the free list, or exactly one [`Appender`] or [`Closed`] for it exists, or it is
+//! 1. A slot is on the free list, or exactly one [`Appender`] or [`ClosedSlot`] for it exists, or it is
 //!    retired (freed, waiting for guards), or its pages are just being given back, or its token was
 //!    dropped (it stays as it is for good).
 //! 2. Bytes below a slot's `written` do not change until the slot is back on the free list.
@@ -69,7 +69,7 @@ impl FreeList {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct SlotTable {
     mapping: Mapping,
     slot_size: usize,
     slots: Box<[SlotState]>,
@@ -82,7 +82,7 @@ struct Inner {
 /// A fixed number of equal slots of memory. Clones share the same memory.
 #[derive(Clone, Debug)]
 pub struct SegmentMemory {
-    inner: Arc<Inner>,
+    inner: Arc<SlotTable>,
 }
 
 impl SegmentMemory {
@@ -104,7 +104,7 @@ impl SegmentMemory {
             retired: AtomicU64::new(NOT_RETIRED),
         };
         Ok(Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(SlotTable {
                 mapping: Mapping::reserve(total, true)?,
                 slot_size,
                 slots: (0..slots).map(|_| new_slot()).collect(),
@@ -172,7 +172,7 @@ impl SegmentMemory {
 
     /// Frees a slot: it is claimable again once every guard made before now is gone (and perhaps
     /// one made shortly after). Guards made before read it to their end; later ones are refused it.
-    pub fn free(&self, slot: impl Into<Closed>) {
+    pub fn free(&self, slot: impl Into<ClosedSlot>) {
         let closed = slot.into();
         assert!(
             Arc::ptr_eq(&closed.memory, &self.inner),
@@ -322,7 +322,7 @@ impl SegmentMemory {
     }
 }
 
-impl Inner {
+impl SlotTable {
     fn lock_free(&self) -> MutexGuard<'_, FreeList> {
         // Nothing under this lock can panic half way.
         self.free.lock().unwrap_or_else(PoisonError::into_inner)
@@ -386,7 +386,7 @@ impl Inner {
 #[derive(Debug)]
 #[must_use = "a slot whose appender is dropped is in use for good"]
 pub struct Appender {
-    memory: Arc<Inner>,
+    memory: Arc<SlotTable>,
     slot: u32,
     /// What the slot's `written` says, which only this appender changes.
     written: usize,
@@ -448,8 +448,8 @@ impl Appender {
     }
 
     /// Gives up the right to append.
-    pub fn close(self) -> Closed {
-        Closed {
+    pub fn close(self) -> ClosedSlot {
+        ClosedSlot {
             memory: self.memory,
             slot: self.slot,
             written: self.written,
@@ -460,13 +460,13 @@ impl Appender {
 /// A slot that only can be read and freed. Dropping it leaves the slot readable, in use for good.
 #[derive(Debug)]
 #[must_use = "a slot whose token is dropped is in use for good"]
-pub struct Closed {
-    memory: Arc<Inner>,
+pub struct ClosedSlot {
+    memory: Arc<SlotTable>,
     slot: u32,
     written: usize,
 }
 
-impl Closed {
+impl ClosedSlot {
     /// Which slot this is.
     #[must_use]
     pub fn slot(&self) -> Slot {
@@ -480,7 +480,7 @@ impl Closed {
     }
 }
 
-impl From<Appender> for Closed {
+impl From<Appender> for ClosedSlot {
     fn from(appender: Appender) -> Self {
         appender.close()
     }

@@ -56,7 +56,7 @@ pub struct RegionTaken {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct FileMapping {
     /// Before `file`, so that it is unmapped before the lock goes.
     map: MmapRaw,
     file: File,
@@ -68,7 +68,7 @@ struct Inner {
 /// are gone.
 #[derive(Clone, Debug)]
 pub struct SharedFile {
-    inner: Arc<Inner>,
+    inner: Arc<FileMapping>,
 }
 
 impl SharedFile {
@@ -105,7 +105,7 @@ impl SharedFile {
         last_word::prepare();
         let map = MmapOptions::new().len(len).map_raw(&file)?;
         Ok(Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(FileMapping {
                 map,
                 file,
                 taken: Mutex::new(BTreeMap::new()),
@@ -159,7 +159,7 @@ impl SharedFile {
 /// [`store_u64_release`](Self::store_u64_release) separates it.
 #[derive(Debug)]
 pub struct Region {
-    file: Arc<Inner>,
+    file: Arc<FileMapping>,
     start: usize,
     len: usize,
 }

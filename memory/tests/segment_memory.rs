@@ -1,7 +1,7 @@
 //! What segment memory promises to appenders and readers.
 
 use proptest::prelude::*;
-use ramkeep_memory::{Appender, Closed, Full, SegmentMemory, Slot};
+use ramkeep_memory::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 
 fn memory(slots: u32, size: usize) -> SegmentMemory {
     SegmentMemory::new(slots, size).expect("address space")
@@ -102,7 +102,7 @@ fn a_guard_made_after_a_free_does_not_see_the_next_owner_change_under_it() {
 #[test]
 fn slots_freed_by_a_thread_that_ended_come_back() {
     let memory = memory(4, 8);
-    let tokens: Vec<Closed> = (0..4).map(|_| memory.claim().unwrap().close()).collect();
+    let tokens: Vec<ClosedSlot> = (0..4).map(|_| memory.claim().unwrap().close()).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| tokens.into_iter().for_each(|token| memory.free(token)));
     });

@@ -26,7 +26,7 @@ pub enum Admission<R> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Session<R> {
+struct ClientResults<R> {
     /// Results of all numbers below are received.
     acked: u64,
     results: BTreeMap<u64, R>,
@@ -35,7 +35,7 @@ struct Session<R> {
 /// The results of all clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sessions<K: Ord, R> {
-    clients: BTreeMap<K, Session<R>>,
+    clients: BTreeMap<K, ClientResults<R>>,
 }
 
 impl<K: Ord, R> Default for Sessions<K, R> {
@@ -52,7 +52,7 @@ impl<K: Ord, R: Clone> Sessions<K, R> {
         if mutants::active(Mutant::DoubleApply) {
             return Admission::Run;
         }
-        let empty = || Session {
+        let empty = || ClientResults {
             acked: 0,
             results: BTreeMap::new(),
         };

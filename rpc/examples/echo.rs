@@ -49,9 +49,9 @@ impl Session for Echo {
 }
 
 /// Times in nanoseconds, sorted.
-struct Times(Vec<u64>);
+struct RoundTrips(Vec<u64>);
 
-impl Times {
+impl RoundTrips {
     fn at(&self, part: f64) -> f64 {
         self.0[((self.0.len() - 1) as f64 * part) as usize] as f64 / 1_000.0
     }
@@ -194,7 +194,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     bare_times.sort_unstable();
     link_times.sort_unstable();
-    let (bare, link) = (Times(bare_times), Times(link_times));
+    let (bare, link) = (RoundTrips(bare_times), RoundTrips(link_times));
     println!("{len} bytes of payload, microseconds");
     for (name, times) in [("bare", &bare), ("link", &link)] {
         println!(

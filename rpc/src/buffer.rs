@@ -9,7 +9,7 @@ use std::io;
 use ramkeep_wire::envelope::HEADER_LEN;
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
-use crate::socket::{Moved, Socket};
+use crate::socket::{Socket, Transferred};
 
 /// Usual size of a receive buffer: a batch of many small requests comes in by one read.
 pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
@@ -62,13 +62,13 @@ impl ReceiveBuffer {
 
     /// Reads once from `socket` into the free room.
     #[inline]
-    pub(crate) fn fill(&mut self, socket: &Socket) -> io::Result<Moved> {
+    pub(crate) fn fill(&mut self, socket: &Socket) -> io::Result<Transferred> {
         if self.start > 0 || self.needed > self.bytes.len() || self.bytes.len() > RECEIVE_BUFFER {
             self.make_room();
         }
         debug_assert!(self.end < self.bytes.len(), "a whole envelope was left");
         let moved = socket.receive(&mut self.bytes[self.end..])?;
-        if let Moved::Bytes(count) = moved {
+        if let Transferred::Bytes(count) = moved {
             self.end += count;
         }
         Ok(moved)

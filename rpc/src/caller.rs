@@ -59,16 +59,16 @@ impl From<WaitError> for CallError {
 
 /// Makes calls on a link whose receiving side is all its own. Clones share it.
 #[derive(Clone)]
-pub struct Caller(Arc<Inner>);
+pub struct Caller(Arc<CallerState>);
 
-struct Inner {
+struct CallerState {
     link: Link,
-    calls: Mutex<BTreeMap<u64, Slot>>,
+    calls: Mutex<BTreeMap<u64, CallSlot>>,
     next: AtomicU64,
     unmatched: AtomicU64,
 }
 
-enum Slot {
+enum CallSlot {
     Waiting(Option<Waker>),
     Answered(Kind, Vec<u8>),
 }
@@ -80,12 +80,12 @@ impl fmt::Debug for Caller {
 }
 
 /// A call's place in the table, given back when dropped.
-struct Call<'a> {
-    inner: &'a Inner,
+struct CallGuard<'a> {
+    inner: &'a CallerState,
     correlation: u64,
 }
 
-impl Drop for Call<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.inner.calls.lock().remove(&self.correlation);
     }
@@ -95,7 +95,7 @@ impl Caller {
     /// Calls on `link`.
     #[must_use]
     pub fn new(link: Link) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(CallerState {
             link,
             calls: Mutex::default(),
             next: AtomicU64::new(1),
@@ -148,15 +148,15 @@ impl Caller {
     }
 }
 
-impl Inner {
-    fn begin(&self) -> Result<Call<'_>, CallError> {
+impl CallerState {
+    fn begin(&self) -> Result<CallGuard<'_>, CallError> {
         let correlation = self.next.fetch_add(1, Ordering::Relaxed);
         let mut calls = self.calls.lock();
         if calls.len() >= MAX_CALLS {
             return Err(CallError::Busy);
         }
-        calls.insert(correlation, Slot::Waiting(None));
-        Ok(Call {
+        calls.insert(correlation, CallSlot::Waiting(None));
+        Ok(CallGuard {
             inner: self,
             correlation,
         })
@@ -178,9 +178,9 @@ impl Inner {
     fn dispatch(&self, envelope: &Envelope<'_>) {
         let mut calls = self.calls.lock();
         match calls.get_mut(&envelope.header.correlation) {
-            Some(slot @ Slot::Waiting(_)) => {
-                let answered = Slot::Answered(envelope.header.kind, envelope.payload.to_vec());
-                if let Slot::Waiting(Some(waker)) = std::mem::replace(slot, answered) {
+            Some(slot @ CallSlot::Waiting(_)) => {
+                let answered = CallSlot::Answered(envelope.header.kind, envelope.payload.to_vec());
+                if let CallSlot::Waiting(Some(waker)) = std::mem::replace(slot, answered) {
                     waker.wake();
                 }
             }
@@ -193,8 +193,10 @@ impl Inner {
     fn check(&self, correlation: u64, cx: &mut Context<'_>) -> Poll<(Kind, Vec<u8>)> {
         let mut calls = self.calls.lock();
         match calls.get_mut(&correlation) {
-            Some(Slot::Answered(kind, payload)) => Poll::Ready((*kind, std::mem::take(payload))),
-            Some(Slot::Waiting(waker)) => {
+            Some(CallSlot::Answered(kind, payload)) => {
+                Poll::Ready((*kind, std::mem::take(payload)))
+            }
+            Some(CallSlot::Waiting(waker)) => {
                 if !waker.as_ref().is_some_and(|old| old.will_wake(cx.waker())) {
                     *waker = Some(cx.waker().clone());
                 }

@@ -18,7 +18,7 @@ use tokio::io::Interest;
 use crate::hello::{HANDSHAKE_DEADLINE, Handshake, HelloError, Opened, refusal_envelope};
 use crate::identity::Identity;
 use crate::proved::Proved;
-use crate::socket::{Moved, Socket};
+use crate::socket::{Socket, Transferred};
 use crate::tls::{self, Credentials};
 
 /// Why no connection came to be.
@@ -88,7 +88,7 @@ pub(crate) async fn accept(socket: &Socket, identity: &Identity) -> Result<Opene
 /// Who has connected. What it sends first says whether it means to prove that.
 async fn prove_accepted(socket: &Socket, identity: &Identity) -> Result<Proved, HandshakeError> {
     let mut first = [0];
-    while socket.try_read(|socket| socket.stream().peek(&mut first))? == Moved::Blocked {
+    while socket.try_read(|socket| socket.stream().peek(&mut first))? == Transferred::Blocked {
         socket.readable().await?;
     }
     let credentials = identity.credentials();
@@ -193,8 +193,10 @@ async fn talk(
         let mut chunk = [0; MAX_HELLO];
         socket.readable().await?;
         match socket.try_read(|socket| socket.receive(&mut chunk))? {
-            Moved::Bytes(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            Moved::Bytes(count) => {
+            Transferred::Bytes(0) => {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+            Transferred::Bytes(count) => {
                 let heard = handshake.handle(&chunk[..count], &mut out);
                 let is_over = !matches!(heard, Ok(None));
                 if is_to_be_mine && is_over && !is_mine(socket, identity, &heard)? {
@@ -205,7 +207,7 @@ async fn talk(
                     let _ = socket.send(&out);
                 })?;
             }
-            Moved::Blocked => {}
+            Transferred::Blocked => {}
         }
     }
 }
@@ -231,7 +233,7 @@ async fn send_all(socket: &Socket, out: &mut Vec<u8>) -> io::Result<()> {
     let mut sent = 0;
     while sent < out.len() {
         socket.writable().await?;
-        if let Moved::Bytes(count) = socket.try_write(|s| s.send(&out[sent..]))? {
+        if let Transferred::Bytes(count) = socket.try_write(|s| s.send(&out[sent..]))? {
             sent += count;
         }
     }
@@ -260,9 +262,9 @@ pub(crate) async fn linger(socket: &Socket) {
         let mut thrown = 0;
         while thrown < MAX_LINGER_BYTES {
             match stream.try_io(Interest::READABLE, || stream.receive(&mut chunk)) {
-                Ok(Moved::Bytes(0)) | Err(_) => return,
-                Ok(Moved::Bytes(count)) => thrown += count,
-                Ok(Moved::Blocked) => {
+                Ok(Transferred::Bytes(0)) | Err(_) => return,
+                Ok(Transferred::Bytes(count)) => thrown += count,
+                Ok(Transferred::Blocked) => {
                     if stream.readable().await.is_err() {
                         return;
                     }

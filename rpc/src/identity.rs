@@ -22,10 +22,10 @@ use crate::tls::Credentials;
 
 /// Party, cluster and shared key of a process. Clones share one state.
 #[derive(Clone, Debug)]
-pub struct Identity(Arc<Inner>);
+pub struct Identity(Arc<IdentityState>);
 
 #[derive(Debug)]
-struct Inner {
+struct IdentityState {
     party: AtomicU64,
     cluster: OnceLock<ClusterId>,
     key: Option<SharedKey>,
@@ -45,7 +45,7 @@ impl Identity {
     /// A process that knows neither its party nor its cluster yet.
     #[must_use]
     pub fn new(key: Option<SharedKey>) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(IdentityState {
             party: AtomicU64::new(Party::NONE.0),
             cluster: OnceLock::new(),
             key,
@@ -210,7 +210,7 @@ impl Identity {
 
 /// One side of a connection, as it says or as it is.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Side {
+pub(crate) struct PartyInCluster {
     pub(crate) party: Party,
     pub(crate) cluster: ClusterId,
 }
@@ -218,7 +218,7 @@ pub(crate) struct Side {
 /// Why one side may not connect to another, whatever they want of each other (SAFETY 30). A side that does
 /// not know its cluster may only be, or ask, a coordinator: one that forms a group or finds it, or one that
 /// says of which cluster who asks is. A server asks as a server only those of its own cluster.
-pub(crate) fn may_meet(connecting: Side, accepting: Side) -> Result<(), Apart> {
+pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) -> Result<(), Apart> {
     let unknown = ClusterId::default();
     if connecting.cluster != unknown && accepting.cluster != unknown {
         return if connecting.cluster == accepting.cluster {

@@ -5,7 +5,7 @@ use std::io;
 use ramkeep_wire::limits::MAX_UNSENT;
 
 use crate::dispatch::Outbox;
-use crate::socket::{Moved, Socket};
+use crate::socket::{Socket, Transferred};
 
 /// A send buffer that stays allocated when empty; what grew past it is given back.
 pub(crate) const SEND_BUFFER: usize = 1 << 20;
@@ -88,9 +88,9 @@ impl SendQueue {
         let before = self.sent;
         while self.sent < self.bytes.len() {
             match socket.send(&self.bytes[self.sent..])? {
-                Moved::Bytes(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Moved::Bytes(count) => self.sent += count,
-                Moved::Blocked => return Ok(self.sent - before),
+                Transferred::Bytes(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Transferred::Bytes(count) => self.sent += count,
+                Transferred::Blocked => return Ok(self.sent - before),
             }
         }
         let moved = self.sent - before;

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::Interest;
 
 use crate::stream::Stream;
-pub(crate) use crate::stream::{Moved, Unwatched};
+pub(crate) use crate::stream::{Transferred, Unwatched};
 use crate::tls::Channel;
 
 /// A connected socket, watched by the tokio runtime that it was made on.
@@ -59,7 +59,7 @@ impl Socket {
 
     /// Reads what is there.
     #[inline]
-    pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Moved> {
+    pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
         match self.channel.get() {
             None => self.stream.receive(into),
             Some(channel) => channel.receive(&self.stream, into),
@@ -68,7 +68,7 @@ impl Socket {
 
     /// Writes what the socket takes. When blocked, the same bytes are to come first again.
     #[inline]
-    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Moved> {
+    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         match self.channel.get() {
             None => self.stream.send(bytes),
             Some(channel) => channel.send(&self.stream, bytes),
@@ -76,9 +76,9 @@ impl Socket {
     }
 
     /// Whether a read may not block, without reading: bytes are there, or the stream ended.
-    pub(crate) fn peek(&self) -> io::Result<Moved> {
+    pub(crate) fn peek(&self) -> io::Result<Transferred> {
         if self.has_left() {
-            return Ok(Moved::Bytes(1));
+            return Ok(Transferred::Bytes(1));
         }
         self.stream.peek(&mut [0])
     }
@@ -113,8 +113,8 @@ impl Socket {
     /// woken by what comes after `read` looked.
     pub(crate) fn try_read(
         &self,
-        read: impl FnOnce(&Self) -> io::Result<Moved>,
-    ) -> io::Result<Moved> {
+        read: impl FnOnce(&Self) -> io::Result<Transferred>,
+    ) -> io::Result<Transferred> {
         if self.has_left() {
             return read(self);
         }
@@ -124,8 +124,8 @@ impl Socket {
     /// Runs `write` when the socket may be writable; as [`Self::try_read`].
     pub(crate) fn try_write(
         &self,
-        write: impl FnOnce(&Self) -> io::Result<Moved>,
-    ) -> io::Result<Moved> {
+        write: impl FnOnce(&Self) -> io::Result<Transferred>,
+    ) -> io::Result<Transferred> {
         self.stream.try_io(Interest::WRITABLE, || write(self))
     }
 

@@ -92,7 +92,7 @@ impl Unwatched {
     }
 
     /// Writes what the socket takes, without waiting.
-    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Moved> {
+    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         settle(|| rustix::net::send(self, bytes, flags))
     }
@@ -100,7 +100,7 @@ impl Unwatched {
 
 /// What a read or write on a socket came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moved {
+pub(crate) enum Transferred {
     /// This many bytes; zero of a read is the end of the stream.
     Bytes(usize),
     /// It would have blocked.
@@ -169,12 +169,12 @@ impl Stream {
 
     /// Reads what is there.
     #[inline]
-    pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Moved> {
+    pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
         settle(|| rustix::net::recv(self.fd(), &mut *into, RecvFlags::DONTWAIT).map(|(_, len)| len))
     }
 
     /// Appends what is there to `into`, up to its capacity.
-    pub(crate) fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<Moved> {
+    pub(crate) fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<Transferred> {
         settle(|| {
             rustix::net::recv(self.fd(), spare_capacity(into), RecvFlags::DONTWAIT)
                 .map(|(_, len)| len)
@@ -183,13 +183,13 @@ impl Stream {
 
     /// Writes what the socket takes.
     #[inline]
-    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Moved> {
+    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         settle(|| rustix::net::send(self.fd(), bytes, flags))
     }
 
     /// Looks at the next byte without taking it: `byte` has it if there is one.
-    pub(crate) fn peek(&self, byte: &mut [u8; 1]) -> io::Result<Moved> {
+    pub(crate) fn peek(&self, byte: &mut [u8; 1]) -> io::Result<Transferred> {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         settle(|| rustix::net::recv(self.fd(), &mut *byte, flags).map(|(_, len)| len))
     }
@@ -231,10 +231,10 @@ impl Stream {
     pub(crate) fn try_io(
         &self,
         interest: Interest,
-        operation: impl FnOnce() -> io::Result<Moved>,
-    ) -> io::Result<Moved> {
+        operation: impl FnOnce() -> io::Result<Transferred>,
+    ) -> io::Result<Transferred> {
         let or_would_block = || match operation()? {
-            Moved::Blocked => Err(io::ErrorKind::WouldBlock.into()),
+            Transferred::Blocked => Err(io::ErrorKind::WouldBlock.into()),
             moved => Ok(moved),
         };
         let outcome = match self {
@@ -242,7 +242,7 @@ impl Stream {
             Self::Unix(stream) => stream.try_io(interest, or_would_block),
         };
         match outcome {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Moved::Blocked),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Transferred::Blocked),
             other => other,
         }
     }
@@ -260,11 +260,11 @@ impl Stream {
 }
 
 #[inline]
-fn settle(mut operation: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Moved> {
+fn settle(mut operation: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Transferred> {
     loop {
         match operation() {
-            Ok(bytes) => return Ok(Moved::Bytes(bytes)),
-            Err(Errno::AGAIN) => return Ok(Moved::Blocked),
+            Ok(bytes) => return Ok(Transferred::Bytes(bytes)),
+            Err(Errno::AGAIN) => return Ok(Transferred::Blocked),
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 /// Wakes one connection. Cheap to clone, and cheap to call while the connection is polling.
 #[derive(Clone, Default)]
-pub struct Wake(Arc<Inner>);
+pub struct Wake(Arc<WakeState>);
 
 #[derive(Default)]
-struct Inner {
+struct WakeState {
     /// Someone woke and the connection hasn't looked since.
     raised: AtomicBool,
     sleeper: Mutex<Option<Waker>>,

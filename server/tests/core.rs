@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ramkeep_rpc::Batch;
 use ramkeep_rpc::wires::WireEnd;
-use ramkeep_server::core::{RECONNECT, Room, ServerEnd};
+use ramkeep_server::core::{RECONNECT, ServerEnd, WirePurpose};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::{Refused, Request, Roles, ServerState, Symptom};
@@ -15,7 +15,7 @@ use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_JUMP, MAX_UNSENT, PROBE_INTERVAL};
 use ramkeep_wire::order::{
-    Command, LogEnd, LostTablet, Order, OrderReply, Recovery, ServerStatus, TabletGrant,
+    LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder, ServerStatus, TabletGrant,
 };
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
@@ -47,7 +47,7 @@ fn a_server_enlists_and_says_who_it_is_on_connections_made_anew() {
     assert_eq!((enlist.roles, enlist.frames), (BOTH, 16));
     assert_eq!(enlist.addresses, ["server-7"]);
     assert_eq!(stage.adopted, [ME]);
-    let [first, second] = &stage.take_connects(Room::Control)[..] else {
+    let [first, second] = &stage.take_connects(WirePurpose::Control)[..] else {
         panic!("one connection before it knew itself, one after");
     };
     assert_eq!(stage.closed, [first.wire]);
@@ -61,14 +61,14 @@ fn a_server_whose_coordinators_are_another_clusters_says_so_once_and_does_not_hu
     let other = ClusterId([9; 16]);
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
     stage.strangers = Some(other);
-    let wires: Vec<_> = stage.take_connects(Room::Control);
+    let wires: Vec<_> = stage.take_connects(WirePurpose::Control);
     let wire = wires.last().unwrap().wire;
     stage.down(wire, &broken());
     stage.run(SECOND);
-    stage.take_connects(Room::Control);
+    stage.take_connects(WirePurpose::Control);
     stage.run(10 * SECOND);
     assert_eq!(stage.foreign, [other]);
-    let attempts = stage.take_connects(Room::Control).len();
+    let attempts = stage.take_connects(WirePurpose::Control).len();
     assert!((5..=20).contains(&attempts), "{attempts}");
     assert!(stage.ends.is_empty(), "it waits for its own");
     stage.strangers = None;
@@ -106,26 +106,26 @@ fn a_server_that_is_not_wanted_ends() {
 fn an_order_of_an_older_ballot_is_refused() {
     for roles in [BOTH, ONLY_BACKUP] {
         let mut stage = Stage::enlisted(roles, 0, list(1, &[]));
-        assert_eq!(stage.order(6, Command::Probe), OrderReply::Done);
+        assert_eq!(stage.order(6, OrderCommand::Probe), OrderReply::Done);
         let stale = OrderReply::StaleBallot(ballot(6));
-        assert_eq!(stage.order(5, Command::Probe), stale);
+        assert_eq!(stage.order(5, OrderCommand::Probe), stale);
         // The leader that answers a report has another by now.
         stage.ballot = ballot(8);
         stage.run(SECOND);
         let stale = OrderReply::StaleBallot(ballot(8));
-        assert_eq!(stage.order(7, Command::Probe), stale);
-        assert_eq!(stage.order(8, Command::Probe), OrderReply::Done);
+        assert_eq!(stage.order(7, OrderCommand::Probe), stale);
+        assert_eq!(stage.order(8, OrderCommand::Probe), OrderReply::Done);
     }
 }
 
 #[test]
 fn an_order_that_no_coordinator_has_reached_deposes_nobody() {
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
-    assert_eq!(stage.order(6, Command::Probe), OrderReply::Done);
+    assert_eq!(stage.order(6, OrderCommand::Probe), OrderReply::Done);
     let far = [
-        (u64::MAX, Command::Probe),
-        (7 + MAX_JUMP, Command::Probe),
-        (6, Command::UpdateServers(list(u64::MAX, &[]))),
+        (u64::MAX, OrderCommand::Probe),
+        (7 + MAX_JUMP, OrderCommand::Probe),
+        (6, OrderCommand::UpdateServers(list(u64::MAX, &[]))),
     ];
     for (round, command) in far {
         let ballot = ballot(round);
@@ -133,9 +133,12 @@ fn an_order_that_no_coordinator_has_reached_deposes_nobody() {
         let refused = stage.ask(Kind::Order, stage::LEADER, &order).unwrap_err();
         assert!(matches!(refused, Refusal::Malformed(_)), "{refused:?}");
     }
-    assert_eq!(stage.order(6, Command::Probe), OrderReply::Done);
+    assert_eq!(stage.order(6, OrderCommand::Probe), OrderReply::Done);
     assert_eq!(status(&mut stage).list, ListVersion(1));
-    assert_eq!(stage.order(6 + MAX_JUMP, Command::Probe), OrderReply::Done);
+    assert_eq!(
+        stage.order(6 + MAX_JUMP, OrderCommand::Probe),
+        OrderReply::Done
+    );
 }
 
 #[test]
@@ -150,14 +153,14 @@ fn only_a_coordinator_gives_orders_and_without_a_master_there_is_none_to_replay(
         .unwrap_err();
     assert!(matches!(refused, Refusal::Malformed(_)));
     assert_eq!(
-        stage.order(5, Command::TakeTablets(Vec::new())),
+        stage.order(5, OrderCommand::TakeTablets(Vec::new())),
         OrderReply::NotReady
     );
     assert_eq!(
-        stage.order(5, Command::DropTables(vec![TableId(1)])),
+        stage.order(5, OrderCommand::DropTables(vec![TableId(1)])),
         OrderReply::Done
     );
-    let reply = stage.order(5, Command::Recover(recovery()));
+    let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotRecover(_)), "{reply:?}");
 }
 
@@ -165,9 +168,9 @@ fn only_a_coordinator_gives_orders_and_without_a_master_there_is_none_to_replay(
 fn an_older_server_list_is_not_taken() {
     for roles in [BOTH, ONLY_BACKUP] {
         let mut stage = Stage::enlisted(roles, 0, list(5, &[]));
-        stage.order(5, Command::UpdateServers(list(4, &[])));
+        stage.order(5, OrderCommand::UpdateServers(list(4, &[])));
         assert_eq!(status(&mut stage).list, ListVersion(5));
-        stage.order(5, Command::UpdateServers(list(6, &[])));
+        stage.order(5, OrderCommand::UpdateServers(list(6, &[])));
         stage.list = list(6, &[]);
         assert_eq!(status(&mut stage).list, ListVersion(6));
         stage.take_reports();
@@ -214,7 +217,7 @@ fn the_backup_has_fenced_before_anybody_hears_that_a_list_is_known() {
         // By an order.
         let mut stage = Stage::enlisted(roles, 0, list(1, &[]));
         assert!(!has_fenced(&stage));
-        stage.order(5, Command::UpdateServers(crashed(2)));
+        stage.order(5, OrderCommand::UpdateServers(crashed(2)));
         assert!(has_fenced(&stage));
         // By the answer to a report.
         let mut stage = Stage::enlisted(roles, 0, list(1, &[]));
@@ -231,7 +234,7 @@ fn the_backup_has_fenced_before_anybody_hears_that_a_list_is_known() {
 #[test]
 fn a_server_decided_crashed_ends_and_does_nothing_more() {
     let told: [fn(&mut Stage); 3] = [
-        |stage| drop(stage.order(5, Command::UpdateServers(list(2, &[(ME.0, Crashed)])))),
+        |stage| drop(stage.order(5, OrderCommand::UpdateServers(list(2, &[(ME.0, Crashed)])))),
         |stage| stage.list = list(2, &[(ME.0, Crashed)]),
         |stage| stage.refuses = Some(Refused::Crashed),
     ];
@@ -257,7 +260,7 @@ fn a_server_decided_crashed_ends_and_does_nothing_more() {
 #[test]
 fn a_backup_that_says_it_was_decided_crashed_ends_no_server() {
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-    let wire = stage.take_connects(Room::Links)[0].wire;
+    let wire = stage.take_connects(WirePurpose::Links)[0].wire;
     stage.up(wire, Party::server(OTHER));
     let link = stage.links().remove(0);
     let ack = ReplicateAck {
@@ -307,11 +310,11 @@ fn reports_are_made_at_the_clusters_pace_or_as_the_lease_needs_them() {
 fn a_master_keeps_one_connection_to_every_living_backup() {
     let servers = [(ME.0, Up), (OTHER.0, Up), (DEAD.0, Crashed), (4, Joining)];
     let mut stage = Stage::enlisted(BOTH, 2, list(1, &servers));
-    let asked = stage.take_connects(Room::Links);
+    let asked = stage.take_connects(WirePurpose::Links);
     let to: Vec<Party> = asked.iter().map(|asked| asked.to).collect();
     assert_eq!(to, [OTHER, ServerId(4)].map(Party::server));
     stage.run(SECOND);
-    assert!(stage.take_connects(Room::Links).is_empty());
+    assert!(stage.take_connects(WirePurpose::Links).is_empty());
     asked
         .iter()
         .for_each(|asked| stage.up(asked.wire, asked.to));
@@ -321,9 +324,9 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
     stage.down(asked[0].wire, &broken());
     assert!(*first.carrier.is_closed.lock());
     stage.run(RECONNECT - TICK);
-    assert!(stage.take_connects(Room::Links).is_empty());
+    assert!(stage.take_connects(WirePurpose::Links).is_empty());
     stage.run(TICK * 3);
-    let again = stage.take_connects(Room::Links).remove(0);
+    let again = stage.take_connects(WirePurpose::Links).remove(0);
     stage.up(again.wire, again.to);
     assert!(again.wire.number > asked[1].wire.number);
     // What is heard of the one before is not taken for the present one's.
@@ -348,8 +351,8 @@ fn whole() -> TabletGrant {
 }
 
 /// An order to replay a log of which nothing but its end is known.
-fn recovery() -> Recovery {
-    Recovery {
+fn recovery() -> RecoveryOrder {
+    RecoveryOrder {
         ended: EndedClients::default(),
         master: DEAD,
         key: CertificateKey([4; 32]),
@@ -373,7 +376,7 @@ fn recovery() -> Recovery {
 fn recovering() -> Stage {
     let servers = [(OTHER.0, Up), (DEAD.0, Crashed)];
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
-    let reply = stage.order(5, Command::Recover(recovery()));
+    let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
     stage.run(TICK);
     stage
@@ -388,16 +391,16 @@ fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
     ];
     for end in ends {
         let mut stage = recovering();
-        let asked = stage.take_connects(Room::Fetches);
+        let asked = stage.take_connects(WirePurpose::Fetches);
         assert_eq!(asked.len(), 1);
         assert_eq!(asked[0].to, Party::server(OTHER));
         stage.down(asked[0].wire, &end);
         stage.run(SECOND);
-        assert!(!stage.take_connects(Room::Fetches).is_empty());
+        assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
     }
     // It hangs: the connection is given up, and made again.
     let mut stage = recovering();
-    let asked = stage.take_connects(Room::Fetches).remove(0);
+    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
     stage.up(asked.wire, asked.to);
     let request = stage.sent.iter().find(|sent| sent.wire == asked.wire);
     let request: BackupRequest = postcards::decode(&request.unwrap().payload).unwrap();
@@ -411,29 +414,29 @@ fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
     );
     stage.run(SECOND * 2);
     assert!(stage.closed.contains(&asked.wire));
-    assert!(!stage.take_connects(Room::Fetches).is_empty());
+    assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
 }
 
 #[test]
 fn answers_that_make_no_sense_end_the_connection() {
     let mut stage = recovering();
-    let asked = stage.take_connects(Room::Fetches).remove(0);
+    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
     stage.up(asked.wire, asked.to);
     let sent = stage.sent.pop_back().unwrap();
     stage.receive(asked.wire, sent.header.reply(Kind::BackupResponse), b"?");
     assert!(stage.closed.contains(&asked.wire));
     stage.run(SECOND);
-    assert!(!stage.take_connects(Room::Fetches).is_empty());
+    assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
 }
 
 #[test]
 fn connections_for_recoveries_go_with_the_last_of_them() {
     let mut stage = recovering();
-    let asked = stage.take_connects(Room::Fetches).remove(0);
+    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
     stage.up(asked.wire, asked.to);
     let mut over = list(2, &[(OTHER.0, Up), (DEAD.0, Crashed)]);
     over.servers[1].recovered = true;
-    stage.order(5, Command::UpdateServers(over));
+    stage.order(5, OrderCommand::UpdateServers(over));
     stage.run(TICK);
     assert!(stage.closed.contains(&asked.wire));
 }
@@ -442,12 +445,12 @@ fn connections_for_recoveries_go_with_the_last_of_them() {
 fn what_its_own_backup_holds_is_answered_by_a_call() {
     let servers = [(ME.0, Up), (DEAD.0, Crashed)];
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
-    let reply = stage.order(5, Command::Recover(recovery()));
+    let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
     stage.run(SECOND);
-    assert!(stage.take_connects(Room::Fetches).is_empty());
+    assert!(stage.take_connects(WirePurpose::Fetches).is_empty());
     // It has said that it has nothing: there is nobody else.
-    let reply = stage.order(5, Command::Recover(recovery()));
+    let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
 }
 
@@ -469,7 +472,7 @@ fn symptoms(stage: &mut Stage) -> Vec<Symptom> {
 /// Runs until somebody is probed over a new connection.
 fn probed(stage: &mut Stage) -> stage::Asked {
     for _ in 0..1_000 {
-        if let Some(asked) = stage.take_connects(Room::Probes).pop() {
+        if let Some(asked) = stage.take_connects(WirePurpose::Probes).pop() {
             assert_eq!(asked.to, Party::server(OTHER));
             return asked;
         }
@@ -509,7 +512,7 @@ fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
         }
     }
     assert_eq!(symptoms(&mut stage), []);
-    assert!(stage.take_connects(Room::Probes).is_empty());
+    assert!(stage.take_connects(WirePurpose::Probes).is_empty());
 }
 
 #[test]
@@ -526,7 +529,7 @@ fn one_that_hangs_is_probed_by_one_probe_at_a_time() {
 #[test]
 fn a_lost_link_to_a_backup_is_told_at_once() {
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-    let asked = stage.take_connects(Room::Links).remove(0);
+    let asked = stage.take_connects(WirePurpose::Links).remove(0);
     stage.up(asked.wire, asked.to);
     stage.requests.clear();
     stage.down(asked.wire, &broken());
@@ -537,7 +540,7 @@ fn a_lost_link_to_a_backup_is_told_at_once() {
 #[test]
 fn what_a_backup_answers_reaches_the_recovery() {
     let mut stage = recovering();
-    let asked = stage.take_connects(Room::Fetches).remove(0);
+    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
     stage.up(asked.wire, asked.to);
     let sent = stage.sent.pop_back().unwrap();
     let nothing = postcards::encode(&BackupResponse::Inventory(Vec::new()));
@@ -547,6 +550,6 @@ fn what_a_backup_answers_reaches_the_recovery() {
         &nothing,
     );
     stage.run(TICK);
-    let reply = stage.order(5, Command::Recover(recovery()));
+    let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
 }

@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::ServerList;
 use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, ScanCursor, Status};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::limits::MAX_ITEMS;
-use ramkeep_wire::order::{Command, OrderReply, TabletGrant};
+use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{ClientLease, KeyHash, Party, RpcId, ServerId, Spot, TableId};
 
 use common::Running;
@@ -37,7 +37,7 @@ async fn server(mode: PollMode) -> Running {
     let (settings, list) = (common::settings(SEGMENT), ServerList::default());
     let running = Running::start(ServerId(1), settings, list, MEMORY, mode).await;
     let grants = vec![grant(FULL), grant(EMPTY)];
-    let taken = running.order(Command::TakeTablets(grants));
+    let taken = running.order(OrderCommand::TakeTablets(grants));
     assert!(matches!(taken, OrderReply::Taken(_)), "{taken:?}");
     running
 }
@@ -150,7 +150,7 @@ fn an_order_takes_tablets_of_many_tables_and_one_that_is_refused_holds_up_no_oth
         let mut grants: Vec<_> = (0..500).map(|number| grant(other(number))).collect();
         grants.insert(7, overlaps);
         for _ in 0..2 {
-            let OrderReply::Taken(taken) = server.order(Command::TakeTablets(grants.clone()))
+            let OrderReply::Taken(taken) = server.order(OrderCommand::TakeTablets(grants.clone()))
             else {
                 panic!("not taken");
             };
@@ -165,7 +165,7 @@ fn an_order_takes_tablets_of_many_tables_and_one_that_is_refused_holds_up_no_oth
         assert!(all_ok(ask(&server, &[written.to_vec()]).await));
 
         let dropped = (1..499).map(other).collect();
-        let reply = server.order(Command::DropTables(dropped));
+        let reply = server.order(OrderCommand::DropTables(dropped));
         assert_eq!(reply, OrderReply::Done);
         let answers = ask(&server, &[written.to_vec()]).await;
         assert_eq!(answers[&0].0, Status::WrongServer);

@@ -6,11 +6,13 @@ mod stage;
 use std::time::Duration;
 
 use ramkeep_rpc::wires::WireEnd;
-use ramkeep_server::core::Room;
+use ramkeep_server::core::WirePurpose;
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command, LogEnd, LostTablet, OrderReply, Recovery, TabletGrant};
+use ramkeep_wire::order::{
+    LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder, TabletGrant,
+};
 use ramkeep_wire::{
     EndedClients, KeyHash, LogPosition, Party, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
@@ -36,8 +38,8 @@ fn an_order_under_an_old_ballot_is_carried_out() {
     fn obeys() -> bool {
         let obeys = |roles| {
             let mut stage = Stage::enlisted(roles, 0, list(1, &[]));
-            stage.order(6, Command::Probe);
-            stage.order(5, Command::Probe) == OrderReply::Done
+            stage.order(6, OrderCommand::Probe);
+            stage.order(5, OrderCommand::Probe) == OrderReply::Done
         };
         obeys(BOTH) && obeys(ONLY_BACKUP)
     }
@@ -49,11 +51,11 @@ fn an_order_under_an_old_ballot_is_carried_out() {
 fn a_link_of_an_older_life_is_kept() {
     fn takes_the_place_of_the_next() -> bool {
         let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-        let asked = stage.take_connects(Room::Links).remove(0);
+        let asked = stage.take_connects(WirePurpose::Links).remove(0);
         stage.up(asked.wire, asked.to);
         stage.down(asked.wire, &WireEnd::Closed(String::new()));
         stage.run(Duration::from_millis(100));
-        let asked = stage.take_connects(Room::Links).remove(0);
+        let asked = stage.take_connects(WirePurpose::Links).remove(0);
         stage.up(asked.wire, asked.to);
         stage.carriers[1].sent.lock().is_empty()
     }
@@ -66,7 +68,7 @@ fn a_list_is_known_before_the_backup_has_fenced() {
     fn is_late() -> bool {
         let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[]));
         let crashed = list(2, &[(DEAD.0, Crashed)]);
-        let reply = stage.order(5, Command::UpdateServers(crashed));
+        let reply = stage.order(5, OrderCommand::UpdateServers(crashed));
         assert_eq!(reply, OrderReply::Done);
         !stage.core.backup().unwrap().lock().has_fenced(DEAD)
     }
@@ -78,12 +80,12 @@ fn a_list_is_known_before_the_backup_has_fenced() {
 fn waits(time: Duration) -> bool {
     let servers = [(OTHER.0, Up), (DEAD.0, Crashed)];
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
-    stage.order(5, Command::Recover(recovery()));
+    stage.order(5, OrderCommand::Recover(recovery()));
     stage.run(Duration::from_millis(10));
-    let asked = stage.take_connects(Room::Fetches).remove(0);
+    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
     stage.down(asked.wire, &WireEnd::Nobody);
     stage.run(time);
-    stage.take_connects(Room::Fetches).is_empty()
+    stage.take_connects(WirePurpose::Fetches).is_empty()
 }
 
 #[test]
@@ -100,13 +102,13 @@ fn who_called_over_a_wire_that_has_ended_waits_as_long_as_for_an_answer() {
     assert_eq!(found, (true, false));
 }
 
-fn recovery() -> Recovery {
+fn recovery() -> RecoveryOrder {
     let range = TabletGrant {
         table: TableId(1),
         first: KeyHash(0),
         last: KeyHash(u64::MAX),
     };
-    Recovery {
+    RecoveryOrder {
         ended: EndedClients::default(),
         master: DEAD,
         key: CertificateKey([4; 32]),
@@ -130,7 +132,7 @@ fn recovery() -> Recovery {
 fn a_server_goes_on_after_it_was_decided_crashed() {
     fn goes_on() -> bool {
         let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
-        stage.order(5, Command::UpdateServers(list(2, &[(ME.0, Crashed)])));
+        stage.order(5, OrderCommand::UpdateServers(list(2, &[(ME.0, Crashed)])));
         stage.requests.clear();
         stage.run(Duration::from_secs(1));
         stage.ends.is_empty() && !stage.requests.is_empty()
@@ -143,11 +145,11 @@ fn a_server_goes_on_after_it_was_decided_crashed() {
 fn a_broken_wire_to_a_backup_is_kept() {
     fn is_kept() -> bool {
         let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-        let asked = stage.take_connects(Room::Links).remove(0);
+        let asked = stage.take_connects(WirePurpose::Links).remove(0);
         stage.up(asked.wire, Party::server(OTHER));
         stage.down(asked.wire, &WireEnd::Closed(String::new()));
         stage.run(Duration::from_secs(1));
-        stage.take_connects(Room::Links).is_empty()
+        stage.take_connects(WirePurpose::Links).is_empty()
     }
     let found = with_and_without(Mutant::KeepBrokenWire, is_kept);
     assert_eq!(found, (true, false));

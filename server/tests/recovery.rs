@@ -18,7 +18,9 @@ use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::order::{Command, LogEnd, LostTablet, OrderReply, Recovery, TabletGrant};
+use ramkeep_wire::order::{
+    LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder, TabletGrant,
+};
 use ramkeep_wire::{
     BootId, KeyHash, LogPosition, Micros, Party, ReplicationEpoch, Secrets, SegmentId, ServerId,
     TableId, postcards,
@@ -179,7 +181,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
     assert!(copies.len() > 3);
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
     let backup = serve(&pool, copies);
-    let recover = Recovery {
+    let recover = RecoveryOrder {
         ended: ramkeep_wire::EndedClients::default(),
         master: DEAD,
         key: KEY,
@@ -199,7 +201,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
         let running = Running::start(ME, settings, list, MEMORY, PollMode::Never).await;
         let recovered = async {
             loop {
-                match running.order(Command::Recover(recover.clone())) {
+                match running.order(OrderCommand::Recover(recover.clone())) {
                     OrderReply::Recovered(positions) => return positions,
                     OrderReply::Recovering { .. } => {
                         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -211,7 +213,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
         let positions = tokio::time::timeout(Duration::from_secs(60), recovered)
             .await
             .unwrap();
-        let taken = running.order(Command::TakeTablets(vec![whole()]));
+        let taken = running.order(OrderCommand::TakeTablets(vec![whole()]));
         let positions = positions.into_iter().map(Some).collect();
         assert_eq!(taken, OrderReply::Taken(positions));
         running

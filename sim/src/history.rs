@@ -12,7 +12,7 @@ use ramkeep_wire::{TableId, Version};
 
 /// What was asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum Invocation {
     /// The object of a key. Also what a scan says of each key in its range.
     Read,
     /// Set the value.
@@ -34,7 +34,7 @@ pub enum Action {
     },
 }
 
-impl Action {
+impl Invocation {
     /// Whether it may change the object.
     #[must_use]
     pub fn mutates(&self) -> bool {
@@ -44,7 +44,7 @@ impl Action {
 
 /// What was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum Observed {
     /// No answer, or one that leaves open whether it took effect.
     Unknown,
     /// Refused for a reason that is not the object's; took no effect.
@@ -81,7 +81,7 @@ pub enum Outcome {
 
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub struct RecordedOp {
     /// Which client.
     pub client: u32,
     /// When it was asked.
@@ -89,21 +89,21 @@ pub struct Operation {
     /// When it was answered; `u64::MAX` if it was not, or left open.
     pub returned: u64,
     /// What was asked.
-    pub action: Action,
+    pub action: Invocation,
     /// What was answered.
-    pub outcome: Outcome,
+    pub outcome: Observed,
 }
 
-impl Operation {
+impl RecordedOp {
     /// Whether it may have changed the object without saying so.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.action.mutates() && self.outcome == Outcome::Unknown
+        self.action.mutates() && self.outcome == Observed::Unknown
     }
 }
 
 /// A key of a table.
-pub type Place = (TableId, Vec<u8>);
+pub type TableKey = (TableId, Vec<u8>);
 
 /// An operation under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,13 +116,13 @@ pub struct Ticket {
 #[derive(Debug, Default)]
 pub struct History {
     stamp: u64,
-    keys: BTreeMap<Place, usize>,
-    operations: Vec<Vec<Operation>>,
+    keys: BTreeMap<TableKey, usize>,
+    operations: Vec<Vec<RecordedOp>>,
 }
 
 impl History {
     /// An operation is asked for.
-    pub fn invoke(&mut self, client: u32, place: &Place, action: Action) -> Ticket {
+    pub fn invoke(&mut self, client: u32, place: &TableKey, action: Invocation) -> Ticket {
         self.stamp += 1;
         let invoked = self.stamp;
         self.invoke_at(invoked, client, place, action)
@@ -133,8 +133,8 @@ impl History {
         &mut self,
         invoked: u64,
         client: u32,
-        place: &Place,
-        action: Action,
+        place: &TableKey,
+        action: Invocation,
     ) -> Ticket {
         let key = match self.keys.get(place) {
             Some(key) => *key,
@@ -145,12 +145,12 @@ impl History {
             }
         };
         let operations = &mut self.operations[key];
-        operations.push(Operation {
+        operations.push(RecordedOp {
             client,
             invoked,
             returned: u64::MAX,
             action,
-            outcome: Outcome::Unknown,
+            outcome: Observed::Unknown,
         });
         Ticket {
             key,
@@ -159,12 +159,12 @@ impl History {
     }
 
     /// The operation is answered.
-    pub fn complete(&mut self, ticket: Ticket, outcome: Outcome) {
+    pub fn complete(&mut self, ticket: Ticket, outcome: Observed) {
         self.stamp += 1;
         let stamp = self.stamp;
         let operation = &mut self.operations[ticket.key][ticket.operation];
         assert_eq!(operation.returned, u64::MAX, "an operation returns once");
-        if outcome != Outcome::Unknown {
+        if outcome != Observed::Unknown {
             operation.returned = stamp;
         }
         operation.outcome = outcome;
@@ -177,7 +177,7 @@ impl History {
     }
 
     /// All keys with their operations.
-    pub fn keys(&self) -> impl Iterator<Item = (&Place, &[Operation])> {
+    pub fn keys(&self) -> impl Iterator<Item = (&TableKey, &[RecordedOp])> {
         self.keys
             .iter()
             .map(|(place, key)| (place, self.operations[*key].as_slice()))
@@ -185,7 +185,7 @@ impl History {
 
     /// The operations on a key.
     #[must_use]
-    pub fn of(&self, place: &Place) -> &[Operation] {
+    pub fn of(&self, place: &TableKey) -> &[RecordedOp] {
         self.keys
             .get(place)
             .map_or(&[], |key| self.operations[*key].as_slice())

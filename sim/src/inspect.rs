@@ -9,14 +9,14 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::coordinator::{ServerState, Tablet};
 use ramkeep_wire::{KeyHasher, LogPosition, Micros, Party, SegmentId, ServerId};
 
-use crate::check::durable::{self, Loss};
-use crate::check::log_end::{Choice, Found, MasterRecord, Refusal, log_end};
-use crate::history::Place;
+use crate::check::durable::{self, Discrepancy};
+use crate::check::log_end::{EndChoice, FoundReplica, MasterRecord, Unrecoverable, log_end};
+use crate::history::TableKey;
 use crate::world::{Disk, World};
 
 /// What one machine's frames hold of one master's segments.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct HeldSegments {
     /// The machine.
     pub machine: usize,
     /// Whether a process runs there.
@@ -36,7 +36,7 @@ pub enum Unsafe {
         /// The machines lost beside the master's.
         without: Vec<usize>,
         /// Why not.
-        why: Refusal,
+        why: Unrecoverable,
     },
     /// The log that recovery would take lacks what clients were told.
     #[error("{master:?}'s log, recovered without machines {without:?}: {loss}")]
@@ -46,7 +46,7 @@ pub enum Unsafe {
         /// The machines lost beside the master's.
         without: Vec<usize>,
         /// What is lost.
-        loss: Loss,
+        loss: Discrepancy,
     },
 }
 
@@ -101,7 +101,7 @@ pub fn tablets(state: &State, owner: ServerId) -> Vec<Tablet> {
 
 /// The takeover of the tablet that a key is in; `None` if it is not the master's. Entries before it are
 /// of an earlier owner, or of a replay that was given up (SAFETY 20).
-pub type Ownership<'a> = dyn Fn(&Place) -> Option<LogPosition> + 'a;
+pub type Ownership<'a> = dyn Fn(&TableKey) -> Option<LogPosition> + 'a;
 
 /// How the cluster hashes keys.
 #[must_use]
@@ -117,7 +117,7 @@ pub fn hasher(state: &State) -> KeyHasher {
 pub fn tablet_of<'a>(
     hasher: &KeyHasher,
     owned: &'a [Tablet],
-    (table, key): &Place,
+    (table, key): &TableKey,
 ) -> Option<&'a Tablet> {
     let hash = hasher.hash(*table, key);
     owned
@@ -127,19 +127,19 @@ pub fn tablet_of<'a>(
 
 /// What every machine's frames hold of a master's segments, also where no process runs.
 #[must_use]
-pub fn held(world: &mut World, master: ServerId) -> Vec<Held> {
+pub fn held(world: &mut World, master: ServerId) -> Vec<HeldSegments> {
     let machines: Vec<usize> = world.server_machines().collect();
     let mut all = Vec::new();
     for machine in machines {
         if let Some(process) = world.machines[machine].process {
             let replicas = world.with(process, |node, _| match node {
-                crate::node::Node::Server(node) => node
+                crate::node::SimNode::Server(node) => node
                     .backup()
                     .map(|mut backup| replicas(&mut backup, master)),
                 _ => None,
             });
             if let Some(Some(replicas)) = replicas {
-                all.push(Held {
+                all.push(HeldSegments {
                     machine,
                     running: true,
                     replicas,
@@ -148,7 +148,7 @@ pub fn held(world: &mut World, master: ServerId) -> Vec<Held> {
         } else if let Disk::Frames(frames) = &world.machines[machine].disk {
             let boot = world.boot(machine);
             if let Ok(mut backup) = Backup::open(frames.clone(), boot, Micros(0)) {
-                all.push(Held {
+                all.push(HeldSegments {
                     machine,
                     running: false,
                     replicas: replicas(&mut backup, master),
@@ -198,7 +198,7 @@ fn replicas<S: FrameStore>(
 /// `more` machines beside those in `down`.
 pub fn check_master(
     world: &World,
-    held: &[Held],
+    held: &[HeldSegments],
     record: &MasterRecord,
     owned: &Ownership<'_>,
     down: &BTreeSet<usize>,
@@ -220,37 +220,39 @@ pub fn check_master(
 
 fn check_without(
     world: &World,
-    held: &[Held],
+    held: &[HeldSegments],
     record: &MasterRecord,
     owned: &Ownership<'_>,
     without: &[usize],
 ) -> Result<(), Unsafe> {
-    let found: Vec<Found<'_>> = held
+    let found: Vec<FoundReplica<'_>> = held
         .iter()
         .filter(|held| !without.contains(&held.machine))
         .flat_map(|held| {
             let boot = world.boot(held.machine);
-            held.replicas.iter().map(move |(info, contents)| Found {
-                backup: ServerId(held.machine as u64),
-                info: *info,
-                before_reboot: info.boot != boot,
-                contents,
-            })
+            held.replicas
+                .iter()
+                .map(move |(info, contents)| FoundReplica {
+                    backup: ServerId(held.machine as u64),
+                    info: *info,
+                    before_reboot: info.boot != boot,
+                    contents,
+                })
         })
         .collect();
     // A replica whose newest certificate is torn shows what the one before says.
     let older = !world.damaged.is_empty() || !world.rolled_back.is_empty();
     let may_be_old = older || world.spoiled.contains(&record.master);
     let choice = match may_be_old {
-        true => Choice::Longest,
-        false => Choice::Shortest,
+        true => EndChoice::Longest,
+        false => EndChoice::Shortest,
     };
     let log = log_end(record, &found, choice).map_err(|why| Unsafe::NoLog {
         master: record.master,
         without: without.to_vec(),
         why,
     })?;
-    let counts = |place: &Place, at| owned(place).is_some_and(|takeover| at >= takeover);
+    let counts = |place: &TableKey, at| owned(place).is_some_and(|takeover| at >= takeover);
     let replayed = durable::replay(&log.segments, &counts);
     let loses = |loss| Unsafe::Loses {
         master: record.master,
@@ -258,7 +260,7 @@ fn check_without(
         loss,
     };
     if let Some((place, state)) = replayed.reused.first() {
-        return Err(loses(Loss::VersionReused {
+        return Err(loses(Discrepancy::VersionReused {
             place: place.clone(),
             state: *state,
         }));

@@ -12,7 +12,7 @@ use clap::Parser;
 use ramkeep_wire::mutants::Mutant;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Dying, Fault};
-use sim::run::{Options, Report, run};
+use sim::run::{Options, RunReport, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
@@ -202,7 +202,7 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, report: &Report, verbose: bool) {
+    fn add(&mut self, report: &RunReport, verbose: bool) {
         self.seeds += 1;
         self.operations += report.operations;
         self.refused += report.refused;

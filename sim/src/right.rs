@@ -13,7 +13,7 @@ use ramkeep_wire::{BootId, Micros, Party, SegmentKind, ServerId};
 use crate::check::log_end::MasterRecord;
 use crate::inspect;
 use crate::network::ProcessId;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::world::World;
 
 impl World {
@@ -21,7 +21,7 @@ impl World {
     /// right to tell.
     pub(crate) fn judge_answers(&mut self, process: ProcessId) {
         let seen = self.with_node(process, |node| match node {
-            Node::Server(node) => {
+            SimNode::Server(node) => {
                 let (told, wrongs) = (node.watch.take_told(), node.watch.take_wrongs());
                 (told, node.server(), wrongs)
             }
@@ -58,7 +58,7 @@ impl World {
                 continue;
             };
             let shown = self.with_node(process, |node| match node {
-                Node::Server(node) => match node.backup() {
+                SimNode::Server(node) => match node.backup() {
                     Some(mut backup) if backup.has_fenced(master) => {
                         shown(&mut backup, now, master)
                     }

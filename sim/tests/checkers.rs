@@ -3,13 +3,13 @@
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
 use sim::check::linear::check_key;
-use sim::check::wgl::{Search, search};
+use sim::check::wgl::{SearchResult, search};
 use sim::check::zones::{self, Violation};
-use sim::history::{Action, History, Operation, Outcome};
+use sim::history::{History, Invocation, Observed, RecordedOp};
 use sim::rng::Rng;
 
-fn op(invoked: u64, returned: u64, action: Action, outcome: Outcome) -> Operation {
-    Operation {
+fn op(invoked: u64, returned: u64, action: Invocation, outcome: Observed) -> RecordedOp {
+    RecordedOp {
         client: 0,
         invoked,
         returned,
@@ -18,74 +18,74 @@ fn op(invoked: u64, returned: u64, action: Action, outcome: Outcome) -> Operatio
     }
 }
 
-fn write(invoked: u64, returned: u64, value: &[u8], version: u64) -> Operation {
-    let action = Action::Write {
+fn write(invoked: u64, returned: u64, value: &[u8], version: u64) -> RecordedOp {
+    let action = Invocation::Write {
         value: value.to_vec(),
         rules: RejectRules::default(),
     };
     let version = Version(version);
-    op(invoked, returned, action, Outcome::Written { version })
+    op(invoked, returned, action, Observed::Written { version })
 }
 
-fn open_write(invoked: u64, value: &[u8]) -> Operation {
-    let action = Action::Write {
+fn open_write(invoked: u64, value: &[u8]) -> RecordedOp {
+    let action = Invocation::Write {
         value: value.to_vec(),
         rules: RejectRules::default(),
     };
-    op(invoked, u64::MAX, action, Outcome::Unknown)
+    op(invoked, u64::MAX, action, Observed::Unknown)
 }
 
-fn open_remove(invoked: u64) -> Operation {
+fn open_remove(invoked: u64) -> RecordedOp {
     let rules = RejectRules::default();
     op(
         invoked,
         u64::MAX,
-        Action::Remove { rules },
-        Outcome::Unknown,
+        Invocation::Remove { rules },
+        Observed::Unknown,
     )
 }
 
-fn read(invoked: u64, returned: u64, value: &[u8], version: u64) -> Operation {
-    let outcome = Outcome::Found {
+fn read(invoked: u64, returned: u64, value: &[u8], version: u64) -> RecordedOp {
+    let outcome = Observed::Found {
         version: Version(version),
         value: value.to_vec(),
     };
-    op(invoked, returned, Action::Read, outcome)
+    op(invoked, returned, Invocation::Read, outcome)
 }
 
-fn absent(invoked: u64, returned: u64) -> Operation {
-    op(invoked, returned, Action::Read, Outcome::Absent)
+fn absent(invoked: u64, returned: u64) -> RecordedOp {
+    op(invoked, returned, Invocation::Read, Observed::Absent)
 }
 
-fn remove(invoked: u64, returned: u64, version: u64) -> Operation {
+fn remove(invoked: u64, returned: u64, version: u64) -> RecordedOp {
     let rules = RejectRules::default();
     let version = (version != 0).then_some(Version(version));
     op(
         invoked,
         returned,
-        Action::Remove { rules },
-        Outcome::Removed { version },
+        Invocation::Remove { rules },
+        Observed::Removed { version },
     )
 }
 
-fn increment(invoked: u64, returned: u64, by: i64, total: i64, version: u64) -> Operation {
-    let outcome = Outcome::Found {
+fn increment(invoked: u64, returned: u64, by: i64, total: i64, version: u64) -> RecordedOp {
+    let outcome = Observed::Found {
         version: Version(version),
         value: total.to_le_bytes().to_vec(),
     };
-    op(invoked, returned, Action::Increment { by }, outcome)
+    op(invoked, returned, Invocation::Increment { by }, outcome)
 }
 
 /// Both checkers accept.
-fn good(operations: &[Operation]) {
+fn good(operations: &[RecordedOp]) {
     assert_eq!(check_key(operations), Ok(()));
-    assert_eq!(search(operations, 100_000), Search::Linearizable);
+    assert_eq!(search(operations, 100_000), SearchResult::Linearizable);
 }
 
 /// Both checkers refuse, the fast one for this reason.
-fn bad(operations: &[Operation], why: &Violation) {
+fn bad(operations: &[RecordedOp], why: &Violation) {
     assert_eq!(check_key(operations), Err(why.clone()));
-    assert_eq!(search(operations, 100_000), Search::NotLinearizable);
+    assert_eq!(search(operations, 100_000), SearchResult::NotLinearizable);
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn a_read_may_see_a_write_under_way() {
 #[test]
 fn a_stale_read_is_found() {
     let why = Violation::BackInTime {
-        earlier: zones::State(2),
-        later: zones::State(4),
+        earlier: zones::KeyState(2),
+        later: zones::KeyState(4),
     };
     bad(
         &[
@@ -126,8 +126,8 @@ fn a_stale_read_is_found() {
 #[test]
 fn two_reads_may_not_go_back() {
     let why = Violation::BackInTime {
-        earlier: zones::State(2),
-        later: zones::State(4),
+        earlier: zones::KeyState(2),
+        later: zones::KeyState(4),
     };
     bad(
         &[
@@ -151,8 +151,8 @@ fn a_lost_write_is_found() {
 #[test]
 fn a_removed_object_that_comes_back_is_found() {
     let why = Violation::BackInTime {
-        earlier: zones::State(2),
-        later: zones::State(3),
+        earlier: zones::KeyState(2),
+        later: zones::KeyState(3),
     };
     bad(
         &[write(1, 2, b"a", 1), remove(3, 4, 1), read(5, 6, b"a", 1)],
@@ -170,7 +170,7 @@ fn absent_reads_may_not_hop_back_over_a_write() {
         read(6, 7, b"a", 1),
     ];
     assert!(check_key(&history).is_err());
-    assert_eq!(search(&history, 100_000), Search::NotLinearizable);
+    assert_eq!(search(&history, 100_000), SearchResult::NotLinearizable);
 }
 
 #[test]
@@ -222,11 +222,11 @@ fn a_condition_decided_wrongly_is_found() {
         op(
             invoked,
             returned,
-            Action::Write {
+            Invocation::Write {
                 value: b"new".to_vec(),
                 rules: if_absent,
             },
-            Outcome::Written {
+            Observed::Written {
                 version: Version(version),
             },
         )
@@ -245,12 +245,12 @@ fn a_rejection_needs_the_state_it_names() {
         ..RejectRules::default()
     };
     let rejected = |version: Option<u64>| {
-        let action = Action::Write {
+        let action = Invocation::Write {
             value: b"x".to_vec(),
             rules,
         };
         let version = version.map(Version);
-        op(5, 6, action, Outcome::Rejected { version })
+        op(5, 6, action, Observed::Rejected { version })
     };
     good(&[write(1, 2, b"a", 2), rejected(Some(2))]);
     bad(
@@ -291,7 +291,12 @@ fn an_open_removal_explains_an_absence_once() {
 
 #[test]
 fn an_open_increment_explains_a_gap() {
-    let open = op(3, u64::MAX, Action::Increment { by: 10 }, Outcome::Unknown);
+    let open = op(
+        3,
+        u64::MAX,
+        Invocation::Increment { by: 10 },
+        Observed::Unknown,
+    );
     good(&[increment(1, 2, 1, 1, 1), open, increment(4, 5, 1, 12, 3)]);
 }
 
@@ -299,24 +304,24 @@ fn an_open_increment_explains_a_gap() {
 fn stamps_of_a_history_order_returns_before_later_invocations() {
     let mut history = History::default();
     let place = (TableId(1), b"k".to_vec());
-    let first = history.invoke(0, &place, Action::Read);
-    history.complete(first, Outcome::Absent);
-    let second = history.invoke(1, &place, Action::Read);
-    history.complete(second, Outcome::Absent);
+    let first = history.invoke(0, &place, Invocation::Read);
+    history.complete(first, Observed::Absent);
+    let second = history.invoke(1, &place, Invocation::Read);
+    history.complete(second, Observed::Absent);
     let operations = history.of(&place);
     assert!(operations[0].returned < operations[1].invoked);
 }
 
 /// A random history that is linearizable by construction: each operation is carried out at a moment
 /// between its invocation and its return.
-fn random_history(rng: &mut Rng, count: usize) -> Vec<Operation> {
+fn random_history(rng: &mut Rng, count: usize) -> Vec<RecordedOp> {
     history_of(rng, count, random_step)
 }
 
 /// What a step does to the object and the highest version.
-type Step = fn(&mut Rng, usize, &mut Option<(u64, Vec<u8>)>, &mut u64) -> (Action, Outcome);
+type Step = fn(&mut Rng, usize, &mut Option<(u64, Vec<u8>)>, &mut u64) -> (Invocation, Observed);
 
-fn history_of(rng: &mut Rng, count: usize, random_step: Step) -> Vec<Operation> {
+fn history_of(rng: &mut Rng, count: usize, random_step: Step) -> Vec<RecordedOp> {
     let mut plan: Vec<(u64, usize, u8)> = Vec::new();
     for index in 0..count {
         let start = rng.below(0..count as u64 * 4) * 8;
@@ -348,7 +353,7 @@ fn random_step(
     index: usize,
     object: &mut Option<(u64, Vec<u8>)>,
     highest: &mut u64,
-) -> (Action, Outcome) {
+) -> (Invocation, Observed) {
     let current = object.as_ref().map(|(version, _)| Version(*version));
     let rules = match rng.below(0..6) {
         0 => RejectRules {
@@ -367,36 +372,36 @@ fn random_step(
     };
     match rng.below(0..4) {
         0 | 1 => (
-            Action::Read,
+            Invocation::Read,
             match object {
-                Some((version, value)) => Outcome::Found {
+                Some((version, value)) => Observed::Found {
                     version: Version(*version),
                     value: value.clone(),
                 },
-                None => Outcome::Absent,
+                None => Observed::Absent,
             },
         ),
         2 => {
             let value = vec![index as u8];
-            let action = Action::Write {
+            let action = Invocation::Write {
                 value: value.clone(),
                 rules,
             };
             if rules.reject(current) {
-                return (action, Outcome::Rejected { version: current });
+                return (action, Observed::Rejected { version: current });
             }
             *highest += 1;
             *object = Some((*highest, value));
             let version = Version(*highest);
-            (action, Outcome::Written { version })
+            (action, Observed::Written { version })
         }
         _ => {
-            let action = Action::Remove { rules };
+            let action = Invocation::Remove { rules };
             if rules.reject(current) {
-                return (action, Outcome::Rejected { version: current });
+                return (action, Observed::Rejected { version: current });
             }
             *object = None;
-            (action, Outcome::Removed { version: current })
+            (action, Observed::Removed { version: current })
         }
     }
 }
@@ -407,19 +412,19 @@ fn counter_step(
     _: usize,
     object: &mut Option<(u64, Vec<u8>)>,
     highest: &mut u64,
-) -> (Action, Outcome) {
+) -> (Invocation, Observed) {
     let action = match rng.below(0..10) {
-        0 | 1 => Action::Read,
-        2 => Action::Remove {
+        0 | 1 => Invocation::Read,
+        2 => Invocation::Remove {
             rules: RejectRules::default(),
         },
-        _ => Action::Increment {
+        _ => Invocation::Increment {
             by: *rng.choose(&[1, 1, 2, 3, 5, -1, -4, 70, i64::MAX]),
         },
     };
     // Now and then a version is left out where there is no object.
     let skipped = u64::from(object.is_none() && rng.percent(20));
-    let asked = op(0, 0, action.clone(), Outcome::Failed);
+    let asked = op(0, 0, action.clone(), Observed::Failed);
     let (after, outcome) = carried_out(&asked, object, *highest + 1 + skipped);
     *object = after;
     *highest = object.as_ref().map_or(*highest, |(version, _)| *version);
@@ -427,7 +432,7 @@ fn counter_step(
 }
 
 /// Changes one answer or one time.
-fn damage(rng: &mut Rng, operations: &mut [Operation]) {
+fn damage(rng: &mut Rng, operations: &mut [RecordedOp]) {
     let (one, two) = (rng.index(operations.len()), rng.index(operations.len()));
     if rng.percent(50) && operations[one].action == operations[two].action {
         let outcome = operations[one].outcome.clone();
@@ -448,7 +453,7 @@ fn the_fast_checker_and_the_search_agree() {
         let mut rng = Rng::new(seed);
         let count = 3 + rng.index(9);
         let mut operations = random_history(&mut rng, count);
-        assert_eq!(search(&operations, 1_000_000), Search::Linearizable);
+        assert_eq!(search(&operations, 1_000_000), SearchResult::Linearizable);
         assert_eq!(
             zones::check(&operations),
             Ok(()),
@@ -459,7 +464,7 @@ fn the_fast_checker_and_the_search_agree() {
         let slow = search(&operations, 1_000_000);
         assert_eq!(
             fast.is_ok(),
-            slow == Search::Linearizable,
+            slow == SearchResult::Linearizable,
             "seed {seed}: {fast:?} against {slow:?}: {operations:#?}"
         );
         match fast {
@@ -478,7 +483,7 @@ fn opening_an_operation_never_makes_a_good_history_bad() {
         let mut operations = random_history(&mut rng, count);
         for operation in &mut operations {
             if operation.action.mutates() && rng.percent(30) {
-                operation.outcome = Outcome::Unknown;
+                operation.outcome = Observed::Unknown;
                 operation.returned = u64::MAX;
             }
         }
@@ -492,8 +497,8 @@ fn opening_an_operation_never_makes_a_good_history_bad() {
 
 /// Whether an order of the rest explains all answers, by trying them all. A key's object is its version
 /// and value.
-fn any_order(left: &[Operation], object: &Option<(u64, Vec<u8>)>, highest: u64) -> bool {
-    if left.iter().all(Operation::is_open) {
+fn any_order(left: &[RecordedOp], object: &Option<(u64, Vec<u8>)>, highest: u64) -> bool {
+    if left.iter().all(RecordedOp::is_open) {
         return true;
     }
     let deadline = left.iter().map(|one| one.returned).min().unwrap_or(0);
@@ -518,40 +523,40 @@ fn any_order(left: &[Operation], object: &Option<(u64, Vec<u8>)>, highest: u64) 
 
 /// The object after an operation, and its answer. A new version is this one.
 fn carried_out(
-    one: &Operation,
+    one: &RecordedOp,
     object: &Option<(u64, Vec<u8>)>,
     version: u64,
-) -> (Option<(u64, Vec<u8>)>, Outcome) {
+) -> (Option<(u64, Vec<u8>)>, Observed) {
     let current = object.as_ref().map(|(version, _)| Version(*version));
     let found = |object: &Option<(u64, Vec<u8>)>| match object.clone() {
-        Some((version, value)) => Outcome::Found {
+        Some((version, value)) => Observed::Found {
             version: Version(version),
             value,
         },
-        None => Outcome::Absent,
+        None => Observed::Absent,
     };
     match &one.action {
-        Action::Write { rules, .. } | Action::Remove { rules } if rules.reject(current) => {
-            let outcome = Outcome::Rejected { version: current };
+        Invocation::Write { rules, .. } | Invocation::Remove { rules } if rules.reject(current) => {
+            let outcome = Observed::Rejected { version: current };
             (object.clone(), outcome)
         }
-        Action::Write { value, .. } => {
-            let outcome = Outcome::Written {
+        Invocation::Write { value, .. } => {
+            let outcome = Observed::Written {
                 version: Version(version),
             };
             (Some((version, value.clone())), outcome)
         }
-        Action::Remove { .. } => (None, Outcome::Removed { version: current }),
-        Action::Read => (object.clone(), found(object)),
-        Action::Increment { by } => {
+        Invocation::Remove { .. } => (None, Observed::Removed { version: current }),
+        Invocation::Read => (object.clone(), found(object)),
+        Invocation::Increment { by } => {
             let number = object
                 .as_ref()
                 .map_or(Some(0), |(_, value)| zones::counter(value));
             let Some(number) = number else {
-                return (object.clone(), Outcome::NotACounter);
+                return (object.clone(), Observed::NotACounter);
             };
             let Some(sum) = number.checked_add(*by) else {
-                return (object.clone(), Outcome::Overflow);
+                return (object.clone(), Observed::Overflow);
             };
             let after = Some((version, sum.to_le_bytes().to_vec()));
             let outcome = found(&after);
@@ -581,13 +586,13 @@ fn agree_with_all_orders(seeds: u64, random_step: Step) {
         }
         for operation in &mut operations {
             if operation.action.mutates() && rng.percent(50) {
-                operation.outcome = Outcome::Unknown;
+                operation.outcome = Observed::Unknown;
                 operation.returned = u64::MAX;
             }
         }
         let all = any_order(&operations, &None, 0);
         let found = search(&operations, 1_000_000);
-        let agree = all == (found == Search::Linearizable);
+        let agree = all == (found == SearchResult::Linearizable);
         assert!(
             agree,
             "seed {seed}: {all} against {found:?}: {operations:#?}"
@@ -603,10 +608,10 @@ fn agree_with_all_orders(seeds: u64, random_step: Step) {
 #[test]
 fn open_increments_and_removes_that_fill_a_gap_are_found() {
     let by = [60, 27, 62, -16, -2, -20, 52, 11, 18, 3, 47];
-    let open = |invoked: u64, action: Action| op(invoked, u64::MAX, action, Outcome::Unknown);
+    let open = |invoked: u64, action: Invocation| op(invoked, u64::MAX, action, Observed::Unknown);
     let mut history = vec![increment(1, 2, 5, 5, 59)];
     for (invoked, by) in (3..).zip(by) {
-        history.push(open(invoked, Action::Increment { by }));
+        history.push(open(invoked, Invocation::Increment { by }));
     }
     history.extend((20..23).map(open_remove));
     // Eight of them came before it.
@@ -627,25 +632,29 @@ fn many_open_increments_over_several_gaps_are_decided() {
         let mut operations = history_of(&mut rng, 100, counter_step);
         for operation in &mut operations {
             if operation.action.mutates() && rng.percent(80) {
-                operation.outcome = Outcome::Unknown;
+                operation.outcome = Observed::Unknown;
                 operation.returned = u64::MAX;
             }
         }
         let found = search(&operations, 10_000);
-        assert_eq!(found, Search::Linearizable, "seed {seed}: {operations:#?}");
+        assert_eq!(
+            found,
+            SearchResult::Linearizable,
+            "seed {seed}: {operations:#?}"
+        );
         accepted += 1;
         // What is read last was never there.
-        let seen = |one: &&mut Operation| matches!(one.outcome, Outcome::Found { .. });
+        let seen = |one: &&mut RecordedOp| matches!(one.outcome, Observed::Found { .. });
         let Some(last) = operations.iter_mut().rfind(seen) else {
             continue;
         };
-        if let Outcome::Found { value, .. } = &mut last.outcome {
+        if let Observed::Found { value, .. } = &mut last.outcome {
             *value = 1_000_000_i64.to_le_bytes().to_vec();
         }
         let found = search(&operations, 10_000);
         assert_eq!(
             found,
-            Search::NotLinearizable,
+            SearchResult::NotLinearizable,
             "seed {seed}: {operations:#?}"
         );
         refused += 1;
@@ -666,15 +675,15 @@ fn many_open_writes_and_removes_at_once_are_decided() {
         for operation in &mut operations {
             if (stamps / 4..stamps * 3 / 4).contains(&operation.returned) {
                 operation.outcome = match operation.action.mutates() {
-                    true => Outcome::Unknown,
-                    false => Outcome::Failed,
+                    true => Observed::Unknown,
+                    false => Observed::Failed,
                 };
                 operation.returned = u64::MAX;
                 unanswered += 1;
             }
         }
         let found = search(&operations, 20_000);
-        assert_eq!(found, Search::Linearizable, "seed {seed}");
+        assert_eq!(found, SearchResult::Linearizable, "seed {seed}");
     }
     assert!(unanswered > 20_000, "{unanswered}");
 }

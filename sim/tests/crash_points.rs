@@ -1,13 +1,13 @@
 //! In every named moment of a recovery and of cleaning somebody dies, and nothing is found.
 
 use sim::crash_points::CrashPoint;
-use sim::run::{Options, Report, run};
+use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
 /// The fixed range of seeds; of each moment as many are run as it takes until it is hit.
 const SEEDS: u64 = 30;
 
-fn play(seed: u64, point: CrashPoint) -> Report {
+fn play(seed: u64, point: CrashPoint) -> RunReport {
     run(Options {
         seed,
         mutant: None,

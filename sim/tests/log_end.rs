@@ -10,10 +10,10 @@ use ramkeep_wire::{
     BootId, Certificate, CertificateKey, ClusterId, LogPosition, ReplicationEpoch, SegmentId,
     SegmentKind, ServerId, TableId, Version,
 };
-use sim::check::durable::{self, Loss};
-use sim::check::log_end::{Choice, Found, MasterRecord, Refusal, log_end};
-use sim::check::zones::State;
-use sim::history::{Action, History, Outcome, Place};
+use sim::check::durable::{self, Discrepancy};
+use sim::check::log_end::{EndChoice, FoundReplica, MasterRecord, Unrecoverable, log_end};
+use sim::check::zones::KeyState;
+use sim::history::{History, Invocation, Observed, TableKey};
 
 const MASTER: ServerId = ServerId(1);
 const CLUSTER: ClusterId = ClusterId([5; 16]);
@@ -29,7 +29,7 @@ fn record() -> MasterRecord {
     }
 }
 
-fn place() -> Place {
+fn place() -> TableKey {
     (TableId(1), b"k".to_vec())
 }
 
@@ -120,8 +120,8 @@ impl Segment {
         }
     }
 
-    fn on(&self, backup: u64, epoch: u32, closed: bool) -> Found<'_> {
-        Found {
+    fn on(&self, backup: u64, epoch: u32, closed: bool) -> FoundReplica<'_> {
+        FoundReplica {
             backup: ServerId(backup),
             info: ReplicaInfo {
                 master: MASTER,
@@ -140,15 +140,18 @@ impl Segment {
     }
 }
 
-fn end(record: &MasterRecord, found: &[Found<'_>]) -> Result<(SegmentId, State), Refusal> {
-    end_by(Choice::Shortest, record, found)
+fn end(
+    record: &MasterRecord,
+    found: &[FoundReplica<'_>],
+) -> Result<(SegmentId, KeyState), Unrecoverable> {
+    end_by(EndChoice::Shortest, record, found)
 }
 
 fn end_by(
-    choice: Choice,
+    choice: EndChoice,
     record: &MasterRecord,
-    found: &[Found<'_>],
-) -> Result<(SegmentId, State), Refusal> {
+    found: &[FoundReplica<'_>],
+) -> Result<(SegmentId, KeyState), Unrecoverable> {
     let log = log_end(record, found, choice)?;
     let last = log.segments.last().expect("a log has a head");
     Ok((
@@ -161,8 +164,8 @@ fn end_by(
 fn the_only_head_is_the_end() {
     let head = Segment::new(1, &[]).with(&object(1, b"a"));
     let found = [head.on(2, 0, false), head.on(3, 0, false)];
-    assert_eq!(end(&record(), &found), Ok((SegmentId(1), State(2))));
-    assert_eq!(end(&record(), &[]), Err(Refusal::NoHead));
+    assert_eq!(end(&record(), &found), Ok((SegmentId(1), KeyState(2))));
+    assert_eq!(end(&record(), &[]), Err(Unrecoverable::NoHead));
 }
 
 #[test]
@@ -170,7 +173,7 @@ fn of_replicas_that_count_equally_the_one_that_lacks_most_is_taken() {
     let short = Segment::new(1, &[]);
     let long = short.clone().with(&object(1, b"a"));
     let found = [long.on(2, 0, false), short.on(3, 0, false)];
-    assert_eq!(end(&record(), &found), Ok((SegmentId(1), State(0))));
+    assert_eq!(end(&record(), &found), Ok((SegmentId(1), KeyState(0))));
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn an_active_head_beats_an_older_open_one() {
         second.on(3, 0, false),
         first.on(3, 0, true),
     ];
-    assert_eq!(end(&record(), &found), Ok((SegmentId(2), State(4))));
+    assert_eq!(end(&record(), &found), Ok((SegmentId(2), KeyState(4))));
 }
 
 #[test]
@@ -197,7 +200,7 @@ fn without_an_active_head_the_oldest_open_one_is_the_end() {
         second.on(3, 0, false),
         first.on(3, 0, true),
     ];
-    assert_eq!(end(&record(), &found), Ok((SegmentId(1), State(2))));
+    assert_eq!(end(&record(), &found), Ok((SegmentId(1), KeyState(2))));
 }
 
 #[test]
@@ -205,7 +208,7 @@ fn a_segment_that_the_digest_names_must_be_found_closed() {
     let first = Segment::new(1, &[]).with(&object(1, b"a"));
     let other = Segment::new(1, &[]).with(&object(1, b"b"));
     let second = Segment::new(2, &[first.sealed()]).active(1);
-    let missing = Err(Refusal::Missing {
+    let missing = Err(Unrecoverable::Missing {
         head: SegmentId(2),
         segment: SegmentId(1),
         length: first.bytes.len() as u32,
@@ -222,13 +225,13 @@ fn stale_epochs_and_heads_below_the_floor_do_not_count() {
     let found = [stale.on(2, 1, false), fresh.on(3, 2, false)];
     let mut record = record();
     record.epochs.insert(SegmentId(1), ReplicationEpoch(2));
-    assert_eq!(end(&record, &found), Ok((SegmentId(1), State(2))));
+    assert_eq!(end(&record, &found), Ok((SegmentId(1), KeyState(2))));
     record.epochs.clear();
-    assert_eq!(end(&record, &found), Ok((SegmentId(1), State(0))));
+    assert_eq!(end(&record, &found), Ok((SegmentId(1), KeyState(0))));
     record.floor = Some((SegmentId(1), ReplicationEpoch(2)));
-    assert_eq!(end(&record, &found), Ok((SegmentId(1), State(2))));
+    assert_eq!(end(&record, &found), Ok((SegmentId(1), KeyState(2))));
     record.floor = Some((SegmentId(2), ReplicationEpoch(0)));
-    assert_eq!(end(&record, &found), Err(Refusal::NoHead));
+    assert_eq!(end(&record, &found), Err(Unrecoverable::NoHead));
 }
 
 #[test]
@@ -236,12 +239,12 @@ fn an_open_replica_from_before_a_reboot_is_no_evidence_for_the_end() {
     let head = Segment::new(1, &[]).with(&object(1, b"a"));
     let mut old = head.on(2, 0, false);
     old.before_reboot = true;
-    assert_eq!(end(&record(), &[old]), Err(Refusal::NoHead));
+    assert_eq!(end(&record(), &[old]), Err(Unrecoverable::NoHead));
     let next = Segment::new(2, &[head.sealed()]).active(1);
     let mut closed = head.on(2, 0, true);
     closed.before_reboot = true;
     let found = [closed, next.on(3, 0, false)];
-    assert_eq!(end(&record(), &found), Ok((SegmentId(2), State(2))));
+    assert_eq!(end(&record(), &found), Ok((SegmentId(2), KeyState(2))));
 }
 
 #[test]
@@ -251,18 +254,18 @@ fn bytes_that_their_certificate_does_not_cover_never_count() {
     *damaged.last_mut().unwrap() ^= 1;
     let mut bad = head.on(2, 0, false);
     bad.contents = &damaged;
-    let log = log_end(&record(), &[bad, head.on(3, 0, false)], Choice::Shortest).unwrap();
+    let log = log_end(&record(), &[bad, head.on(3, 0, false)], EndChoice::Shortest).unwrap();
     assert_eq!(log.bad, [(ServerId(2), SegmentId(1))]);
     assert_eq!(log.segments.len(), 1);
 }
 
 fn replayed(segment: &Segment) -> durable::Replayed {
     let found = [segment.on(2, 0, false)];
-    let log = log_end(&record(), &found, Choice::Shortest).expect("a head that counts is there");
+    let log = log_end(&record(), &found, EndChoice::Shortest).expect("a head that counts is there");
     durable::replay(&log.segments, &|_, _| true)
 }
 
-fn history(steps: &[(Action, Outcome)]) -> History {
+fn history(steps: &[(Invocation, Observed)]) -> History {
     let mut history = History::default();
     for (action, outcome) in steps {
         let ticket = history.invoke(0, &place(), action.clone());
@@ -271,23 +274,23 @@ fn history(steps: &[(Action, Outcome)]) -> History {
     history
 }
 
-fn wrote(value: &[u8], version: u64) -> (Action, Outcome) {
+fn wrote(value: &[u8], version: u64) -> (Invocation, Observed) {
     let rules = RejectRules::default();
-    let action = Action::Write {
+    let action = Invocation::Write {
         value: value.to_vec(),
         rules,
     };
     let version = Version(version);
-    (action, Outcome::Written { version })
+    (action, Observed::Written { version })
 }
 
-fn removed(version: u64) -> (Action, Outcome) {
+fn removed(version: u64) -> (Invocation, Observed) {
     let rules = RejectRules::default();
     let version = Some(Version(version));
-    (Action::Remove { rules }, Outcome::Removed { version })
+    (Invocation::Remove { rules }, Observed::Removed { version })
 }
 
-fn check(history: &History, segment: &Segment) -> Result<(), Loss> {
+fn check(history: &History, segment: &Segment) -> Result<(), Discrepancy> {
     durable::check_key(&place(), history.of(&place()), &replayed(segment))
 }
 
@@ -295,7 +298,10 @@ fn check(history: &History, segment: &Segment) -> Result<(), Loss> {
 fn an_acknowledged_write_that_the_log_lacks_is_found() {
     let empty = Segment::new(1, &[]);
     let history = history(&[wrote(b"a", 1)]);
-    assert!(matches!(check(&history, &empty), Err(Loss::Lost { .. })));
+    assert!(matches!(
+        check(&history, &empty),
+        Err(Discrepancy::Lost { .. })
+    ));
     let full = empty.with(&object(1, b"a"));
     assert_eq!(check(&history, &full), Ok(()));
 }
@@ -304,7 +310,10 @@ fn an_acknowledged_write_that_the_log_lacks_is_found() {
 fn an_acknowledged_removal_that_the_log_lacks_is_found() {
     let segment = Segment::new(1, &[]).with(&object(1, b"a"));
     let history = history(&[wrote(b"a", 1), removed(1)]);
-    assert!(matches!(check(&history, &segment), Err(Loss::Lost { .. })));
+    assert!(matches!(
+        check(&history, &segment),
+        Err(Discrepancy::Lost { .. })
+    ));
     assert_eq!(check(&history, &segment.with(&tombstone(1))), Ok(()));
 }
 
@@ -314,12 +323,12 @@ fn an_absence_that_the_log_does_not_have_is_found() {
     let rules = RejectRules::default();
     let history = history(&[
         wrote(b"a", 1),
-        (Action::Remove { rules }, Outcome::Unknown),
-        (Action::Read, Outcome::Absent),
+        (Invocation::Remove { rules }, Observed::Unknown),
+        (Invocation::Read, Observed::Absent),
     ]);
-    let came_back = Loss::CameBack {
+    let came_back = Discrepancy::CameBack {
         place: place(),
-        state: State(2),
+        state: KeyState(2),
     };
     assert_eq!(check(&history, &segment), Err(came_back));
 }
@@ -328,9 +337,9 @@ fn an_absence_that_the_log_does_not_have_is_found() {
 fn a_value_that_nobody_wrote_is_found() {
     let segment = Segment::new(1, &[]).with(&object(1, b"x"));
     let wrong = check(&history(&[wrote(b"a", 1)]), &segment);
-    assert!(matches!(wrong, Err(Loss::WrongValue { .. })));
-    let invented = check(&history(&[(Action::Read, Outcome::Absent)]), &segment);
-    assert!(matches!(invented, Err(Loss::Invented { .. })));
+    assert!(matches!(wrong, Err(Discrepancy::WrongValue { .. })));
+    let invented = check(&history(&[(Invocation::Read, Observed::Absent)]), &segment);
+    assert!(matches!(invented, Err(Discrepancy::Invented { .. })));
 }
 
 #[test]
@@ -345,11 +354,11 @@ fn two_objects_of_one_version_are_found() {
 fn what_was_brought_back_from_earlier_is_no_end_while_a_longer_one_is_there() {
     let old = Segment::new(1, &[]);
     let long = old.clone().with(&object(1, b"a"));
-    let end = |found: &[_]| end_by(Choice::Longest, &record(), found);
+    let end = |found: &[_]| end_by(EndChoice::Longest, &record(), found);
     let found = [old.on(2, 0, false), long.on(3, 0, false)];
-    assert_eq!(end(&found), Ok((SegmentId(1), State(2))));
+    assert_eq!(end(&found), Ok((SegmentId(1), KeyState(2))));
     let found = [old.on(2, 0, false), long.on(3, 0, true)];
-    assert_eq!(end(&found), Ok((SegmentId(1), State(2))));
+    assert_eq!(end(&found), Ok((SegmentId(1), KeyState(2))));
 }
 
 #[test]
@@ -358,19 +367,19 @@ fn entries_before_a_takeover_do_not_count() {
     let takeover = LogPosition::new(SegmentId(1), before.bytes.len() as u32);
     let head = before.with(&object(2, b"b"));
     let found = [head.on(2, 0, false)];
-    let log = log_end(&record(), &found, Choice::Shortest).unwrap();
+    let log = log_end(&record(), &found, EndChoice::Shortest).unwrap();
     let from = |position: LogPosition| {
         durable::replay(&log.segments, &move |_, at| at >= position).state(&place())
     };
-    assert_eq!(from(takeover), State(4));
-    assert_eq!(from(LogPosition::new(SegmentId(2), 0)), State::INITIAL);
+    assert_eq!(from(takeover), KeyState(4));
+    assert_eq!(from(LogPosition::new(SegmentId(2), 0)), KeyState::INITIAL);
 }
 
 #[test]
 fn an_object_is_gone_if_an_unanswered_removal_may_have_taken_it_and_its_version_is_never_used_again()
  {
     let rules = RejectRules::default();
-    let removed = (Action::Remove { rules }, Outcome::Unknown);
+    let removed = (Invocation::Remove { rules }, Observed::Unknown);
     let check = |steps: &[_], safe: u64| {
         let head = Segment::new(1, &[]).with(&NewEntry::SafeVersion(Version(safe)));
         check(&history(steps), &head)

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::thread::{self, available_parallelism};
 
 use ramkeep_wire::mutants::Mutant;
-use sim::run::{Options, Report, run};
+use sim::run::{Options, RunReport, run};
 use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
 
@@ -254,7 +254,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
 ];
 
-fn play(seed: u64, mutant: Option<Mutant>) -> Report {
+fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
     run(Options {
         seed,
         mutant,

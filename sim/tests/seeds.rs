@@ -1,12 +1,12 @@
 //! Whole runs: the same seed gives the same bytes, and nothing is found.
 
-use sim::run::{Options, Report, run};
+use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
 /// Few, for builds without optimisation; the change pipeline runs a thousand.
 const SEEDS: u64 = 4;
 
-fn play(seed: u64, lines: Lines) -> Report {
+fn play(seed: u64, lines: Lines) -> RunReport {
     run(options(seed, lines))
 }
 

@@ -245,7 +245,7 @@ fn forged(member: &Member) -> Vec<(Kind, Vec<u8>)> {
             round,
             peer: PeerId(peer),
         },
-        command: order::Command::Probe,
+        command: order::OrderCommand::Probe,
     };
     let frees = BackupRequest::Keep {
         master: ServerId(1),

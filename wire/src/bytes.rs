@@ -63,12 +63,12 @@ impl<'a> Reader<'a> {
 /// Fills a buffer of exact length, field by field. Writing past its end is a bug of the caller,
 /// who sized the buffer from the same constants.
 #[derive(Debug)]
-pub struct Writer<'a> {
+pub struct FieldWriter<'a> {
     buffer: &'a mut [u8],
     at: usize,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> FieldWriter<'a> {
     /// Writes from the front of `buffer`.
     #[inline]
     pub fn new(buffer: &'a mut [u8]) -> Self {

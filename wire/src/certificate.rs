@@ -10,7 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bytes::{Reader, Short, Writer};
+use crate::bytes::{FieldWriter, Reader, Short};
 use crate::ids::{ClusterId, ReplicationEpoch, SegmentId, ServerId, TableId};
 
 /// Algorithm tag of keyed BLAKE3, 32 bytes.
@@ -88,7 +88,7 @@ impl Certificate {
     }
 
     /// Appends it.
-    pub fn write(&self, writer: &mut Writer<'_>) {
+    pub fn write(&self, writer: &mut FieldWriter<'_>) {
         writer.u8(self.algorithm);
         writer.put(&self.hash);
     }
@@ -159,7 +159,7 @@ impl Claim {
 
     fn trailer(&self) -> [u8; TRAILER_LEN] {
         let mut bytes = [0; TRAILER_LEN];
-        let mut writer = Writer::new(&mut bytes);
+        let mut writer = FieldWriter::new(&mut bytes);
         writer.put(&self.cluster.0);
         writer.u64(self.master.0);
         writer.u64(self.segment.0);

@@ -19,7 +19,7 @@
 //! A completion's `key_len` is how far the client's ack id was behind its rpc id. An object without optional fields costs 24 bytes beside key and value. Types 32 to 47 are
 //! reserved for transactions; every type not named here is refused.
 
-use crate::bytes::{Reader, Short, Writer};
+use crate::bytes::{FieldWriter, Reader, Short};
 use crate::certificate::{Certificate, SegmentKind};
 use crate::hash::{KeyHash, KeyHasher};
 use crate::ids::{ClientId, ClusterId, RpcId, SegmentId, ServerId, TableId, Version};
@@ -309,7 +309,7 @@ impl NewEntry<'_> {
         }
         let body_len = (buffer.len() - HEADER_LEN) as u32;
         let (kind, flags, key_len) = self.header();
-        let mut writer = Writer::new(&mut buffer[4..]);
+        let mut writer = FieldWriter::new(&mut buffer[4..]);
         writer.u8(kind);
         writer.u8(flags);
         writer.u16(key_len);
@@ -342,7 +342,7 @@ impl NewEntry<'_> {
     }
 
     #[inline]
-    fn write_body(&self, writer: &mut Writer<'_>) {
+    fn write_body(&self, writer: &mut FieldWriter<'_>) {
         match self {
             Self::Object(o) => {
                 writer.u32(o.table.0);
@@ -381,7 +381,7 @@ impl NewEntry<'_> {
     }
 }
 
-fn write_segment_header(writer: &mut Writer<'_>, header: &SegmentHeader) {
+fn write_segment_header(writer: &mut FieldWriter<'_>, header: &SegmentHeader) {
     writer.u16(SEGMENT_FORMAT);
     writer.u8(header.kind as u8);
     writer.u8(0);
@@ -391,7 +391,7 @@ fn write_segment_header(writer: &mut Writer<'_>, header: &SegmentHeader) {
     writer.u32(header.size);
 }
 
-fn write_digest(writer: &mut Writer<'_>, items: &[DigestItem]) {
+fn write_digest(writer: &mut FieldWriter<'_>, items: &[DigestItem]) {
     writer.u32(items.len() as u32);
     for item in items {
         writer.u64(item.segment.0);

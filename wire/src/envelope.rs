@@ -8,7 +8,7 @@
 //! The checksum is CRC-32C over bytes 0..12, 16..40 and the payload. `to` and `from` are
 //! [`Party`]s: a server refuses what is meant for another ServerId (SAFETY 6).
 
-use crate::bytes::{Reader, Writer};
+use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
 
@@ -257,7 +257,7 @@ pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
 pub fn begin(out: &mut Vec<u8>, header: Header) -> usize {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
-    let mut writer = Writer::new(&mut out[start..]);
+    let mut writer = FieldWriter::new(&mut out[start..]);
     writer.u32(MAGIC);
     writer.u16(PROTOCOL_VERSION);
     writer.u16(header.kind as u16);

@@ -77,7 +77,7 @@ pub struct RecoveredTablet {
 /// One partition of a crashed master's tablets, for one recovery master. All of it but
 /// [`ended`](Self::ended) and [`last`](Self::last) is the same whenever an order names the same [`TryId`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recovery {
+pub struct RecoveryOrder {
     /// Whose log is replayed.
     pub master: ServerId,
     /// Proves its segments; handed to its recovery masters only (SAFETY 16).
@@ -100,7 +100,7 @@ pub struct Recovery {
     pub last: Option<LastReport>,
 }
 
-impl Recovery {
+impl RecoveryOrder {
     /// The name of this try.
     #[must_use]
     pub fn id(&self) -> TryId {
@@ -113,7 +113,7 @@ impl Recovery {
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
+pub enum OrderCommand {
     /// Say that you are alive.
     Probe,
     /// Serve these tablets from now on: of whatever tables, at most
@@ -126,7 +126,7 @@ pub enum Command {
     UpdateServers(ServerList),
     /// Replay these tablets of a crashed master. Repeated to ask how far it is, and to tell what was
     /// learned meanwhile: a try begins once, and fails once.
-    Recover(Recovery),
+    Recover(RecoveryOrder),
     /// Serve these tablets from now on, with what was replayed of them; bounded as `TakeTablets`. One is not
     /// taken if the replay that began there is not known any more: an empty tablet in its place would be a
     /// hole.
@@ -139,7 +139,7 @@ pub struct Order {
     /// Under which ballot.
     pub ballot: Ballot,
     /// What to do.
-    pub command: Command,
+    pub command: OrderCommand,
 }
 
 /// The server's answer to an order.

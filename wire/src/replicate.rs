@@ -14,7 +14,7 @@
 //!  | segment| epoch|length|status| flags | 0 | lease grant, microseconds u32 |
 //! ```
 
-use crate::bytes::{Reader, Short, Writer};
+use crate::bytes::{FieldWriter, Reader, Short};
 use crate::certificate::{Certificate, SegmentKind};
 use crate::ids::{ReplicationEpoch, SegmentId};
 
@@ -75,7 +75,7 @@ impl<'a> Replicate<'a> {
         );
         let start = out.len();
         out.resize(start + Self::HEADER_LEN, 0);
-        let mut writer = Writer::new(&mut out[start..]);
+        let mut writer = FieldWriter::new(&mut out[start..]);
         writer.u64(self.segment.0);
         writer.u32(self.epoch.0);
         writer.u32(self.offset);
@@ -204,7 +204,7 @@ impl ReplicateAck {
     #[must_use]
     pub fn to_bytes(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
-        let mut writer = Writer::new(&mut bytes);
+        let mut writer = FieldWriter::new(&mut bytes);
         writer.u64(self.segment.0);
         writer.u32(self.epoch.0);
         writer.u32(self.length);

@@ -20,13 +20,13 @@ use crate::mapped::MappedStore;
 /// The backup of this process. Clones share it; the directory is unlocked when all are gone.
 #[derive(Clone, Debug)]
 pub struct BackupService {
-    shared: Arc<Shared>,
+    shared: Arc<BackupState>,
 }
 
 /// In the order in which they go: no thread is left when the frames are unmapped, and they are
 /// unmapped when the lock goes.
 #[derive(Debug)]
-struct Shared {
+struct BackupState {
     keeper: Keeper,
     core: Arc<Mutex<Backup<MappedStore>>>,
     _lock: DirectoryLock,
@@ -68,7 +68,7 @@ impl BackupService {
         }
         let core = Arc::new(Mutex::new(core));
         Ok(Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(BackupState {
                 keeper: Keeper::start(&core, stock).map_err(OpenError::Keeper)?,
                 core,
                 _lock: lock,
@@ -134,7 +134,7 @@ fn warn_of_room(core: &Backup<MappedStore>) {
 
 struct BackupSession {
     link: u64,
-    shared: Arc<Shared>,
+    shared: Arc<BackupState>,
 }
 
 impl Session for BackupSession {

@@ -1,7 +1,7 @@
 //! A master as backups see it: a segment that grows, and messages about it.
 #![allow(dead_code, reason = "each test file uses its part")]
 
-use ramkeep_backup::{Answer, Backup, Frames, Geometry, MemoryStore};
+use ramkeep_backup::{Backup, BackupAnswer, Frames, Geometry, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::{self, Certifier, Claim};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, flags};
@@ -158,7 +158,8 @@ pub(crate) fn contents(backup: &mut Memory, master: ServerId, segment: SegmentId
         offset: 0,
         length: u32::MAX,
     };
-    let Answer { response, bytes } = backup.handle_request(NOW, Party::server(master), request);
+    let BackupAnswer { response, bytes } =
+        backup.handle_request(NOW, Party::server(master), request);
     assert!(
         matches!(response, BackupResponse::Bytes { length, .. } if length as usize == bytes.len())
     );

@@ -32,12 +32,12 @@ const FILES_BESIDE: u64 = 512;
 pub(super) struct Crowd {
     clients: u64,
     background: Background<Times>,
-    seen: Arc<Seen>,
+    seen: Arc<CrowdFigures>,
 }
 
 /// What is seen of them from outside while they come.
 #[derive(Debug, Default)]
-struct Seen {
+struct CrowdFigures {
     connected: AtomicU64,
     refused: AtomicU64,
 }
@@ -45,7 +45,7 @@ struct Seen {
 impl Crowd {
     /// So many begin to connect.
     pub(super) fn start(addresses: &[String], clients: u64) -> Self {
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(CrowdFigures::default());
         let (addresses, counted) = (addresses.to_vec(), seen.clone());
         let background = Background::start(move |stop| async move {
             let (coming, going) = (Semaphore::new(AT_ONCE), Semaphore::new(0));
@@ -97,7 +97,7 @@ impl Crowd {
 async fn stay(
     addresses: Vec<String>,
     number: u64,
-    seen: Arc<Seen>,
+    seen: Arc<CrowdFigures>,
     (coming, going): (Arc<Semaphore>, Arc<Semaphore>),
 ) -> Option<Option<Duration>> {
     let turn = coming.acquire().await;

@@ -11,10 +11,10 @@ use ramkeep_wire::coordinator::Request;
 use super::Common;
 use super::background::repeat;
 use super::counts::ms;
-use super::faults::{Fault, Faults};
+use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
-use crate::coordinators::Coordinators;
+use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crowd::{Crowd, make_room};
 
@@ -67,13 +67,13 @@ impl ClientsArgs {
         // A new connection each time, as the command does.
         let addresses = stage.cluster.addresses.clone();
         let mut asker = repeat(1, ASKED_EVERY, move |_| {
-            let asked = Coordinators::new(&addresses, ramkeep_rpc::Identity::new(None));
+            let asked = CoordinatorClient::new(&addresses, ramkeep_rpc::Identity::new(None));
             async move { asked?.ask(&Request::Status).await.map(drop) }
         });
         let joined = join(&mut stage).await;
-        let faults = Faults {
-            at_once: vec![Fault::Server(0)],
-            ..Faults::default()
+        let faults = FaultBatch {
+            at_once: vec![DrillFault::Server(0)],
+            ..FaultBatch::default()
         };
         let recovery = stage.suffer(faults).await;
         for failure in [joined.as_ref().err(), recovery.as_ref().err()] {

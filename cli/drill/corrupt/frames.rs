@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use ramkeep_backup::layout::{
-    FRAME_FILE, Geometry, HEADER, Header, SUPERBLOCK_AREA, Slot, Superblock,
+    CertificateSlot, FRAME_FILE, FrameHeader, Geometry, HEADER, SUPERBLOCK_AREA, Superblock,
 };
 use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
 
@@ -28,19 +28,19 @@ pub(super) struct FrameFile {
 
 /// A replica in a frame.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct FramedReplica {
     frame: u32,
-    slot: Slot,
+    slot: CertificateSlot,
 }
 
 /// A frame as it was once, header page and contents.
 #[derive(Debug)]
-pub(super) struct Saved {
+pub(super) struct SavedFrame {
     frame: u32,
     bytes: Vec<u8>,
 }
 
-impl Held {
+impl FramedReplica {
     pub(super) fn segment(&self) -> SegmentId {
         self.slot.segment
     }
@@ -70,21 +70,21 @@ impl FrameFile {
     }
 
     /// The complete replicas of that master.
-    pub(super) fn replicas_of(&self, master: ServerId) -> Result<Vec<Held>, Failure> {
+    pub(super) fn replicas_of(&self, master: ServerId) -> Result<Vec<FramedReplica>, Failure> {
         let mut found = Vec::new();
         let mut page = vec![0; HEADER];
         for frame in 0..self.geometry.frames() {
             self.file.read_exact_at(&mut page, self.at(frame))?;
-            let state = Header::read(&page, self.geometry.segment_size()).state;
+            let state = FrameHeader::read(&page, self.geometry.segment_size()).state;
             if let Some((slot, _)) = state.filter(|(slot, _)| slot.master == master) {
-                found.push(Held { frame, slot });
+                found.push(FramedReplica { frame, slot });
             }
         }
         Ok(found)
     }
 
     /// Flips a few bits of a replica.
-    pub(super) fn damage(&self, held: &Held, random: &mut Random) -> Result<(), Failure> {
+    pub(super) fn damage(&self, held: &FramedReplica, random: &mut Random) -> Result<(), Failure> {
         // The same bit twice would be none.
         let part = u64::from(held.slot.length) / FLIPS;
         for flip in 0..FLIPS.min(u64::from(held.slot.length)) {
@@ -99,22 +99,22 @@ impl FrameFile {
     }
 
     /// Copies a frame as it is.
-    pub(super) fn save(&self, held: &Held) -> Result<Saved, Failure> {
+    pub(super) fn save(&self, held: &FramedReplica) -> Result<SavedFrame, Failure> {
         let mut bytes = vec![0; self.geometry.frame_len()];
         self.file.read_exact_at(&mut bytes, self.at(held.frame))?;
         // Both slots were perhaps rewritten meanwhile; what counts is what the copy says.
-        let header = Header::read(&bytes[..HEADER], self.geometry.segment_size());
+        let header = FrameHeader::read(&bytes[..HEADER], self.geometry.segment_size());
         if header.state.is_none() {
             return Err(Failure::new("a frame was freed while it was copied"));
         }
-        Ok(Saved {
+        Ok(SavedFrame {
             frame: held.frame,
             bytes,
         })
     }
 
     /// Makes a frame what it was.
-    pub(super) fn bring_back(&self, saved: &Saved) -> Result<(), Failure> {
+    pub(super) fn bring_back(&self, saved: &SavedFrame) -> Result<(), Failure> {
         Ok(self.file.write_all_at(&saved.bytes, self.at(saved.frame))?)
     }
 
@@ -142,7 +142,7 @@ mod tests {
             lease_us: 1,
             geometry,
         };
-        let slot = Slot {
+        let slot = CertificateSlot {
             sequence: 1,
             master: ServerId(7),
             segment: SegmentId(3),

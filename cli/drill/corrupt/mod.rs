@@ -19,16 +19,16 @@ use ramkeep_wire::{SegmentId, ServerId};
 use rustix::process::Signal;
 
 use super::counts::ms;
-use super::faults::{Fault, Faults, Revival};
+use super::faults::{DrillFault, FaultBatch, Revival};
 use super::healing::lacking;
 use super::report::{Report, facts};
-use super::stage::{Round, Setup, Stage};
+use super::stage::{DrillSetup, Round, Stage};
 use super::values::Random;
-use super::workload::Data;
+use super::workload::DataSet;
 use super::{Common, Rounds};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use frames::{FrameFile, Held, Saved};
+use frames::{FrameFile, FramedReplica, SavedFrame};
 
 /// For which masters get memory.
 const SECONDS: u64 = 120;
@@ -47,7 +47,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Which copies are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Copies {
+enum CopiesToDamage {
     /// All that one backup has of the victim
     One,
     /// Of each of the victim's segments, all but one
@@ -66,8 +66,8 @@ enum Copies {
 #[command(mut_arg("size", |arg| arg.default_value("128MiB").help("Data of each master")))]
 pub(crate) struct CorruptArgs {
     /// Which copies are not what they should be
-    #[arg(long, value_enum, default_value_t = Copies::One)]
-    copies: Copies,
+    #[arg(long, value_enum, default_value_t = CopiesToDamage::One)]
+    copies: CopiesToDamage,
     #[command(flatten)]
     pub(super) rounds: Rounds,
     #[command(flatten)]
@@ -75,12 +75,12 @@ pub(crate) struct CorruptArgs {
 }
 
 /// A copy of one of the victim's segments.
-struct Replica {
+struct VictimReplica {
     /// The place in the cluster of who holds it.
     at: usize,
     backup: ServerId,
     file: Rc<FrameFile>,
-    held: Held,
+    held: FramedReplica,
 }
 
 impl CorruptArgs {
@@ -90,27 +90,27 @@ impl CorruptArgs {
         let mut stage = Stage::begin("corrupt", round, &self.common, self.setup()?).await?;
         let victim = (stage.random.next() % stage.cluster.servers.len() as u64) as usize;
         let dead = ServerId(stage.cluster.servers[victim].announcement.id);
-        if matches!(self.copies, Copies::One | Copies::AllButOne) {
+        if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {
             // From here to its death it changes no backups: the copy that is left would not count.
             stage.cluster.servers[victim].signal(Signal::STOP)?;
         }
         let replicas = replicas(&stage.cluster, dead)?;
         let random = &mut stage.random;
         let (mut victims, mut revival) = (vec![victim], None);
-        let chosen: Vec<&Replica> = match self.copies {
-            Copies::One => {
-                let liar = holder(&replicas, Held::is_closed, random)?;
+        let chosen: Vec<&VictimReplica> = match self.copies {
+            CopiesToDamage::One => {
+                let liar = holder(&replicas, FramedReplica::is_closed, random)?;
                 replicas.iter().filter(|one| one.at == liar).collect()
             }
-            Copies::AllButOne => self.all_but_one(&replicas, random),
-            Copies::Healed => {
-                let liar = holder(&replicas, Held::is_closed, random)?;
+            CopiesToDamage::AllButOne => self.all_but_one(&replicas, random),
+            CopiesToDamage::Healed => {
+                let liar = holder(&replicas, FramedReplica::is_closed, random)?;
                 let closed = replicas.iter().filter(|one| one.held.is_closed());
-                let chosen: Vec<&Replica> = closed.filter(|one| one.at == liar).collect();
+                let chosen: Vec<&VictimReplica> = closed.filter(|one| one.at == liar).collect();
                 victims.push(honest(&replicas, &chosen));
                 chosen
             }
-            Copies::Stale => {
+            CopiesToDamage::Stale => {
                 let older = holder(&replicas, |held| !held.is_closed(), random)?;
                 let open = replicas.iter().filter(|one| !one.held.is_closed());
                 let open = open.filter(|one| one.at == older);
@@ -121,7 +121,7 @@ impl CorruptArgs {
                 Vec::new()
             }
         };
-        if self.copies != Copies::Stale && chosen.is_empty() {
+        if self.copies != CopiesToDamage::Stale && chosen.is_empty() {
             return Err(Failure::new(
                 "there was nothing to damage; use a larger --size",
             ));
@@ -138,7 +138,7 @@ impl CorruptArgs {
         let (count, by) = (damaged.len(), backups(&damaged));
         let told = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
         stage.timeline.tell(told);
-        if self.copies == Copies::Healed {
+        if self.copies == CopiesToDamage::Healed {
             self.until_healed(&stage, &damaged).await?;
         }
         self.kill(stage, &victims, revival, &damaged).await
@@ -152,10 +152,10 @@ impl CorruptArgs {
         revival: Option<Revival>,
         damaged: &BTreeSet<DamagedReplica>,
     ) -> Result<Report, Failure> {
-        let faults = Faults {
-            at_once: victims.iter().map(|at| Fault::Server(*at)).collect(),
+        let faults = FaultBatch {
+            at_once: victims.iter().map(|at| DrillFault::Server(*at)).collect(),
             revival,
-            ..Faults::default()
+            ..FaultBatch::default()
         };
         let mut facts = stage.suffer(faults).await?.facts();
         let lost = self.common.size.0 * victims.len() as u64;
@@ -169,12 +169,16 @@ impl CorruptArgs {
 
     /// Every copy of each segment but one. Segments whose backups are just being changed are left alone:
     /// which of their copies count is not seen from here.
-    fn all_but_one<'a>(&self, replicas: &'a [Replica], random: &mut Random) -> Vec<&'a Replica> {
+    fn all_but_one<'a>(
+        &self,
+        replicas: &'a [VictimReplica],
+        random: &mut Random,
+    ) -> Vec<&'a VictimReplica> {
         let segments = replicas.iter().map(|one| one.held.segment());
         let mut chosen = Vec::new();
         for segment in segments.collect::<BTreeSet<SegmentId>>() {
             let copies = replicas.iter().filter(|one| one.held.segment() == segment);
-            let mut copies: Vec<&Replica> = copies.collect();
+            let mut copies: Vec<&VictimReplica> = copies.collect();
             let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.epoch()).collect();
             if copies.len() == usize::from(self.common.replicas) && epochs.len() == 1 {
                 let honest = random.next() % copies.len() as u64;
@@ -213,20 +217,20 @@ impl CorruptArgs {
         }
     }
 
-    fn setup(&self) -> Result<Setup, Failure> {
+    fn setup(&self) -> Result<DrillSetup, Failure> {
         let servers = u64::from(self.common.servers);
         let bytes = self.common.size.0 * servers;
         // Room for what survivors take over, and for entries that are dead by then.
         let taken_over = bytes / (servers - self.deaths()) * 3 / 2;
         let mut setup = self.common.setup(SECONDS, taken_over)?;
-        setup.data = Data::of(bytes);
+        setup.data = DataSet::of(bytes);
         Ok(setup)
     }
 
     fn deaths(&self) -> u64 {
         match self.copies {
-            Copies::One | Copies::AllButOne => 1,
-            Copies::Healed | Copies::Stale => 2,
+            CopiesToDamage::One | CopiesToDamage::AllButOne => 1,
+            CopiesToDamage::Healed | CopiesToDamage::Stale => 2,
         }
     }
 
@@ -238,8 +242,8 @@ impl CorruptArgs {
             ));
         }
         let needed = match self.copies {
-            Copies::Healed => replicas + 3,
-            Copies::One | Copies::AllButOne | Copies::Stale => replicas + 2,
+            CopiesToDamage::Healed => replicas + 3,
+            CopiesToDamage::One | CopiesToDamage::AllButOne | CopiesToDamage::Stale => replicas + 2,
         };
         if self.common.servers < needed {
             return Err(Failure::usage(format_args!(
@@ -251,12 +255,12 @@ impl CorruptArgs {
 }
 
 /// All that backups have of the victim.
-fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<Replica>, Failure> {
+fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<VictimReplica>, Failure> {
     let mut replicas = Vec::new();
     for (at, member) in cluster.servers.iter().enumerate() {
         let file = Rc::new(FrameFile::open(member.directory())?);
         let held = file.replicas_of(victim)?.into_iter();
-        replicas.extend(held.map(|held| Replica {
+        replicas.extend(held.map(|held| VictimReplica {
             at,
             backup: ServerId(member.announcement.id),
             file: file.clone(),
@@ -268,8 +272,8 @@ fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<Replica>, Failure
 
 /// The place of somebody who has a replica of that kind.
 fn holder(
-    replicas: &[Replica],
-    is_wanted: impl Fn(&Held) -> bool,
+    replicas: &[VictimReplica],
+    is_wanted: impl Fn(&FramedReplica) -> bool,
     random: &mut Random,
 ) -> Result<usize, Failure> {
     let wanted = replicas.iter().filter(|one| is_wanted(&one.held));
@@ -283,11 +287,11 @@ fn holder(
 }
 
 /// The place of who holds most of the other copies of what is chosen.
-fn honest(replicas: &[Replica], chosen: &[&Replica]) -> usize {
+fn honest(replicas: &[VictimReplica], chosen: &[&VictimReplica]) -> usize {
     let mut held: BTreeMap<usize, usize> = BTreeMap::new();
     for one in replicas {
         let is_other =
-            |liar: &&&Replica| liar.held.segment() == one.held.segment() && liar.at != one.at;
+            |liar: &&&VictimReplica| liar.held.segment() == one.held.segment() && liar.at != one.at;
         *held.entry(one.at).or_default() += chosen.iter().filter(is_other).count();
     }
     let most = held.into_iter().max_by_key(|(_, count)| *count);
@@ -300,7 +304,7 @@ fn backups(replicas: &BTreeSet<DamagedReplica>) -> BTreeSet<u64> {
 }
 
 /// Starts a backup again with those of its frames as they were, each whole and under its certificate.
-fn revive(at: usize, stale: Vec<Saved>) -> Revival {
+fn revive(at: usize, stale: Vec<SavedFrame>) -> Revival {
     let prepare = move |directory: &Path| {
         let file = FrameFile::open(directory)?;
         stale.iter().try_for_each(|saved| file.bring_back(saved))

@@ -12,16 +12,16 @@ use super::Common;
 use super::background::{Background, Times};
 use super::counts::ms;
 use super::report::{Report, facts, table};
-use super::stage::{Round, Setup, Stage};
-use super::workload::Reach;
+use super::stage::{DrillSetup, Round, Stage};
+use super::workload::ClusterAccess;
 use crate::cert;
-use crate::cluster::place::Place;
+use crate::cluster::place::ClusterDirectory;
 use crate::cluster::watch::PATIENCE;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::units;
-use network::{Direction, LOOK, Network, Pinger};
-use sides::Side;
+use network::{HostPair, LOOK, NamespaceNetwork, Pinger};
+use sides::CutSide;
 
 /// From when everything goes on until the next cut.
 const CALM: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ const SECONDS: u64 = 60;
 
 /// Which link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Link {
+enum CutLink {
     /// Between the clients and one server
     Client,
     /// Between two servers
@@ -41,7 +41,7 @@ enum Link {
 
 /// In which direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Way {
+enum CutDirection {
     /// Nothing gets through
     Both,
     /// Only what the client, the first server or the coordinator sends is dropped
@@ -71,7 +71,7 @@ pub(crate) struct CutArgs {
         value_name = "LINKS",
         default_value = "client,server,coordinator"
     )]
-    link: Vec<Link>,
+    link: Vec<CutLink>,
     /// In which direction each is cut
     #[arg(
         long,
@@ -80,7 +80,7 @@ pub(crate) struct CutArgs {
         value_name = "WAYS",
         default_value = "both,out,in"
     )]
-    way: Vec<Way>,
+    way: Vec<CutDirection>,
     /// For how long
     #[arg(long = "for", value_delimiter = ',', value_name = "TIMES", default_value = "3s,40s",
           value_parser = units::duration)]
@@ -96,17 +96,17 @@ pub(crate) struct CutArgs {
 /// One cut.
 #[derive(Clone, Copy, Debug)]
 struct Cut {
-    link: Link,
-    way: Way,
+    link: CutLink,
+    way: CutDirection,
     time: Duration,
 }
 
 /// What a cut does, and who must go on after it.
 struct Damage {
-    directions: Vec<Direction>,
+    directions: Vec<HostPair>,
     /// Servers whose keys are hurt.
     servers: Vec<u64>,
-    sides: Vec<Side>,
+    sides: Vec<CutSide>,
     /// What runs for those sides.
     beside: Vec<Background<Times>>,
 }
@@ -115,7 +115,7 @@ impl CutArgs {
     /// The drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let hosts = 1 + self.common.coordinators + self.common.servers;
-        let mut network = match Network::make(hosts as usize) {
+        let mut network = match NamespaceNetwork::make(hosts as usize) {
             Err(Failure::Failed(why)) => {
                 let mut report = Report::new("cut");
                 report.add(facts! { skipped: why });
@@ -124,7 +124,7 @@ impl CutArgs {
             made => made?,
         };
         // Keeps the certificates.
-        let place = Place::open(None, 0)?;
+        let place = ClusterDirectory::open(None, 0)?;
         let setup = self.setup(&network, &place)?;
         let mut stage = Stage::begin("cut", round, &self.common, setup).await?;
         let mut cuts = Vec::new();
@@ -169,7 +169,11 @@ impl CutArgs {
     }
 
     /// Each process on a host of its own, and so the clients; all of them with certificates.
-    fn setup(&self, network: &Network, place: &Place) -> Result<Setup, Failure> {
+    fn setup(
+        &self,
+        network: &NamespaceNetwork,
+        place: &ClusterDirectory,
+    ) -> Result<DrillSetup, Failure> {
         let cuts = self.cuts();
         let lengths: u64 = cuts.iter().map(|cut| cut.time.as_secs()).sum();
         let seconds = lengths + SECONDS * (1 + cuts.len() as u64);
@@ -181,7 +185,7 @@ impl CutArgs {
         cert::certify(&authority, role, "client", 1, &own)?;
         setup.cluster.authority = Some(authority);
         setup.hosts = network.hosts[1..].to_vec();
-        setup.clients = Reach {
+        setup.clients = ClusterAccess {
             addresses: Vec::new(),
             credentials: CredentialArgs {
                 certificate: Some(own),
@@ -195,7 +199,11 @@ impl CutArgs {
 
 impl Cut {
     /// Cuts, waits, heals, and watches everybody go on. What is reported of it.
-    async fn run(self, network: &mut Network, stage: &mut Stage) -> Result<Value, Failure> {
+    async fn run(
+        self,
+        network: &mut NamespaceNetwork,
+        stage: &mut Stage,
+    ) -> Result<Value, Failure> {
         let damage = self.damage(network, stage).await?;
         let (mut sides, shared) = (damage.sides, &stage.workload.shared);
         let tally = || shared.tally(|group| damage.servers.contains(&group.owner.0));
@@ -207,13 +215,13 @@ impl Cut {
         network.cut(&damage.directions)?;
         self.last(&pinger).await?;
 
-        sides.iter_mut().for_each(Side::begin);
+        sides.iter_mut().for_each(CutSide::begin);
         let healed = Instant::now();
         network.heal()?;
         stage.timeline.note(healed, "healed");
         let passed = pinger.until_through().await?;
         while passed.elapsed() < PATIENCE && sides.iter().any(|side| side.all.is_none()) {
-            sides.iter_mut().for_each(Side::look);
+            sides.iter_mut().for_each(CutSide::look);
             tokio::time::sleep(LOOK).await;
         }
         let after = tally();
@@ -257,23 +265,23 @@ impl Cut {
         Ok(())
     }
 
-    async fn damage(self, network: &Network, stage: &Stage) -> Result<Damage, Failure> {
+    async fn damage(self, network: &NamespaceNetwork, stage: &Stage) -> Result<Damage, Failure> {
         let (cluster, shared) = (&stage.cluster, &stage.workload.shared);
         let first_server = 1 + cluster.coordinators.len();
         let servers = match self.link {
-            Link::Client => 1,
-            Link::Server => 2,
-            Link::Coordinator => 0,
+            CutLink::Client => 1,
+            CutLink::Server => 2,
+            CutLink::Coordinator => 0,
         };
         let servers = cluster.servers.iter().take(servers);
         let servers: Vec<u64> = servers.map(|one| one.announcement.id).collect();
-        let sides = servers.iter().map(|id| Side::tasks(shared, *id));
-        let mut sides: Vec<Side> = sides.collect::<Result<_, _>>()?;
+        let sides = servers.iter().map(|id| CutSide::tasks(shared, *id));
+        let mut sides: Vec<CutSide> = sides.collect::<Result<_, _>>()?;
         let mut beside = Vec::new();
         let (host, peers) = match self.link {
-            Link::Client => (0, vec![first_server]),
-            Link::Server => (first_server, vec![first_server + 1]),
-            Link::Coordinator => {
+            CutLink::Client => (0, vec![first_server]),
+            CutLink::Server => (first_server, vec![first_server + 1]),
+            CutLink::Coordinator => {
                 let leader = u64::from(cluster.led().await?.status.leader.0);
                 let mut members = cluster.coordinators.iter();
                 let place = members.position(|one| one.announcement.id == leader);
@@ -297,13 +305,13 @@ impl Cut {
         })
     }
 
-    fn directions(self, host: usize, peers: &[usize]) -> Vec<Direction> {
+    fn directions(self, host: usize, peers: &[usize]) -> Vec<HostPair> {
         let mut directions = Vec::new();
         for &peer in peers {
             match self.way {
-                Way::Both => directions.extend([[host, peer], [peer, host]]),
-                Way::Out => directions.push([host, peer]),
-                Way::In => directions.push([peer, host]),
+                CutDirection::Both => directions.extend([[host, peer], [peer, host]]),
+                CutDirection::Out => directions.push([host, peer]),
+                CutDirection::In => directions.push([peer, host]),
             }
         }
         directions
@@ -311,9 +319,9 @@ impl Cut {
 
     fn name(self) -> String {
         let link = match self.link {
-            Link::Client => "clients from a server",
-            Link::Server => "a server from another",
-            Link::Coordinator => "the leader from all",
+            CutLink::Client => "clients from a server",
+            CutLink::Server => "a server from another",
+            CutLink::Coordinator => "the leader from all",
         };
         let time = humantime::format_duration(self.time);
         format!("{link}, {}, {time}", self.way())
@@ -321,9 +329,9 @@ impl Cut {
 
     fn way(self) -> &'static str {
         match self.way {
-            Way::Both => "both ways",
-            Way::Out => "what it sends",
-            Way::In => "what it is sent",
+            CutDirection::Both => "both ways",
+            CutDirection::Out => "what it sends",
+            CutDirection::In => "what it is sent",
         }
     }
 }
@@ -335,13 +343,13 @@ mod tests {
     #[test]
     fn a_one_way_cut_drops_one_direction_of_each_link() {
         let cut = |way| Cut {
-            link: Link::Server,
+            link: CutLink::Server,
             way,
             time: Duration::from_secs(3),
         };
         let directions = |way| cut(way).directions(1, &[2, 3]);
-        assert_eq!(directions(Way::Out), [[1, 2], [1, 3]]);
-        assert_eq!(directions(Way::In), [[2, 1], [3, 1]]);
-        assert_eq!(directions(Way::Both).len(), 4);
+        assert_eq!(directions(CutDirection::Out), [[1, 2], [1, 3]]);
+        assert_eq!(directions(CutDirection::In), [[2, 1], [3, 1]]);
+        assert_eq!(directions(CutDirection::Both).len(), 4);
     }
 }

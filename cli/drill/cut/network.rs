@@ -28,14 +28,14 @@ const MAX_HOSTS: usize = 200;
 
 /// The network.
 #[derive(Debug)]
-pub(super) struct Network {
+pub(super) struct NamespaceNetwork {
     middle: Namespace,
     pub(super) hosts: Vec<Host>,
     /// What undoes the cuts that are made.
     undo: Vec<String>,
 }
 
-impl Network {
+impl NamespaceNetwork {
     /// With so many hosts. Moves this thread into its middle.
     pub(super) fn make(hosts: usize) -> Result<Self, Failure> {
         if hosts > MAX_HOSTS {
@@ -91,8 +91,8 @@ impl Network {
     }
 
     /// Drops what is sent in each of these directions, from now on.
-    pub(super) fn cut(&mut self, directions: &[Direction]) -> Result<(), Failure> {
-        let rule = |direction: &Direction| {
+    pub(super) fn cut(&mut self, directions: &[HostPair]) -> Result<(), Failure> {
+        let rule = |direction: &HostPair| {
             let [from, to] = direction.map(|host| self.hosts[host].ip);
             format!("from {from} to {to} blackhole")
         };
@@ -110,7 +110,7 @@ impl Network {
     }
 
     /// Something that sends packets in this direction.
-    pub(super) fn pinger(&self, direction: Direction) -> Result<Pinger, Failure> {
+    pub(super) fn pinger(&self, direction: HostPair) -> Result<Pinger, Failure> {
         let socket = |host: &Host, port| {
             let bind = || {
                 let socket = UdpSocket::bind((host.ip, port))?;
@@ -132,7 +132,7 @@ impl Network {
 }
 
 /// From one host to another, by their places.
-pub(super) type Direction = [usize; 2];
+pub(super) type HostPair = [usize; 2];
 
 /// Sends packets in one direction, and sees whether any gets through.
 #[derive(Debug)]

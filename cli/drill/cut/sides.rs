@@ -9,16 +9,16 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use tokio::sync::OnceCell;
 
 use crate::cluster::watch::is_there;
-use crate::coordinators::Coordinators;
+use crate::coordinators::CoordinatorClient;
 use crate::drill::background::{Background, Times, repeat};
-use crate::drill::workload::{Reach, Shared};
+use crate::drill::workload::{ClusterAccess, WorkloadState};
 use crate::failure::Failure;
 
 /// Between two looks at a coordinator, and between two commands.
 const PACE: Duration = Duration::from_millis(10);
 
 /// One of them.
-pub(super) struct Side {
+pub(super) struct CutSide {
     /// For people.
     pub(super) name: String,
     read: Box<dyn Fn() -> Vec<u64>>,
@@ -29,7 +29,7 @@ pub(super) struct Side {
     pub(super) all: Option<Instant>,
 }
 
-impl Side {
+impl CutSide {
     fn new(name: String, read: impl Fn() -> Vec<u64> + 'static) -> Self {
         Self {
             name,
@@ -41,7 +41,7 @@ impl Side {
     }
 
     /// The tasks on the keys that this server owns.
-    pub(super) fn tasks(shared: &Arc<Shared>, owner: u64) -> Result<Self, Failure> {
+    pub(super) fn tasks(shared: &Arc<WorkloadState>, owner: u64) -> Result<Self, Failure> {
         let shared = shared.clone();
         let mut groups = shared.groups.iter();
         let found = groups.position(|group| group.owner.0 == owner);
@@ -74,7 +74,7 @@ impl Side {
 }
 
 /// Makes a table and drops it, again and again, where clients are.
-pub(super) fn commands(reach: &Reach) -> (Side, Background<Times>) {
+pub(super) fn commands(reach: &ClusterAccess) -> (CutSide, Background<Times>) {
     let done = Arc::new(AtomicU64::new(0));
     let (reach, client, counted) = (reach.clone(), Arc::new(OnceCell::new()), done.clone());
     let running = repeat(1, PACE, move |_| {
@@ -90,14 +90,17 @@ pub(super) fn commands(reach: &Reach) -> (Side, Background<Times>) {
         }
     });
     let read = move || vec![done.load(Relaxed)];
-    (Side::new("commands".to_owned(), read), running)
+    (CutSide::new("commands".to_owned(), read), running)
 }
 
 /// Asks for the status again and again, and counts while a coordinator is there and knows what is decided.
-pub(super) fn coordinator(reach: &Reach, id: u64) -> Result<(Side, Background<Times>), Failure> {
+pub(super) fn coordinator(
+    reach: &ClusterAccess,
+    id: u64,
+) -> Result<(CutSide, Background<Times>), Failure> {
     let there = Arc::new(AtomicU64::new(0));
     let identity = reach.credentials.identity()?;
-    let asked = Arc::new(Coordinators::new(&reach.addresses, identity)?);
+    let asked = Arc::new(CoordinatorClient::new(&reach.addresses, identity)?);
     let (decided, counted) = (Arc::new(AtomicU64::new(0)), there.clone());
     let running = repeat(1, PACE, move |_| {
         let (asked, decided, counted) = (asked.clone(), decided.clone(), counted.clone());
@@ -113,5 +116,5 @@ pub(super) fn coordinator(reach: &Reach, id: u64) -> Result<(Side, Background<Ti
         }
     });
     let read = move || vec![there.load(Relaxed)];
-    Ok((Side::new(format!("coordinator {id}"), read), running))
+    Ok((CutSide::new(format!("coordinator {id}"), read), running))
 }

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::samples::Sample;
+use super::samples::LatencySample;
 use crate::failure::Failure;
 use axes::{Scale, ticks};
 use windows::windows;
@@ -55,7 +55,7 @@ pub(super) struct Scene<'a> {
     pub(super) marks: &'a [Mark],
     pub(super) parts: &'a [Part],
     /// Those between [`span`]'s two moments.
-    pub(super) samples: &'a [Sample],
+    pub(super) samples: &'a [LatencySample],
     /// Whether a group's keys are those that are hurt.
     pub(super) hurt: &'a [bool],
 }
@@ -75,12 +75,12 @@ pub(super) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
 }
 
 /// Where the time axis is, in seconds from the first mark.
-struct Frame {
+struct TimeAxis {
     time: Scale,
     zero: Instant,
 }
 
-impl Frame {
+impl TimeAxis {
     fn seconds(&self, at: Instant) -> f64 {
         match at.checked_duration_since(self.zero) {
             Some(after) => after.as_secs_f64(),
@@ -96,7 +96,7 @@ impl Frame {
 fn draw(scene: &Scene<'_>) -> Option<String> {
     let (from, to) = span(scene.marks)?;
     let zero = scene.marks.iter().map(|mark| mark.at).min()?;
-    let mut frame = Frame {
+    let mut frame = TimeAxis {
         time: Scale::linear(0.0, 1.0, LEFT, RIGHT),
         zero,
     };
@@ -148,7 +148,7 @@ fn head(title: &str, height: f64) -> String {
 }
 
 // Writing to a string cannot fail, here and below.
-fn parts(svg: &mut String, scene: &Scene<'_>, frame: &Frame, (top, bottom): (f64, f64)) {
+fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (f64, f64)) {
     for (at, part) in scene.parts.iter().enumerate() {
         let (from, to) = (frame.x(part.from), frame.x(part.to));
         let (width, height) = ((to - from).max(0.0), bottom - top);
@@ -161,7 +161,7 @@ fn parts(svg: &mut String, scene: &Scene<'_>, frame: &Frame, (top, bottom): (f64
     }
 }
 
-fn time_axis(svg: &mut String, frame: &Frame, (first, last): (f64, f64), bottom: f64) {
+fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bottom: f64) {
     for (value, text) in ticks(first, last, 10) {
         let x = frame.time.place(value);
         let (low, y) = (bottom + 5.0, bottom + 18.0);
@@ -179,7 +179,7 @@ fn time_axis(svg: &mut String, frame: &Frame, (first, last): (f64, f64), bottom:
 }
 
 /// Lines down through all panels, with slanted labels that are moved apart.
-fn marks(svg: &mut String, scene: &Scene<'_>, frame: &Frame, (top, bottom): (f64, f64)) {
+fn marks(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (f64, f64)) {
     let mut marks: Vec<&Mark> = scene.marks.iter().collect();
     marks.sort_by_key(|mark| mark.at);
     let wanted: Vec<f64> = marks.iter().map(|mark| frame.x(mark.at)).collect();
@@ -258,12 +258,12 @@ mod tests {
     fn a_picture_has_its_marks_parts_and_lines_and_is_well_formed() {
         let start = Instant::now() + Duration::from_secs(10);
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let sample = |ms: u64| Sample {
+        let sample = |ms: u64| LatencySample {
             at: at(ms),
             took: Duration::from_micros(200 + ms),
             group: (ms % 2) as u16,
         };
-        let samples: Vec<Sample> = (0..900).map(sample).collect();
+        let samples: Vec<LatencySample> = (0..900).map(sample).collect();
         let marks = [(0, "server 1 killed"), (200, "a < b & \"c\"")].map(|(ms, name)| Mark {
             at: at(ms),
             name: name.into(),

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::axes::{Scale, decades, ticks};
 use super::windows::{Window, Windows};
-use super::{Frame, LEFT, RIGHT};
+use super::{LEFT, RIGHT, TimeAxis};
 
 /// The axis of throughput goes so far above the most, for the names of the lines.
 const HEAD_ROOM: f64 = 1.2;
@@ -12,7 +12,7 @@ const HEAD_ROOM: f64 = 1.2;
 /// Operations a second.
 pub(super) fn throughput(
     svg: &mut String,
-    frame: &Frame,
+    frame: &TimeAxis,
     windows: &Windows,
     (top, bottom): (f64, f64),
 ) {
@@ -34,7 +34,7 @@ pub(super) fn throughput(
 /// Milliseconds, by powers of ten.
 pub(super) fn latency(
     svg: &mut String,
-    frame: &Frame,
+    frame: &TimeAxis,
     windows: &Windows,
     (top, bottom): (f64, f64),
 ) {

@@ -71,12 +71,12 @@ fn latency(mut took: Vec<Duration>) -> Option<[f64; 3]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drill::samples::Sample;
+    use crate::drill::samples::LatencySample;
 
     #[test]
     fn every_operation_is_in_the_window_in_which_it_ended() {
         let from = Instant::now();
-        let sample = |ms: u64, group| Sample {
+        let sample = |ms: u64, group| LatencySample {
             at: from + Duration::from_millis(ms),
             took: Duration::from_millis(ms),
             group,

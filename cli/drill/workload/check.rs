@@ -1,41 +1,47 @@
 //! What a read may find, and what must be there in the end.
 
-use super::{BATCH, Group, Reach, Shared};
+use super::{BATCH, ClusterAccess, KeyGroup, WorkloadState};
 use crate::drill::counts::Finding;
 use crate::drill::down::Down;
-use crate::drill::record::{Found, Record, Verdict};
+use crate::drill::record::{ReadValue, ReadVerdict, TrackedObject};
 use crate::drill::values::{key, sequence_of};
 use crate::failure::Failure;
 use ramkeep_client::{Object, Table};
 
 /// What a read of an object shows.
-pub(super) fn object(shared: &Shared, number: u64, found: Option<&Object>) -> Found {
+pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>) -> ReadValue {
     match found {
-        None => Found::Absent,
+        None => ReadValue::Absent,
         Some(object) => match sequence_of(shared.spread.table(number), number, &object.value) {
-            Some(sequence) => Found::Written(sequence),
-            None => Found::Foreign,
+            Some(sequence) => ReadValue::Written(sequence),
+            None => ReadValue::Foreign,
         },
     }
 }
 
 /// What a read of a counter shows.
-pub(super) fn counter(found: Option<&Object>) -> Found {
+pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     let Some(object) = found else {
-        return Found::Sum(0);
+        return ReadValue::Sum(0);
     };
     let bytes = object.value.as_ref().try_into();
-    bytes.map_or(Found::Foreign, |bytes| {
-        Found::Sum(u64::from_le_bytes(bytes))
+    bytes.map_or(ReadValue::Foreign, |bytes| {
+        ReadValue::Sum(u64::from_le_bytes(bytes))
     })
 }
 
 /// Judges a read that began when the record's floor was `floor`.
-pub(super) fn judge(group: &Group, record: &Record, floor: u64, name: &str, found: Found) {
+pub(super) fn judge(
+    group: &KeyGroup,
+    record: &TrackedObject,
+    floor: u64,
+    name: &str,
+    found: ReadValue,
+) {
     let finding = match record.judge(floor, found) {
-        Verdict::Fine => return,
-        Verdict::Stale => Finding::Stale,
-        Verdict::Wrong => Finding::Wrong,
+        ReadVerdict::Fine => return,
+        ReadVerdict::Stale => Finding::Stale,
+        ReadVerdict::Wrong => Finding::Wrong,
     };
     let attempted = record.attempted();
     let what = format_args!("{name}: {found:?}, not {floor} to {attempted}");
@@ -44,8 +50,8 @@ pub(super) fn judge(group: &Group, record: &Record, floor: u64, name: &str, foun
 
 /// Reads back every key but those that nobody serves, and counts what is lost. How many objects that are.
 pub(in crate::drill) async fn read_back(
-    reach: &Reach,
-    shared: &Shared,
+    reach: &ClusterAccess,
+    shared: &WorkloadState,
     down: &Down,
 ) -> Result<usize, Failure> {
     let client = reach.connect().await?;
@@ -74,7 +80,12 @@ pub(in crate::drill) async fn read_back(
 }
 
 /// Reads objects of one table that nobody writes meanwhile.
-pub(super) async fn objects_kept(shared: &Shared, group: &Group, table: &Table, numbers: &[u64]) {
+pub(super) async fn objects_kept(
+    shared: &WorkloadState,
+    group: &KeyGroup,
+    table: &Table,
+    numbers: &[u64],
+) {
     let keys: Vec<String> = numbers.iter().map(|number| key(*number)).collect();
     let found = match table.multi_read(&keys).await {
         Ok(found) => found,
@@ -88,12 +99,12 @@ pub(super) async fn objects_kept(shared: &Shared, group: &Group, table: &Table, 
 }
 
 /// Nobody writes it meanwhile: what was acknowledged is there, or one more that may have run.
-fn is_kept(group: &Group, record: &Record, name: &str, found: Found) {
+fn is_kept(group: &KeyGroup, record: &TrackedObject, name: &str, found: ReadValue) {
     let (least, most) = (record.acknowledged(), record.attempted());
     let finding = match record.judge(least, found) {
-        Verdict::Fine => return,
-        Verdict::Stale => Finding::Lost,
-        Verdict::Wrong => Finding::Wrong,
+        ReadVerdict::Fine => return,
+        ReadVerdict::Stale => Finding::Lost,
+        ReadVerdict::Wrong => Finding::Wrong,
     };
     let what = format_args!("{name}, at rest: {found:?}, not {least} to {most}");
     group.counts.find(finding, what);

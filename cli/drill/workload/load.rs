@@ -8,10 +8,10 @@ use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{ClusterStatus, Tablet};
 
 use super::spread::Spread;
-use super::{Amount, BATCH, Data, Group, TASKS_PER_SERVER};
+use super::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
 use crate::drill::counts::Counts;
-use crate::drill::fill::Memory;
-use crate::drill::record::Record;
+use crate::drill::fill::ClusterMemory;
+use crate::drill::record::TrackedObject;
 use crate::drill::values::{Random, key, length, mean, value};
 use crate::failure::Failure;
 
@@ -33,11 +33,11 @@ pub(super) struct Loader<'a> {
     pub(super) tables: &'a [Table],
 }
 
-type Loaded = Vec<(Record, Version)>;
+type LoadedData = Vec<(TrackedObject, Version)>;
 
 impl Loader<'_> {
     /// Loads as much as is wanted.
-    pub(super) async fn load(&self, data: &Data) -> Result<Loaded, Failure> {
+    pub(super) async fn load(&self, data: &DataSet) -> Result<LoadedData, Failure> {
         match data.amount {
             Amount::Bytes(bytes) => {
                 let objects = data.objects(bytes);
@@ -46,7 +46,7 @@ impl Loader<'_> {
             Amount::Fill(share) => self.fill(share, data).await,
             Amount::Room(share) => {
                 tokio::time::sleep(REPORTED).await;
-                let room = Memory::of(&self.client.status().await?).room() as f64;
+                let room = ClusterMemory::of(&self.client.status().await?).room() as f64;
                 let objects = room * share / (mean(&data.sizes) + BESIDE_VALUE);
                 self.load_side_by_side(0..objects as u64, &data.sizes).await
             }
@@ -54,12 +54,12 @@ impl Loader<'_> {
     }
 
     /// Loads until this share of memory is used: each time half of what is missing.
-    async fn fill(&self, share: f64, data: &Data) -> Result<Loaded, Failure> {
+    async fn fill(&self, share: f64, data: &DataSet) -> Result<LoadedData, Failure> {
         let mut loaded = Vec::new();
         loop {
             tokio::time::sleep(REPORTED).await;
             let status = self.client.status().await?;
-            let missing = Memory::of(&status).bytes_to(share);
+            let missing = ClusterMemory::of(&status).bytes_to(share);
             if missing == 0 {
                 return Ok(loaded);
             }
@@ -76,7 +76,7 @@ impl Loader<'_> {
         &self,
         numbers: Range<u64>,
         sizes: &RangeInclusive<usize>,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<LoadedData, Failure> {
         let part = (numbers.end - numbers.start).div_ceil(LOADERS).max(1);
         let mut loaders = Vec::new();
         for first in numbers.clone().step_by(part as usize) {
@@ -99,7 +99,7 @@ async fn load_part(
     (spread, tables): (Spread, Vec<Table>),
     numbers: Range<u64>,
     sizes: RangeInclusive<usize>,
-) -> Result<Loaded, Failure> {
+) -> Result<LoadedData, Failure> {
     let mut loaded = Vec::new();
     let mut random = Random(numbers.start);
     let numbers: Vec<u64> = numbers.collect();
@@ -111,7 +111,7 @@ async fn load_part(
             items.push((key(*number), value(table.id(), *number, 1, len)));
         }
         for written in table.multi_write(&items).await {
-            let record = Record::default();
+            let record = TrackedObject::default();
             record.acknowledge(record.begin());
             loaded.push((record, written?));
         }
@@ -125,7 +125,7 @@ pub(super) fn groups(
     hasher: &KeyHasher,
     spread: &Spread,
     objects: u64,
-) -> Result<Vec<Group>, Failure> {
+) -> Result<Vec<KeyGroup>, Failure> {
     let tablets = |id| {
         let mut tables = status.tables.iter();
         let found = tables.find(|one| one.table == id);
@@ -138,13 +138,13 @@ pub(super) fn groups(
         let tablet = found.find(|tablet| (tablet.first..=tablet.last).contains(&hash));
         tablet.map(|tablet| tablet.owner)
     };
-    let mut groups: Vec<Group> = Vec::new();
+    let mut groups: Vec<KeyGroup> = Vec::new();
     for number in 0..objects {
         let owner = owner(spread.place(number), &key(number))
             .ok_or_else(|| Failure::new("a key of the drill belongs to no tablet"))?;
         match groups.iter_mut().find(|group| group.owner == owner) {
             Some(group) => group.keys.push(number),
-            None => groups.push(Group {
+            None => groups.push(KeyGroup {
                 owner,
                 keys: vec![number],
                 probes: Vec::new(),
@@ -160,7 +160,9 @@ pub(super) fn groups(
             names.filter(|name| owner(0, name) == Some(group.owner))
         };
         let counters = own("counter").take(TASKS_PER_SERVER as usize);
-        group.counters = counters.map(|name| (name, Record::default())).collect();
+        group.counters = counters
+            .map(|name| (name, TrackedObject::default()))
+            .collect();
         group.probes = own("probe").take(PROBES).collect();
     }
     Ok(groups)

@@ -22,7 +22,7 @@ use ramkeep_wire::ServerId;
 
 use super::background::Background;
 use super::counts::{Counts, Tally};
-use super::record::Record;
+use super::record::TrackedObject;
 use super::samples::Samples;
 use super::values::mean;
 use crate::cluster::namespace::Namespace;
@@ -54,7 +54,7 @@ const PACE: Duration = Duration::from_millis(3);
 
 /// What is loaded before the workload begins.
 #[derive(Clone, Debug)]
-pub(super) struct Data {
+pub(super) struct DataSet {
     /// How much.
     pub(super) amount: Amount,
     /// Bytes of each value, each doubling as likely as any other.
@@ -77,7 +77,7 @@ pub(super) enum Amount {
     Room(f64),
 }
 
-impl Data {
+impl DataSet {
     /// So many bytes in one table.
     pub(super) fn of(bytes: u64) -> Self {
         Self {
@@ -96,7 +96,7 @@ impl Data {
 
 /// The keys that one server owned at the start, and what was found about them.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct KeyGroup {
     /// The server.
     pub(super) owner: ServerId,
     /// Numbers of its objects.
@@ -104,14 +104,14 @@ pub(super) struct Group {
     /// Keys of that server that the workload leaves alone, far apart in its tablets.
     pub(super) probes: Vec<String>,
     /// Its counters, one for each writer.
-    counters: Vec<(String, Record)>,
+    counters: Vec<(String, TrackedObject)>,
     /// What happened.
     pub(super) counts: Counts,
     /// Operations that each of its tasks had answered.
     done: [AtomicU64; 2 * TASKS_PER_SERVER as usize],
 }
 
-impl Group {
+impl KeyGroup {
     /// How many operations each of its tasks has had answered.
     pub(super) fn done(&self) -> Vec<u64> {
         self.done.iter().map(|count| count.load(Relaxed)).collect()
@@ -120,19 +120,19 @@ impl Group {
 
 /// What all tasks share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct WorkloadState {
     spread: Spread,
-    data: Data,
+    data: DataSet,
     /// Loaded, in values.
     pub(super) bytes: u64,
-    records: Vec<(Record, Version)>,
+    records: Vec<(TrackedObject, Version)>,
     /// By owner.
-    pub(super) groups: Vec<Group>,
+    pub(super) groups: Vec<KeyGroup>,
     /// How long operations took, for the picture.
     pub(super) samples: Samples,
 }
 
-impl Shared {
+impl WorkloadState {
     /// How many objects were loaded.
     pub(super) fn objects(&self) -> usize {
         self.records.len()
@@ -144,12 +144,12 @@ impl Shared {
     }
 
     /// The group of that server's keys.
-    pub(super) fn of(&self, owner: u64) -> Option<&Group> {
+    pub(super) fn of(&self, owner: u64) -> Option<&KeyGroup> {
         self.groups.iter().find(|group| group.owner.0 == owner)
     }
 
     /// What happened to the keys of these groups.
-    pub(super) fn tally(&self, wanted: impl Fn(&Group) -> bool) -> Tally {
+    pub(super) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
         let groups = self.groups.iter().filter(|group| wanted(group));
         groups.fold(Tally::default(), |tally, group| {
             tally.and(group.counts.tally())
@@ -159,17 +159,17 @@ impl Shared {
 
 /// The running workload.
 #[derive(Debug)]
-pub(super) struct Workload {
+pub(super) struct VerifiedWorkload {
     /// What is known.
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<WorkloadState>,
     background: Background<()>,
 }
 
-impl Workload {
+impl VerifiedWorkload {
     /// Loads `data` and begins, with operations that wait up to `deadline`.
     pub(super) async fn start(
-        reach: &Reach,
-        data: &Data,
+        reach: &ClusterAccess,
+        data: &DataSet,
         deadline: Duration,
     ) -> Result<Self, Failure> {
         let client = reach.connect().await?.with_deadline(LOAD_DEADLINE);
@@ -183,7 +183,7 @@ impl Workload {
         let objects = records.len() as u64;
         let status = client.status().await?;
         let groups = load::groups(&status, &client.key_hasher(), &spread, objects)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WorkloadState {
             spread,
             bytes: match data.amount {
                 Amount::Bytes(bytes) => bytes,
@@ -202,10 +202,10 @@ impl Workload {
     }
 
     /// Waits until each of these groups has done some more.
-    pub(super) async fn goes_on(&self, wanted: impl Fn(&Group) -> bool) -> Result<(), Failure> {
-        let done = |group: &Group| group.counts.tally().operations;
+    pub(super) async fn goes_on(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Result<(), Failure> {
+        let done = |group: &KeyGroup| group.counts.tally().operations;
         let groups = self.shared.groups.iter().filter(|group| wanted(group));
-        let before: Vec<(&Group, u64)> = groups.map(|group| (group, done(group))).collect();
+        let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
         let patience = Instant::now() + PATIENCE;
         while before
             .iter()
@@ -228,7 +228,7 @@ impl Workload {
 
 /// How clients reach a cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reach {
+pub(super) struct ClusterAccess {
     /// Of the coordinators.
     pub(super) addresses: Vec<String>,
     /// With what clients prove themselves.
@@ -237,7 +237,7 @@ pub(super) struct Reach {
     pub(super) namespace: Option<Namespace>,
 }
 
-impl From<&[String]> for Reach {
+impl From<&[String]> for ClusterAccess {
     fn from(addresses: &[String]) -> Self {
         Self {
             addresses: addresses.to_vec(),
@@ -246,7 +246,7 @@ impl From<&[String]> for Reach {
     }
 }
 
-impl Reach {
+impl ClusterAccess {
     /// A client of the cluster, on this thread, which moves to where clients run.
     pub(super) async fn enter_and_connect(&self) -> Result<Client, Failure> {
         if let Some(namespace) = &self.namespace {
@@ -266,5 +266,5 @@ impl Reach {
 
 /// A client of the drill's cluster.
 pub(super) async fn connect(addresses: &[String]) -> Result<Client, Failure> {
-    Reach::from(addresses).connect().await
+    ClusterAccess::from(addresses).connect().await
 }

@@ -3,7 +3,7 @@
 use ramkeep_client::{Client, Table, TableId};
 use tokio::task::JoinSet;
 
-use super::{LOAD_DEADLINE, Reach, TABLE};
+use super::{ClusterAccess, LOAD_DEADLINE, TABLE};
 use crate::failure::Failure;
 
 /// Of the further tables one in so many has objects.
@@ -20,7 +20,7 @@ pub(super) struct Spread(Vec<TableId>);
 impl Spread {
     /// Makes so many tables, and opens those that are to have objects.
     pub(super) async fn make(
-        reach: &Reach,
+        reach: &ClusterAccess,
         client: &Client,
         tables: u32,
     ) -> Result<(Self, Vec<Table>), Failure> {

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use ramkeep_client::{Error, Object, Reject, Table, Version};
 use tokio::task::JoinSet;
 
-use super::{BATCH, Group, PACE, Reach, Shared, TASKS_PER_SERVER, check};
+use super::{BATCH, ClusterAccess, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState, check};
 use crate::drill::background::Stop;
 use crate::drill::counts::Finding;
-use crate::drill::record::{Record, removes};
+use crate::drill::record::{TrackedObject, removes};
 use crate::drill::values::{Random, key, length, value};
 use crate::failure::Failure;
 
@@ -24,8 +24,8 @@ const CLIENTS: usize = 2;
 
 /// Reads and writes until it is stopped.
 pub(super) async fn run(
-    reach: Reach,
-    shared: Arc<Shared>,
+    reach: ClusterAccess,
+    shared: Arc<WorkloadState>,
     deadline: Duration,
     stop: Stop,
 ) -> Result<(), Failure> {
@@ -37,7 +37,7 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     for group in 0..shared.groups.len() {
         for part in 0..TASKS_PER_SERVER {
-            let task = |tables: &Arc<[Table]>, number| Task {
+            let task = |tables: &Arc<[Table]>, number| WorkloadTask {
                 tables: tables.clone(),
                 shared: shared.clone(),
                 group,
@@ -62,10 +62,10 @@ pub(super) async fn run(
 }
 
 /// One writer or reader.
-struct Task {
+struct WorkloadTask {
     /// Those that have objects.
     tables: Arc<[Table]>,
-    shared: Arc<Shared>,
+    shared: Arc<WorkloadState>,
     group: usize,
     part: u64,
     /// Among the tasks of its group.
@@ -76,14 +76,14 @@ struct Task {
 
 /// What a writer knows of one of its keys.
 #[derive(Clone, Copy)]
-struct Known {
+struct KnownKey {
     /// The version of the last write; that of a removed object if there is none.
     version: Version,
     exists: bool,
 }
 
-impl Task {
-    fn group(&self) -> &Group {
+impl WorkloadTask {
+    fn group(&self) -> &KeyGroup {
         &self.shared.groups[self.group]
     }
 
@@ -119,12 +119,12 @@ impl Task {
 
     async fn write(mut self) {
         // `None`: whether the last write ran is not known.
-        let mut own: Vec<(u64, Option<Known>)> = self
+        let mut own: Vec<(u64, Option<KnownKey>)> = self
             .own()
             .map(|number| {
                 let version = self.shared.records[number as usize].1;
                 let exists = true;
-                (number, Some(Known { version, exists }))
+                (number, Some(KnownKey { version, exists }))
             })
             .collect();
         let mut counts = true;
@@ -206,7 +206,7 @@ impl Task {
     }
 
     /// The key's next write, which is a removal now and then.
-    async fn change(&self, number: u64, known: Known, conditional: bool) -> Option<Known> {
+    async fn change(&self, number: u64, known: KnownKey, conditional: bool) -> Option<KnownKey> {
         let record = &self.shared.records[number as usize].0;
         let sequence = record.begin();
         let rule = match (conditional, known.exists) {
@@ -244,15 +244,15 @@ impl Task {
         }
     }
 
-    async fn write_one(&self, number: u64, sequence: u64, rule: Reject) -> Result<Known, Error> {
+    async fn write_one(&self, number: u64, sequence: u64, rule: Reject) -> Result<KnownKey, Error> {
         let table = self.table(number);
         let bytes = value(table.id(), number, sequence, WRITTEN_VALUE);
         let version = table.write_with(key(number), bytes, rule).await?;
         let exists = true;
-        Ok(Known { version, exists })
+        Ok(KnownKey { version, exists })
     }
 
-    async fn remove(&self, number: u64, known: Known, rule: Reject) -> Result<Known, Error> {
+    async fn remove(&self, number: u64, known: KnownKey, rule: Reject) -> Result<KnownKey, Error> {
         let removed = self.table(number).remove_with(key(number), rule).await?;
         if removed != known.exists.then_some(known.version) {
             let what = format_args!(
@@ -262,14 +262,14 @@ impl Task {
             );
             self.group().counts.find(Finding::Wrong, what);
         }
-        Ok(Known {
+        Ok(KnownKey {
             exists: false,
             ..known
         })
     }
 
     /// A write that must be refused, with the version that is known.
-    async fn refused(&self, number: u64, known: Known) {
+    async fn refused(&self, number: u64, known: KnownKey) {
         let counts = &self.group().counts;
         let rule = match known.exists {
             true => Reject::exists(),
@@ -347,9 +347,9 @@ impl Task {
     async fn read_one(
         &self,
         table: &Table,
-        record: &Record,
+        record: &TrackedObject,
         name: &str,
-        seen: impl Fn(Option<&Object>) -> crate::drill::record::Found,
+        seen: impl Fn(Option<&Object>) -> crate::drill::record::ReadValue,
     ) -> Result<(), Error> {
         let floor = record.floor();
         let found = table.read(name).await?;

@@ -7,19 +7,19 @@ use ramkeep_wire::data::{Op, ResponseItem, ScanObject, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{KeyHasher, Spot, Version};
 
-use super::slots::Slot;
+use super::slots::OperationSlot;
 use crate::error::Error;
 use crate::types::{Object, Outcome, Page};
 
-type Answer = Result<Outcome, Error>;
+type ItemResult = Result<Outcome, Error>;
 
 /// What the item means for the operation in `slot`. Not for statuses which mean: again.
 #[inline]
 pub(crate) fn outcome(
     hasher: &KeyHasher,
-    slot: &Slot,
+    slot: &OperationSlot,
     item: &ResponseItem<'_>,
-) -> Result<Answer, &'static str> {
+) -> Result<ItemResult, &'static str> {
     match item.status {
         Status::Stale => Err("the server calls a call over that is not"),
         Status::Ok => done(hasher, slot, item).map(Ok),
@@ -56,7 +56,11 @@ fn absent(op: Op) -> Result<Outcome, &'static str> {
 }
 
 #[inline]
-fn done(hasher: &KeyHasher, slot: &Slot, item: &ResponseItem<'_>) -> Result<Outcome, &'static str> {
+fn done(
+    hasher: &KeyHasher,
+    slot: &OperationSlot,
+    item: &ResponseItem<'_>,
+) -> Result<Outcome, &'static str> {
     match slot.op {
         Op::Read if item.value.len() > MAX_VALUE => Err("a value over its limit"),
         Op::Read => {
@@ -78,7 +82,7 @@ fn done(hasher: &KeyHasher, slot: &Slot, item: &ResponseItem<'_>) -> Result<Outc
 
 /// Reads a page and finds where the next begins: after its last object, or past the end of the
 /// tablet that was asked for.
-fn page(hasher: &KeyHasher, slot: &Slot, page: &[u8]) -> Result<Page, &'static str> {
+fn page(hasher: &KeyHasher, slot: &OperationSlot, page: &[u8]) -> Result<Page, &'static str> {
     const MALFORMED: &str = "a malformed page of a scan";
     let page = Bytes::copy_from_slice(page);
     let mut reader = Reader(&page);

@@ -15,7 +15,7 @@ use crate::limits::MAX_CONTROL;
 
 /// Who wants an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Owner {
+enum AnswerOwner {
     Caller(OpId),
     Map,
     Lease,
@@ -23,7 +23,7 @@ enum Owner {
 
 /// What an answer means for the rest of the core.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum ControlEvent {
     /// The refresh of this number came back; `None`: the map is the newest.
     Map(u64, Option<TabletMap>),
     /// A client lease and its length, microseconds.
@@ -45,8 +45,8 @@ const ASKED: Micros = Micros(0);
 
 /// The client's conversation.
 #[derive(Debug)]
-pub(crate) struct Control {
-    conversation: Conversation<Owner>,
+pub(crate) struct ClientControl {
+    conversation: Conversation<AnswerOwner>,
     next_op: u64,
     /// The map that is installed.
     known: MapVersion,
@@ -58,7 +58,7 @@ pub(crate) struct Control {
     refresh_again: bool,
 }
 
-impl Control {
+impl ClientControl {
     pub(crate) fn new(identity: Identity, peers: Vec<String>) -> Self {
         Self {
             conversation: Conversation::new(identity, peers, Sequencing::AwaitsLease),
@@ -91,30 +91,30 @@ impl Control {
         }
         let op = OpId::control(self.next_op);
         self.next_op += 1;
-        self.ask(Owner::Caller(op), request, Some(deadline));
+        self.ask(AnswerOwner::Caller(op), request, Some(deadline));
         Some(op)
     }
 
-    fn ask(&mut self, owner: Owner, request: Request, deadline: Option<Micros>) {
+    fn ask(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
         let asked = self.conversation.ask(ASKED, owner, request, deadline);
         asked.expect("callers leave room for the map and the lease");
     }
 
-    fn is_asked(&self, owner: Owner) -> bool {
+    fn is_asked(&self, owner: AnswerOwner) -> bool {
         self.conversation.asked(&owner).next().is_some()
     }
 
     /// Sees to it that the map is asked for from now on. Returns the number of the refresh whose
     /// answer is new enough.
     pub(crate) fn refresh(&mut self) -> u64 {
-        if self.conversation.is_sent(&Owner::Map) {
+        if self.conversation.is_sent(&AnswerOwner::Map) {
             self.refresh_again = true;
             return self.refresh + 1;
         }
-        if !self.is_asked(Owner::Map) {
+        if !self.is_asked(AnswerOwner::Map) {
             self.refresh += 1;
             let known = self.known;
-            self.ask(Owner::Map, Request::Map { known }, None);
+            self.ask(AnswerOwner::Map, Request::Map { known }, None);
         }
         self.refresh
     }
@@ -129,14 +129,14 @@ impl Control {
 
     /// Asks about the client lease, unless that is under way.
     pub(crate) fn ask_lease(&mut self, request: Request) {
-        if !self.is_asked(Owner::Lease) {
-            self.ask(Owner::Lease, request, None);
+        if !self.is_asked(AnswerOwner::Lease) {
+            self.ask(AnswerOwner::Lease, request, None);
         }
     }
 
     /// A caller wants no answer any more.
     pub(crate) fn cancel(&mut self, op: OpId) {
-        self.conversation.cancel(&Owner::Caller(op));
+        self.conversation.cancel(&AnswerOwner::Caller(op));
     }
 
     /// The coordinator to which something is to be sent now, by who has this lease.
@@ -146,7 +146,7 @@ impl Control {
     }
 
     /// Appends the payload of the next request, if there is one for this coordinator, which goes out
-    /// under [`Control::next_correlation`].
+    /// under [`ClientControl::next_correlation`].
     pub(crate) fn fill(
         &mut self,
         now: Micros,
@@ -211,7 +211,7 @@ impl Control {
         self.conversation.handle_tick(now);
     }
 
-    /// When [`Control::tick`] has something to do.
+    /// When [`ClientControl::tick`] has something to do.
     pub(crate) fn next_timeout(&self) -> Option<Micros> {
         self.conversation.next_timeout()
     }
@@ -229,29 +229,29 @@ impl Control {
     }
 
     /// What came of time and answers.
-    pub(crate) fn poll_event(&mut self) -> Option<Event> {
+    pub(crate) fn poll_event(&mut self) -> Option<ControlEvent> {
         if let Some(lease) = self.conversation.pop_forgotten() {
-            return Some(Event::Forgotten(lease));
+            return Some(ControlEvent::Forgotten(lease));
         }
         let answered = self.conversation.pop_answered()?;
         Some(self.conclude(answered))
     }
 
-    fn conclude(&mut self, answered: Answered<Owner>) -> Event {
+    fn conclude(&mut self, answered: Answered<AnswerOwner>) -> ControlEvent {
         let (request, outcome) = (answered.request, answered.outcome);
         match answered.owner {
-            Owner::Caller(op) => Event::Done(op, result(&request, outcome)),
-            Owner::Map => {
+            AnswerOwner::Caller(op) => ControlEvent::Done(op, result(&request, outcome)),
+            AnswerOwner::Map => {
                 self.answered = self.refresh;
                 match outcome.map(|response| response.answer) {
-                    Ok(Answer::Map(map)) => Event::Map(self.refresh, map),
+                    Ok(Answer::Map(map)) => ControlEvent::Map(self.refresh, map),
                     other => unreachable!("a map is asked for until there is one, not {other:?}"),
                 }
             }
-            Owner::Lease => match outcome.map(|response| response.answer) {
-                Ok(Answer::ClientLease { lease, lease_us }) => Event::Lease(lease, lease_us),
-                Ok(Answer::Noted) => Event::Renewed,
-                Ok(Answer::Refused(Refused::Unknown)) => Event::LeaseLost,
+            AnswerOwner::Lease => match outcome.map(|response| response.answer) {
+                Ok(Answer::ClientLease { lease, lease_us }) => ControlEvent::Lease(lease, lease_us),
+                Ok(Answer::Noted) => ControlEvent::Renewed,
+                Ok(Answer::Refused(Refused::Unknown)) => ControlEvent::LeaseLost,
                 other => {
                     let why = match other {
                         Ok(Answer::Refused(refused)) => refused.to_string(),
@@ -259,7 +259,7 @@ impl Control {
                     };
                     let trouble = format!("no client lease: {why}");
                     self.conversation.set_trouble(trouble);
-                    Event::LeaseRefused
+                    ControlEvent::LeaseRefused
                 }
             },
         }

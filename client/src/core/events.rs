@@ -6,9 +6,9 @@ use ramkeep_wire::data::{ResponseItem, Status};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientLease, ClusterId, Micros, ServerId};
 
-use super::control::Event;
+use super::control::ControlEvent;
 use super::links::LinkState;
-use super::slots::{Awaited, OpId, Phase};
+use super::slots::{Awaited, OpId, OperationPhase};
 use super::{Core, Target, answers};
 use crate::error::Error;
 use crate::limits::{BUSY_LAST, MAP_PATIENCE, backoff};
@@ -64,7 +64,7 @@ impl Core {
         let Some(slot) = self.slots.get_mut(op) else {
             return Ok(());
         };
-        if slot.phase != Phase::Sent {
+        if slot.phase != OperationPhase::Sent {
             return Ok(());
         }
         match item.status {
@@ -126,20 +126,22 @@ impl Core {
     pub(super) fn heed_control(&mut self, now: Micros) {
         while let Some(event) = self.control.poll_event() {
             match event {
-                Event::Map(number, map) => self.handle_map(now, number, map),
-                Event::Lease(lease, lease_us) => {
+                ControlEvent::Map(number, map) => self.handle_map(now, number, map),
+                ControlEvent::Lease(lease, lease_us) => {
                     self.lease.opened(now, lease, lease_us);
                     self.leave_for_lease(now);
                 }
-                Event::Renewed => {}
-                Event::LeaseLost => self.lease.lost(now),
-                Event::LeaseRefused => self.lease.refused(now),
-                Event::Forgotten(lease) => {
+                ControlEvent::Renewed => {}
+                ControlEvent::LeaseLost => self.lease.lost(now),
+                ControlEvent::LeaseRefused => self.lease.refused(now),
+                ControlEvent::Forgotten(lease) => {
                     if lease == self.lease.held() {
                         self.lease.lost(now);
                     }
                 }
-                Event::Done(op, result) => self.complete_request(op, result.map(Outcome::Answer)),
+                ControlEvent::Done(op, result) => {
+                    self.complete_request(op, result.map(Outcome::Answer))
+                }
             }
         }
     }
@@ -148,7 +150,7 @@ impl Core {
     fn leave_for_lease(&mut self, now: Micros) {
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
-            if let Phase::Waiting {
+            if let OperationPhase::Waiting {
                 awaited: Awaited::Lease,
                 ..
             } = slot.phase
@@ -216,7 +218,7 @@ impl Core {
             }
             let (phase, mutates) = (slot.phase, slot.op.mutates());
             self.slots.settle(op);
-            if phase != Phase::Sent {
+            if phase != OperationPhase::Sent {
                 continue;
             }
             if let Some(slot) = self.slots.get_mut(op) {

@@ -7,7 +7,7 @@
 
 use std::ops::RangeInclusive;
 
-use ramkeep_wire::coordinator::{Table, Tablet, TabletState};
+use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletState};
 use ramkeep_wire::limits::MAX_SCAN_RANGES;
 use ramkeep_wire::{HashSeed, KeyHash, KeyHasher, MapVersion, ServerId, TableId};
 
@@ -28,7 +28,7 @@ pub(crate) struct Routes {
     version: MapVersion,
     /// Any until there is a map.
     hasher: KeyHasher,
-    tables: Vec<Table>,
+    tables: Vec<MappedTable>,
 }
 
 impl Routes {
@@ -50,7 +50,7 @@ impl Routes {
     }
 
     /// Takes a map unless it is older. `tables` must be in order of ids; they are put so.
-    pub(crate) fn install(&mut self, version: MapVersion, mut tables: Vec<Table>) -> bool {
+    pub(crate) fn install(&mut self, version: MapVersion, mut tables: Vec<MappedTable>) -> bool {
         if version < self.version {
             return false;
         }
@@ -123,14 +123,14 @@ impl Routes {
     }
 
     #[inline]
-    fn table(&self, table: TableId) -> Option<&Table> {
-        let by_id = |table: &Table| table.table;
+    fn table(&self, table: TableId) -> Option<&MappedTable> {
+        let by_id = |table: &MappedTable| table.table;
         let at = self.tables.binary_search_by_key(&table, by_id).ok()?;
         self.tables.get(at)
     }
 
     /// All tables, by id.
-    pub(crate) fn tables(&self) -> &[Table] {
+    pub(crate) fn tables(&self) -> &[MappedTable] {
         &self.tables
     }
 }
@@ -146,12 +146,12 @@ fn append(ranges: &mut Vec<RangeInclusive<KeyHash>>, next: RangeInclusive<KeyHas
 }
 
 #[inline]
-fn tablet(table: &Table, hash: KeyHash) -> Option<&Tablet> {
+fn tablet(table: &MappedTable, hash: KeyHash) -> Option<&Tablet> {
     let tablets = &table.tablets;
     tablets.get(tablets.partition_point(|tablet| tablet.last < hash))
 }
 
-fn covers_everything(table: &Table) -> bool {
+fn covers_everything(table: &MappedTable) -> bool {
     let mut next = Some(0);
     for tablet in &table.tablets {
         if next != Some(tablet.first.0) || tablet.last < tablet.first {
@@ -179,8 +179,8 @@ mod tests {
         }
     }
 
-    fn table(tablets: Vec<Tablet>) -> Table {
-        Table {
+    fn table(tablets: Vec<Tablet>) -> MappedTable {
+        MappedTable {
             table: TableId(1),
             name: "t".into(),
             tablets,

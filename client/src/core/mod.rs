@@ -29,17 +29,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ramkeep_control::{RpcIds, is_mutation};
 use ramkeep_rpc::Identity;
-use ramkeep_wire::coordinator::{Request, Table};
+use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId, TableId};
 
-use self::control::Control;
+use self::control::ClientControl;
 use self::lease::Lease;
 use self::links::ServerLink;
 use self::map::Routes;
 pub use self::slots::OpId;
-use self::slots::{Begin, Phase, Slots};
+use self::slots::{Begin, OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use crate::position::ScanPosition;
@@ -76,7 +76,7 @@ pub(crate) struct Core {
     servers: BTreeMap<ServerId, ServerLink>,
     /// Servers that have something to be sent and may.
     ready: VecDeque<ServerId>,
-    control: Control,
+    control: ClientControl,
     lease: Lease,
     rpcs: RpcIds,
     completed: VecDeque<OpId>,
@@ -94,7 +94,7 @@ impl Core {
     /// or drawn from the seed in a simulation.
     #[must_use]
     pub(crate) fn new(identity: Identity, coordinators: Vec<String>, nonce: [u8; 16]) -> Self {
-        let mut control = Control::new(identity.clone(), coordinators);
+        let mut control = ClientControl::new(identity.clone(), coordinators);
         control.refresh();
         Self {
             identity,
@@ -248,7 +248,7 @@ impl Core {
 
     /// The tables of the map, as last heard.
     #[must_use]
-    pub(crate) fn tables(&self) -> &[Table] {
+    pub(crate) fn tables(&self) -> &[MappedTable] {
         self.routes.tables()
     }
 
@@ -303,7 +303,7 @@ impl Core {
             self.control.cancel(op);
             self.control_results.remove(&op);
         } else if let Some(slot) = self.slots.get(op) {
-            if slot.phase != Phase::Done && slot.rpc != RpcId(0) {
+            if slot.phase != OperationPhase::Done && slot.rpc != RpcId(0) {
                 self.rpcs.finish(slot.rpc);
             }
             self.slots.abandon(op);

@@ -7,7 +7,7 @@ use ramkeep_wire::coordinator::{TabletMap, TabletOwner};
 
 use super::links::ServerLink;
 use super::map::Route;
-use super::slots::{Awaited, OpId, Phase};
+use super::slots::{Awaited, OpId, OperationPhase};
 use super::{Core, NEVER, Target};
 use crate::error::Error;
 use crate::limits::{NOT_SERVED_LAST, backoff};
@@ -20,7 +20,7 @@ impl Core {
         };
         match self.routes.route(slot.table, slot.hash) {
             Route::Server(server) if self.servers.contains_key(&server) => {
-                slot.phase = Phase::Queued(server);
+                slot.phase = OperationPhase::Queued(server);
                 if slot.scan.is_some() {
                     self.slots.fit_scan(op, &self.routes);
                 }
@@ -41,7 +41,7 @@ impl Core {
 
     pub(super) fn wait(&mut self, op: OpId, awaited: Awaited, until: Micros) {
         if let Some(slot) = self.slots.get_mut(op) {
-            slot.phase = Phase::Waiting { awaited, until };
+            slot.phase = OperationPhase::Waiting { awaited, until };
             self.wake_bound = self.wake_bound.min(until);
             self.attention = true;
         }
@@ -61,14 +61,14 @@ impl Core {
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             match slot.phase {
-                Phase::Queued(server) => {
+                OperationPhase::Queued(server) => {
                     let route = self.routes.route(slot.table, slot.hash);
                     let stays = matches!(route, Route::Server(owner) if owner == server);
                     if !stays || !self.servers.contains_key(&server) {
                         self.dispatch(now, op);
                     }
                 }
-                Phase::Waiting { awaited, .. } if awaited.has_map(number) => {
+                OperationPhase::Waiting { awaited, .. } if awaited.has_map(number) => {
                     self.dispatch_anew(now, op);
                 }
                 _ => {}

@@ -5,7 +5,7 @@ use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::{Micros, Party, ServerId};
 
-use super::slots::{Awaited, OpId, Phase};
+use super::slots::{Awaited, OpId, OperationPhase};
 use super::{Core, Target};
 use crate::limits::{MAX_BATCH_BYTES, MAX_PENDING};
 
@@ -16,7 +16,7 @@ impl Core {
             let slots = &self.slots;
             let waits = |op: &OpId| slots.get(*op).map(|slot| slot.phase);
             link.queue
-                .retain(|op| waits(op) == Some(Phase::Queued(server)));
+                .retain(|op| waits(op) == Some(OperationPhase::Queued(server)));
         }
         link.queue.push_back(op);
         self.list(server);
@@ -103,7 +103,8 @@ impl Core {
         while link.is_ready() && count < MAX_ITEMS && payload.len() - start < MAX_BATCH_BYTES {
             let Some(&op) = link.queue.front() else { break };
             let slot = self.slots.get_mut(op);
-            let Some(slot) = slot.filter(|slot| slot.phase == Phase::Queued(server)) else {
+            let Some(slot) = slot.filter(|slot| slot.phase == OperationPhase::Queued(server))
+            else {
                 link.queue.pop_front();
                 continue;
             };
@@ -118,7 +119,7 @@ impl Core {
                 };
                 if !lease.is_some() {
                     let (awaited, until) = (Awaited::Lease, slot.deadline);
-                    slot.phase = Phase::Waiting { awaited, until };
+                    slot.phase = OperationPhase::Waiting { awaited, until };
                     link.queue.pop_front();
                     continue;
                 }
@@ -129,7 +130,7 @@ impl Core {
                 slot.lease = lease;
             }
             payload.extend_from_slice(&slot.item);
-            slot.phase = Phase::Sent;
+            slot.phase = OperationPhase::Sent;
             slot.wire = Some(server);
             link.queue.pop_front();
             link.in_flight += 1;

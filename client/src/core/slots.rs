@@ -64,7 +64,7 @@ pub(crate) enum Awaited {
 
 /// How far an operation is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum OperationPhase {
     /// Not in use.
     Free,
     /// In this server's queue.
@@ -81,9 +81,9 @@ pub(crate) enum Phase {
 
 /// One operation.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct OperationSlot {
     generation: u32,
-    pub(crate) phase: Phase,
+    pub(crate) phase: OperationPhase,
     /// The server that owes an answer under this slot's wire id.
     pub(crate) wire: Option<ServerId>,
     pub(crate) op: Op,
@@ -120,7 +120,7 @@ pub(crate) struct Begin<'a> {
 /// The slab.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
-    slots: Vec<Slot>,
+    slots: Vec<OperationSlot>,
     free: Vec<u32>,
     bytes: usize,
 }
@@ -140,7 +140,7 @@ impl Slots {
     pub(crate) fn begin(&mut self, begin: &Begin<'_>) -> OpId {
         let index = self.free.pop().unwrap_or_else(|| self.grow());
         let slot = &mut self.slots[index as usize];
-        debug_assert!(slot.phase == Phase::Free && slot.wire.is_none());
+        debug_assert!(slot.phase == OperationPhase::Free && slot.wire.is_none());
         slot.op = begin.op;
         slot.table = begin.table;
         slot.hash = begin.hash;
@@ -151,7 +151,7 @@ impl Slots {
         slot.deadline = begin.deadline;
         slot.attempts = 0;
         slot.refused_by = None;
-        slot.phase = Phase::Abandoned;
+        slot.phase = OperationPhase::Abandoned;
         slot.item.clear();
         let id = wire_id(index, slot.generation);
         Item { id, ..begin.item }.write(&mut slot.item);
@@ -162,9 +162,9 @@ impl Slots {
     fn grow(&mut self) -> u32 {
         let index = self.slots.len();
         assert!(index < MAX_PENDING, "room was looked for before");
-        self.slots.push(Slot {
+        self.slots.push(OperationSlot {
             generation: 0,
-            phase: Phase::Free,
+            phase: OperationPhase::Free,
             wire: None,
             op: Op::Read,
             table: TableId(0),
@@ -184,15 +184,17 @@ impl Slots {
 
     /// The slot of an operation that was not taken yet.
     #[inline]
-    pub(crate) fn get(&self, op: OpId) -> Option<&Slot> {
+    pub(crate) fn get(&self, op: OpId) -> Option<&OperationSlot> {
         let slot = self.slots.get(op.index() as usize)?;
-        (OpId::data(op.index(), slot.generation) == op && slot.phase != Phase::Free).then_some(slot)
+        (OpId::data(op.index(), slot.generation) == op && slot.phase != OperationPhase::Free)
+            .then_some(slot)
     }
 
     #[inline]
-    pub(crate) fn get_mut(&mut self, op: OpId) -> Option<&mut Slot> {
+    pub(crate) fn get_mut(&mut self, op: OpId) -> Option<&mut OperationSlot> {
         let slot = self.slots.get_mut(op.index() as usize)?;
-        (OpId::data(op.index(), slot.generation) == op && slot.phase != Phase::Free).then_some(slot)
+        (OpId::data(op.index(), slot.generation) == op && slot.phase != OperationPhase::Free)
+            .then_some(slot)
     }
 
     /// The operation for which `server` owes an answer under this wire id.
@@ -235,7 +237,7 @@ impl Slots {
     }
 
     /// The operation in slot `index`, whatever its phase.
-    pub(crate) fn at(&self, index: usize) -> (OpId, &Slot) {
+    pub(crate) fn at(&self, index: usize) -> (OpId, &OperationSlot) {
         let slot = &self.slots[index];
         (OpId::data(index as u32, slot.generation), slot)
     }
@@ -249,7 +251,7 @@ impl Slots {
     #[inline]
     pub(crate) fn finish(&mut self, op: OpId, result: Result<Outcome, Error>) {
         if let Some(slot) = self.get_mut(op) {
-            slot.phase = Phase::Done;
+            slot.phase = OperationPhase::Done;
             slot.result = Some(result);
         }
     }
@@ -258,7 +260,7 @@ impl Slots {
     #[inline]
     pub(crate) fn take(&mut self, op: OpId) -> Option<Result<Outcome, Error>> {
         let slot = self.get_mut(op)?;
-        if slot.phase != Phase::Done {
+        if slot.phase != OperationPhase::Done {
             return None;
         }
         let result = slot.result.take();
@@ -269,7 +271,7 @@ impl Slots {
     /// Nobody wants the result any more.
     pub(crate) fn abandon(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
-            slot.phase = Phase::Abandoned;
+            slot.phase = OperationPhase::Abandoned;
             slot.result = None;
             self.release(op);
         }
@@ -280,7 +282,7 @@ impl Slots {
     pub(crate) fn settle(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
             slot.wire = None;
-            if slot.phase == Phase::Abandoned {
+            if slot.phase == OperationPhase::Abandoned {
                 self.release(op);
             }
         }
@@ -297,7 +299,7 @@ impl Slots {
             slot.item = Vec::new();
         }
         slot.scan = None;
-        slot.phase = Phase::Free;
+        slot.phase = OperationPhase::Free;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(op.index());
     }
@@ -314,7 +316,7 @@ impl Awaited {
     }
 }
 
-impl Slot {
+impl OperationSlot {
     /// The planted fault of another rpc id for the same operation.
     pub(crate) fn call_anew(&mut self, rpc: RpcId) {
         self.rpc = rpc;

@@ -4,7 +4,7 @@ use ramkeep_wire::Micros;
 
 use super::links::ServerLink;
 use super::map::Route;
-use super::slots::{Phase, Slot};
+use super::slots::{OperationPhase, OperationSlot};
 use super::{Core, NEVER};
 use crate::error::Error;
 
@@ -35,7 +35,10 @@ impl Core {
         self.wake_bound = NEVER;
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
-            if matches!(slot.phase, Phase::Free | Phase::Done | Phase::Abandoned) {
+            if matches!(
+                slot.phase,
+                OperationPhase::Free | OperationPhase::Done | OperationPhase::Abandoned
+            ) {
                 continue;
             }
             if slot.deadline <= now {
@@ -44,27 +47,27 @@ impl Core {
                 continue;
             }
             match slot.phase {
-                Phase::Waiting { until, .. } if until <= now => self.dispatch(now, op),
+                OperationPhase::Waiting { until, .. } if until <= now => self.dispatch(now, op),
                 _ => {}
             }
             let (_, slot) = self.slots.at(index);
             self.wake_bound = self.wake_bound.min(slot.deadline);
-            if let Phase::Waiting { until, .. } = slot.phase {
+            if let OperationPhase::Waiting { until, .. } = slot.phase {
                 self.wake_bound = self.wake_bound.min(until);
             }
         }
     }
 
     /// Why an operation could not be finished in time.
-    pub(super) fn expiry(&self, slot: &Slot) -> Error {
-        if slot.op.mutates() && (slot.uncertain || slot.phase == Phase::Sent) {
+    pub(super) fn expiry(&self, slot: &OperationSlot) -> Error {
+        if slot.op.mutates() && (slot.uncertain || slot.phase == OperationPhase::Sent) {
             return Error::Timeout {
                 maybe_applied: true,
             };
         }
         let trouble = match slot.phase {
-            Phase::Sent => None,
-            Phase::Queued(server) => (self.servers.get(&server))
+            OperationPhase::Sent => None,
+            OperationPhase::Queued(server) => (self.servers.get(&server))
                 .and_then(|link| link.trouble.as_ref())
                 .map(|reason| format!("server {server}: {reason}")),
             _ => match self.routes.route(slot.table, slot.hash) {

@@ -12,7 +12,7 @@ use std::task::Waker;
 pub struct CallId(u32);
 
 #[derive(Debug, Default)]
-struct Call {
+struct OpenCall {
     open: bool,
     remaining: usize,
     may_lead: bool,
@@ -22,19 +22,19 @@ struct Call {
 
 /// The calls under way.
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
-    calls: Vec<Call>,
+pub(crate) struct OpenCalls {
+    calls: Vec<OpenCall>,
     free: Vec<CallId>,
     /// Calls that wait for their answers and would receive for all; some are over.
     followers: VecDeque<CallId>,
     waiting: usize,
 }
 
-impl Calls {
+impl OpenCalls {
     /// Opens a call with no operations.
     pub(crate) fn open(&mut self, may_lead: bool) -> CallId {
         let id = self.free.pop().unwrap_or_else(|| {
-            self.calls.push(Call::default());
+            self.calls.push(OpenCall::default());
             CallId(self.calls.len() as u32 - 1)
         });
         let call = &mut self.calls[id.0 as usize];
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_call_is_over_with_its_last_operation() {
-        let (mut calls, mut wakes) = (Calls::default(), Vec::new());
+        let (mut calls, mut wakes) = (OpenCalls::default(), Vec::new());
         let id = calls.open(true);
         calls.add(id);
         calls.add(id);
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_those_that_wait_and_may_lead_are_made_leaders() {
-        let (mut calls, mut wakes) = (Calls::default(), Vec::new());
+        let (mut calls, mut wakes) = (OpenCalls::default(), Vec::new());
         let [over, control, waiting] = [true, false, true].map(|may_lead| {
             let id = calls.open(may_lead);
             calls.add(id);

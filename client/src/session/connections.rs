@@ -13,8 +13,8 @@ use crate::core::Target;
 
 /// A wish for a connection. It ends with [`connected`] or [`lost`].
 ///
-/// [`connected`]: crate::session::Session::connected
-/// [`lost`]: crate::session::Session::lost
+/// [`connected`]: crate::session::ClientSession::connected
+/// [`lost`]: crate::session::ClientSession::lost
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connect {
     /// To whom.
@@ -38,7 +38,7 @@ impl Connect {
 
 /// A connection that is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Connection<L> {
+pub struct OpenConnection<L> {
     /// Its handle, as it was given.
     pub link: L,
     /// Its number.
@@ -46,21 +46,21 @@ pub struct Connection<L> {
 }
 
 #[derive(Debug)]
-enum Way<L> {
+enum ConnectionState<L> {
     /// Being made.
     Opening(u64),
-    Up(Connection<L>),
+    Up(OpenConnection<L>),
 }
 
 #[derive(Debug)]
-pub(super) struct Connections<L> {
-    ways: BTreeMap<Target, Way<L>>,
+pub(super) struct SessionConnections<L> {
+    ways: BTreeMap<Target, ConnectionState<L>>,
     last: u64,
     wishes: VecDeque<(Target, u64)>,
     closed: VecDeque<L>,
 }
 
-impl<L> Default for Connections<L> {
+impl<L> Default for SessionConnections<L> {
     fn default() -> Self {
         Self {
             ways: BTreeMap::new(),
@@ -71,12 +71,12 @@ impl<L> Default for Connections<L> {
     }
 }
 
-impl<L: Clone> Connections<L> {
+impl<L: Clone> SessionConnections<L> {
     /// The connection to this target that is up.
-    pub(super) fn to(&self, target: Target) -> Option<&Connection<L>> {
+    pub(super) fn to(&self, target: Target) -> Option<&OpenConnection<L>> {
         match self.ways.get(&target)? {
-            Way::Up(connection) => Some(connection),
-            Way::Opening(_) => None,
+            ConnectionState::Up(connection) => Some(connection),
+            ConnectionState::Opening(_) => None,
         }
     }
 
@@ -84,10 +84,12 @@ impl<L: Clone> Connections<L> {
     pub(super) fn after(
         &self,
         after: Option<Target>,
-    ) -> impl Iterator<Item = (Target, &Connection<L>)> {
+    ) -> impl Iterator<Item = (Target, &OpenConnection<L>)> {
         let ways = self.ways.iter();
         ways.filter_map(move |(target, way)| match way {
-            Way::Up(up) if after.is_none_or(|after| *target > after) => Some((*target, up)),
+            ConnectionState::Up(up) if after.is_none_or(|after| *target > after) => {
+                Some((*target, up))
+            }
             _ => None,
         })
     }
@@ -96,7 +98,8 @@ impl<L: Clone> Connections<L> {
     pub(super) fn wish(&mut self, target: Target) {
         self.last += 1;
         self.forget(target);
-        self.ways.insert(target, Way::Opening(self.last));
+        self.ways
+            .insert(target, ConnectionState::Opening(self.last));
         self.wishes.push_back((target, self.last));
     }
 
@@ -117,7 +120,8 @@ impl<L: Clone> Connections<L> {
 
     fn number(&self, target: Target) -> Option<u64> {
         match self.ways.get(&target)? {
-            Way::Opening(number) | Way::Up(Connection { number, .. }) => Some(*number),
+            ConnectionState::Opening(number)
+            | ConnectionState::Up(OpenConnection { number, .. }) => Some(*number),
         }
     }
 
@@ -125,8 +129,8 @@ impl<L: Clone> Connections<L> {
     pub(super) fn connected(&mut self, target: Target, number: u64, link: L) -> bool {
         let wanted = self.number(target) == Some(number);
         if wanted {
-            let up = Connection { link, number };
-            self.ways.insert(target, Way::Up(up));
+            let up = OpenConnection { link, number };
+            self.ways.insert(target, ConnectionState::Up(up));
         } else {
             self.closed.push_back(link);
         }
@@ -144,7 +148,7 @@ impl<L: Clone> Connections<L> {
 
     /// Gives the connection to this target up.
     pub(super) fn forget(&mut self, target: Target) {
-        if let Some(Way::Up(connection)) = self.ways.remove(&target) {
+        if let Some(ConnectionState::Up(connection)) = self.ways.remove(&target) {
             self.closed.push_back(connection.link);
         }
     }
@@ -163,7 +167,7 @@ mod tests {
 
     #[test]
     fn what_comes_of_a_connection_that_was_given_up_changes_nothing() {
-        let mut connections = Connections::default();
+        let mut connections = SessionConnections::default();
         connections.wish(TARGET);
         assert_eq!(connections.pop_wish(), Some((TARGET, 1)));
         connections.forget(TARGET);
@@ -180,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_wish_that_does_not_stand_any_more_is_not_carried_out() {
-        let mut connections = Connections::<char>::default();
+        let mut connections = SessionConnections::<char>::default();
         connections.wish(TARGET);
         connections.forget(TARGET);
         assert_eq!(connections.pop_wish(), None);

@@ -4,11 +4,11 @@
 //! Pure: no clock, no sockets; a connection is a handle `L` that the driver understands. A caller
 //! opens a call, begins operations in it, and takes their results once it is over. The driver, after
 //! any of that:
-//! - connects for each [`Session::poll_connect`], and reports [`Session::connected`],
-//!   [`Session::lost`] or [`Session::refused`];
-//! - sends, while there is a [`Session::next_send`], what [`Session::fill`] gives;
-//! - closes each [`Session::pop_closed`], and wakes each [`Session::take_wakes`];
-//! - calls [`Session::handle_tick`] at [`Session::next_timeout`].
+//! - connects for each [`ClientSession::poll_connect`], and reports [`ClientSession::connected`],
+//!   [`ClientSession::lost`] or [`ClientSession::refused`];
+//! - sends, while there is a [`ClientSession::next_send`], what [`ClientSession::fill`] gives;
+//! - closes each [`ClientSession::pop_closed`], and wakes each [`ClientSession::take_wakes`];
+//! - calls [`ClientSession::handle_tick`] at [`ClientSession::next_timeout`].
 //!
 //! # Invariants
 //! 1. Each operation of an open call has one result, which is there when the call is over.
@@ -25,14 +25,14 @@ use std::collections::BTreeMap;
 use std::task::Waker;
 
 use ramkeep_rpc::Identity;
-use ramkeep_wire::coordinator::{Request, Table};
+use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::{ClientId, ClusterId, KeyHasher, Micros, postcards};
 
 pub use self::calls::CallId;
-use self::calls::Calls;
-use self::connections::Connections;
-pub use self::connections::{Connect, Connection};
+use self::calls::OpenCalls;
+use self::connections::SessionConnections;
+pub use self::connections::{Connect, OpenConnection};
 use crate::core::Core;
 pub use crate::core::{NotStarted, OpId, Target};
 use crate::error::Error;
@@ -45,13 +45,13 @@ pub(crate) const LATE: Error = Error::Timeout {
 
 /// A core and all that it needs to be driven.
 #[derive(Debug)]
-pub struct Session<L> {
+pub struct ClientSession<L> {
     pub(crate) core: Core,
-    calls: Calls,
+    calls: OpenCalls,
     /// By slot: the call that its operation belongs to.
     call_of: Vec<CallId>,
     call_of_request: BTreeMap<OpId, CallId>,
-    connections: Connections<L>,
+    connections: SessionConnections<L>,
     /// Operations begun so far.
     begun: u64,
     /// To be woken.
@@ -65,17 +65,17 @@ pub struct Session<L> {
     stopped: bool,
 }
 
-impl<L: Clone> Session<L> {
+impl<L: Clone> ClientSession<L> {
     /// Knows these coordinators, and joins the cluster that they lead; it begins by asking for the map. `nonce` is random, or drawn from the
     /// seed in a simulation.
     #[must_use]
     pub fn new(identity: Identity, coordinators: Vec<String>, nonce: [u8; 16]) -> Self {
         Self {
             core: Core::new(identity, coordinators, nonce),
-            calls: Calls::default(),
+            calls: OpenCalls::default(),
             call_of: Vec::new(),
             call_of_request: BTreeMap::new(),
-            connections: Connections::default(),
+            connections: SessionConnections::default(),
             begun: 0,
             wakes: Vec::new(),
             room: Vec::new(),
@@ -190,7 +190,7 @@ impl<L: Clone> Session<L> {
         self.calls.close(call);
     }
 
-    /// Asks for the map anew. [`Session::map_number`] reaches the returned number with the answer.
+    /// Asks for the map anew. [`ClientSession::map_number`] reaches the returned number with the answer.
     pub fn refresh_map(&mut self) -> u64 {
         self.core.refresh_map()
     }
@@ -203,7 +203,7 @@ impl<L: Clone> Session<L> {
 
     /// The tables of the map, as last heard.
     #[must_use]
-    pub fn tables(&self) -> &[Table] {
+    pub fn tables(&self) -> &[MappedTable] {
         self.core.tables()
     }
 
@@ -288,7 +288,7 @@ impl<L: Clone> Session<L> {
 
     /// The next target that something is to be sent to, over a connection that is up. Where there is
     /// none, it is wished for.
-    pub fn next_send(&mut self, now: Micros) -> Option<(Target, Connection<L>)> {
+    pub fn next_send(&mut self, now: Micros) -> Option<(Target, OpenConnection<L>)> {
         while let Some(target) = self.core.next_ready(now) {
             if let Some(connection) = self.connections.to(target) {
                 return Some((target, connection.clone()));
@@ -373,7 +373,7 @@ impl<L: Clone> Session<L> {
         self.settle();
     }
 
-    /// When [`Session::handle_tick`] has something to do.
+    /// When [`ClientSession::handle_tick`] has something to do.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         self.core.next_timeout()

@@ -3,10 +3,10 @@
 
 use std::task::Waker;
 
-use super::{CallId, Connection, Session};
+use super::{CallId, ClientSession, OpenConnection};
 use crate::core::Target;
 
-impl<L: Clone> Session<L> {
+impl<L: Clone> ClientSession<L> {
     /// Calls with operations that are not over.
     #[must_use]
     pub fn waiting(&self) -> usize {
@@ -56,7 +56,7 @@ impl<L: Clone> Session<L> {
     }
 
     /// Whether, since the last call, something began to wait for time or for a coordinator: look at
-    /// [`Session::next_send`] and [`Session::next_timeout`]. Saves looking after each answer.
+    /// [`ClientSession::next_send`] and [`ClientSession::next_timeout`]. Saves looking after each answer.
     pub fn take_attention(&mut self) -> bool {
         self.core.take_attention()
     }
@@ -68,13 +68,13 @@ impl<L: Clone> Session<L> {
     }
 
     /// All connections that are up.
-    pub fn connections(&self) -> impl Iterator<Item = (Target, &Connection<L>)> {
+    pub fn connections(&self) -> impl Iterator<Item = (Target, &OpenConnection<L>)> {
         self.connections.after(None)
     }
 
     /// The first connection after `after` on which an answer is owed.
     #[must_use]
-    pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &Connection<L>)> {
+    pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {
         let mut up = self.connections.after(after);
         up.find(|(target, _)| self.core.expects(*target))
     }

@@ -8,7 +8,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
 
-use super::lane::{Lane, State, Turn};
+use super::lane::{Lane, LaneState, Turn};
 use crate::error::Error;
 use crate::session::{CallId, LATE, NotStarted, OpId};
 use crate::types::{Operation, Outcome};
@@ -40,7 +40,7 @@ impl One<'_> {
     fn begin(
         &mut self,
         may_lead: bool,
-        start: &mut impl FnMut(&mut State, Micros, CallId) -> Result<OpId, NotStarted>,
+        start: &mut impl FnMut(&mut LaneState, Micros, CallId) -> Result<OpId, NotStarted>,
         waker: &Waker,
     ) -> Poll<Result<(), Error>> {
         let now = clock::now();
@@ -89,7 +89,7 @@ async fn run(
     lane: &Lane,
     time: Duration,
     may_lead: bool,
-    mut start: impl FnMut(&mut State, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
+    mut start: impl FnMut(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
 ) -> OpResult {
     let deadline = clock::now() + time;
     let mut one = One {
@@ -98,7 +98,7 @@ async fn run(
         running: None,
     };
     let mut start =
-        |state: &mut State, now: Micros, call: CallId| start(state, now, call, deadline);
+        |state: &mut LaneState, now: Micros, call: CallId| start(state, now, call, deadline);
     poll_fn(|cx| {
         if one.running.is_none() {
             match one.begin(may_lead, &mut start, cx.waker()) {
@@ -122,8 +122,9 @@ pub(crate) async fn one(lane: &Lane, operation: Operation<'_>, time: Duration) -
 
 /// One request to the coordinator.
 pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result<Answer, Error> {
-    let start =
-        |state: &mut State, _, call, deadline| state.session.ask(call, request.clone(), deadline);
+    let start = |state: &mut LaneState, _, call, deadline| {
+        state.session.ask(call, request.clone(), deadline)
+    };
     match run(lane, time, false, start).await? {
         Outcome::Answer(answer) => Ok(*answer),
         other => Err(Error::Protocol(format!("{other:?} is no answer"))),

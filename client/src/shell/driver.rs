@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_millis(10);
 
 /// What the driver does until its next turn.
 #[derive(Default)]
-struct Plan {
+struct DriverPlan {
     connect: Vec<Connect>,
     /// Sleep on these.
     links: Vec<Link>,
@@ -28,15 +28,15 @@ struct Plan {
 
 /// What the driver remembers between turns.
 #[derive(Default)]
-struct Memory {
+struct DriverState {
     turns: u64,
     begun: u64,
 }
 
 /// Ends all that is under way when the driver is dropped with its runtime.
-struct Stop(Arc<Lane>);
+struct StopGuard(Arc<Lane>);
 
-impl Drop for Stop {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         state.session.stop(clock::now());
@@ -46,12 +46,12 @@ impl Drop for Stop {
 
 /// Starts a lane's driver on the runtime that this is called on. It ends when the lane is shut.
 pub(crate) fn drive(lane: Arc<Lane>) {
-    tokio::spawn(run(Stop(lane)));
+    tokio::spawn(run(StopGuard(lane)));
 }
 
-async fn run(stop: Stop) {
+async fn run(stop: StopGuard) {
     let lane = &stop.0;
-    let mut memory = Memory::default();
+    let mut memory = DriverState::default();
     while let Some(plan) = lane.turn(&mut memory) {
         for wish in plan.connect {
             tokio::spawn(connect(lane.clone(), wish));
@@ -87,7 +87,7 @@ async fn wait(lane: &Lane, wake_at: Option<Micros>, links: &[Link]) {
 impl Lane {
     /// Lets time pass, receives when no caller does, and says what to wait for. `None`: no user is
     /// left.
-    fn turn(&self, memory: &mut Memory) -> Option<Plan> {
+    fn turn(&self, memory: &mut DriverState) -> Option<DriverPlan> {
         let led = self.tick(memory)?;
         self.pump();
         if !led {
@@ -95,7 +95,7 @@ impl Lane {
             self.pump();
         }
         let mut state = self.lock();
-        let mut plan = Plan::default();
+        let mut plan = DriverPlan::default();
         let session = &mut state.session;
         plan.connect
             .extend(std::iter::from_fn(|| session.poll_connect()));
@@ -119,7 +119,7 @@ impl Lane {
     }
 
     /// Returns whether a caller leads.
-    fn tick(&self, memory: &mut Memory) -> Option<bool> {
+    fn tick(&self, memory: &mut DriverState) -> Option<bool> {
         let now = clock::now();
         let mut state = self.lock();
         if state.stopping {

@@ -4,33 +4,33 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
-use ramkeep_wire::coordinator::Table;
+use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::{KeyHasher, Micros};
 use tokio::sync::Notify;
 
-use super::spin::{Spin, Window};
+use super::spin::{PollWindow, Spin};
 use crate::limits::MAX_LINK_UNSENT;
-use crate::session::{CallId, Connection, Session, Target};
+use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
 /// Looks at the sockets in one turn of a leader that nobody else waits for. Bounds how long other
 /// tasks of its runtime wait.
 const LOOKS_ALONE: u32 = 16;
 
 /// What a lane's lock guards.
-pub(super) struct State {
-    pub(super) session: Session<Link>,
+pub(super) struct LaneState {
+    pub(super) session: ClientSession<Link>,
     /// Who receives for all.
     pub(super) leader: Option<CallId>,
     /// Turns of leaders so far.
     pub(super) turns: u64,
     /// The driver sleeps until it is woken: the next operation wakes it.
     pub(super) dozing: bool,
-    pub(super) window: Window,
+    pub(super) window: PollWindow,
     /// No user is left.
     pub(super) stopping: bool,
 }
 
-impl State {
+impl LaneState {
     /// Makes a call that waits the leader. Returns false when nobody leads now though some wait.
     fn pass_lead(&mut self) -> bool {
         self.leader = self.session.pass_lead();
@@ -40,7 +40,7 @@ impl State {
 
 /// A session and all that drives it.
 pub(crate) struct Lane {
-    state: Mutex<State>,
+    state: Mutex<LaneState>,
     /// Wakes the driver.
     pub(super) driver: Notify,
     pub(super) identity: Identity,
@@ -65,13 +65,13 @@ impl Turn {
 }
 
 impl Lane {
-    pub(crate) fn new(session: Session<Link>, identity: Identity, mode: PollMode) -> Self {
-        let state = State {
+    pub(crate) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
+        let state = LaneState {
             session,
             leader: None,
             turns: 0,
             dozing: false,
-            window: Window::default(),
+            window: PollWindow::default(),
             stopping: false,
         };
         Self {
@@ -82,13 +82,13 @@ impl Lane {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, LaneState> {
         self.state.lock()
     }
 
     /// Lets go of the state, and of those who are to be woken. The driver is woken when the core
     /// has something for it.
-    pub(super) fn release(&self, mut state: MutexGuard<'_, State>) {
+    pub(super) fn release(&self, mut state: MutexGuard<'_, LaneState>) {
         let session = &mut state.session;
         if session.take_attention() {
             self.driver.notify_one();
@@ -118,7 +118,7 @@ impl Lane {
     }
 
     /// Looks at the tables of the map.
-    pub(crate) fn with_tables<T>(&self, look: impl FnOnce(&[Table]) -> T) -> T {
+    pub(crate) fn with_tables<T>(&self, look: impl FnOnce(&[MappedTable]) -> T) -> T {
         look(self.lock().session.tables())
     }
 
@@ -201,7 +201,7 @@ impl Lane {
         Poll::Pending
     }
 
-    fn learn(&self, mut state: MutexGuard<'_, State>, call: CallId, turn: &Turn) {
+    fn learn(&self, mut state: MutexGuard<'_, LaneState>, call: CallId, turn: &Turn) {
         let elapsed = turn.spin.elapsed(clock::now());
         state.window.learn(elapsed);
         self.leave(state, call);
@@ -225,7 +225,7 @@ impl Lane {
     }
 
     /// The call is over or given up; if it led, another does.
-    fn leave(&self, mut state: MutexGuard<'_, State>, call: CallId) {
+    fn leave(&self, mut state: MutexGuard<'_, LaneState>, call: CallId) {
         if state.leader == Some(call) && !state.pass_lead() {
             self.driver.notify_one();
         }
@@ -233,7 +233,7 @@ impl Lane {
     }
 
     /// The caller is done with the call.
-    pub(super) fn close(&self, mut state: MutexGuard<'_, State>, call: CallId) {
+    pub(super) fn close(&self, mut state: MutexGuard<'_, LaneState>, call: CallId) {
         state.session.close(call);
         self.leave(state, call);
     }
@@ -257,7 +257,7 @@ impl Lane {
     }
 
     /// Sends what is queued for one target, as far as its socket takes it.
-    fn send(&self, now: Micros, target: Target, connection: &Connection<Link>) {
+    fn send(&self, now: Micros, target: Target, connection: &OpenConnection<Link>) {
         if connection.link.unsent() > MAX_LINK_UNSENT {
             return self.rest(now, target);
         }
@@ -300,7 +300,7 @@ impl Lane {
     }
 
     /// Looks once at one socket.
-    pub(super) fn receive_from(&self, target: Target, connection: &Connection<Link>) -> usize {
+    pub(super) fn receive_from(&self, target: Target, connection: &OpenConnection<Link>) -> usize {
         let link = &connection.link;
         let received = link.try_receive(&mut |envelope| {
             let mut state = self.lock();

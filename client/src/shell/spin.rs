@@ -13,15 +13,15 @@ const LOOKS_PER_CLOCK: u32 = 8;
 /// The time that answers are polled for: doubled by each answer that a longest spin would have
 /// met, halved by each that it would not.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window(u64);
+pub(crate) struct PollWindow(u64);
 
-impl Default for Window {
+impl Default for PollWindow {
     fn default() -> Self {
         Self(MIN_WINDOW)
     }
 }
 
-impl Window {
+impl PollWindow {
     /// An answer came after so many microseconds.
     pub(crate) fn learn(&mut self, micros: u64) {
         self.0 = if micros <= MAX_WINDOW {
@@ -56,7 +56,7 @@ impl Spin {
     pub(crate) fn keeps_on(
         &mut self,
         mode: PollMode,
-        window: Window,
+        window: PollWindow,
         clock: impl FnOnce() -> Micros,
     ) -> bool {
         match mode {
@@ -79,7 +79,7 @@ impl Spin {
 mod tests {
     use super::*;
 
-    fn spun(window: Window) -> u64 {
+    fn spun(window: PollWindow) -> u64 {
         let (mut spin, mut now) = (Spin::new(Micros(0)), 0);
         while spin.keeps_on(PollMode::Adaptive, window, || Micros(now)) {
             now += 1;
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn polling_goes_on_longer_while_answers_come_quickly() {
-        let mut window = Window::default();
+        let mut window = PollWindow::default();
         assert!((50..60).contains(&spun(window)));
         (0..10).for_each(|_| window.learn(10));
         assert!((1_000..1_010).contains(&spun(window)));

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use ramkeep_client::{Client, PollMode};
 use ramkeep_rpc::{Address, Batch, Identity, Peer, Router, Serving, Session, Wake, WorkerPool};
 use ramkeep_wire::coordinator::{
-    Answer, Refused, Request, Response, Table, Tablet, TabletMap, TabletOwner, TabletState,
+    Answer, MappedTable, Refused, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
 };
 use ramkeep_wire::data::{Item, Items, Op, ResponseItem, ScanCursor, ScanObject, Status};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
@@ -231,7 +231,7 @@ impl World {
         envelope::append(out, header, &payload);
     }
 
-    fn create(&mut self, name: String) -> Table {
+    fn create(&mut self, name: String) -> MappedTable {
         if let Some(table) = self.map.tables.iter().find(|table| table.name == name) {
             return table.clone();
         }
@@ -250,7 +250,7 @@ impl World {
             takeover: LogPosition::ZERO,
             state: TabletState::Normal,
         });
-        let table = Table {
+        let table = MappedTable {
             table: id,
             name,
             tablets: tablets.collect(),

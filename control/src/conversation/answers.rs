@@ -4,7 +4,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Refused, Response};
 use ramkeep_wire::mutants::{self, Mutant};
 
-use super::ask::{Asker, Sent};
+use super::ask::{Requester, Sent};
 use super::{Conversation, Sequencing};
 use crate::limits::backoff;
 
@@ -62,7 +62,7 @@ impl<O: PartialEq> Conversation<O> {
         if let Some((_, sequence)) = ask.once {
             self.sequences.finish(sequence);
         }
-        if let (Asker::Owner(_), Answer::Map(Some(map))) = (&ask.asker, &response.answer) {
+        if let (Requester::Owner(_), Answer::Map(Some(map))) = (&ask.asker, &response.answer) {
             self.map = map.version;
         }
         self.answered.extend(ask.end(Ok(response)));

@@ -10,7 +10,7 @@ use crate::peers::PATIENCE;
 
 /// Who wants the answer.
 #[derive(Debug, PartialEq)]
-pub(super) enum Asker<O> {
+pub(super) enum Requester<O> {
     Owner(O),
     /// The conversation itself: does the coordinator live that takes long for something else?
     Probe,
@@ -26,8 +26,8 @@ pub(super) struct Sent {
 
 /// A request that is not over.
 #[derive(Debug)]
-pub(super) struct Ask<O> {
-    pub(super) asker: Asker<O>,
+pub(super) struct OpenRequest<O> {
+    pub(super) asker: Requester<O>,
     pub(super) request: Request,
     pub(super) deadline: Option<Micros>,
     /// None: to be sent (again).
@@ -42,10 +42,10 @@ pub(super) struct Ask<O> {
     pub(super) once: Option<(ClientLease, RpcId)>,
 }
 
-impl<O> Ask<O> {
+impl<O> OpenRequest<O> {
     pub(super) fn new(
         now: Micros,
-        asker: Asker<O>,
+        asker: Requester<O>,
         request: Request,
         deadline: Option<Micros>,
     ) -> Self {
@@ -120,7 +120,7 @@ impl<O> Ask<O> {
         self,
         outcome: Result<ramkeep_wire::coordinator::Response, Unanswered>,
     ) -> Option<Answered<O>> {
-        let Asker::Owner(owner) = self.asker else {
+        let Requester::Owner(owner) = self.asker else {
             return None;
         };
         Some(Answered {

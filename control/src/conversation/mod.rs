@@ -27,7 +27,7 @@ use ramkeep_wire::coordinator::{Once, Request};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClientLease, ClusterId, MapVersion, Micros, postcards};
 
-use self::ask::{Ask, Asker, Sent, once_of};
+use self::ask::{OpenRequest, Requester, Sent, once_of};
 pub use self::ask::{is_mutation, is_slow};
 pub use self::outcome::{Answered, Sequencing, Unanswered};
 use crate::limits::{MAX_ASKS, backoff};
@@ -38,7 +38,7 @@ use crate::rpc_ids::RpcIds;
 #[derive(Debug)]
 pub struct Conversation<O> {
     peers: Peers,
-    asks: Vec<Ask<O>>,
+    asks: Vec<OpenRequest<O>>,
     answered: VecDeque<Answered<O>>,
     sequencing: Sequencing,
     sequences: RpcIds,
@@ -86,21 +86,28 @@ impl<O: PartialEq> Conversation<O> {
         if self.asks.len() >= MAX_ASKS {
             return Err(owner);
         }
-        self.push(now, Asker::Owner(owner), request, deadline);
+        self.push(now, Requester::Owner(owner), request, deadline);
         Ok(())
     }
 
-    fn push(&mut self, now: Micros, asker: Asker<O>, request: Request, deadline: Option<Micros>) {
-        self.asks.push(Ask::new(now, asker, request, deadline));
+    fn push(
+        &mut self,
+        now: Micros,
+        asker: Requester<O>,
+        request: Request,
+        deadline: Option<Micros>,
+    ) {
+        self.asks
+            .push(OpenRequest::new(now, asker, request, deadline));
     }
 
     /// The owner wants no answer any more. What was sent may still be carried out.
     pub fn cancel(&mut self, owner: &O) {
-        self.remove(|ask| matches!(&ask.asker, Asker::Owner(own) if own == owner));
+        self.remove(|ask| matches!(&ask.asker, Requester::Owner(own) if own == owner));
     }
 
     /// Removes asks that are over.
-    fn remove(&mut self, over: impl Fn(&Ask<O>) -> bool) -> Vec<Ask<O>> {
+    fn remove(&mut self, over: impl Fn(&OpenRequest<O>) -> bool) -> Vec<OpenRequest<O>> {
         let over: Vec<_> = self.asks.extract_if(.., |ask| over(ask)).collect();
         for (_, sequence) in over.iter().filter_map(|ask| ask.once) {
             self.sequences.finish(sequence);
@@ -122,14 +129,14 @@ impl<O: PartialEq> Conversation<O> {
 
     /// The requests that this owner has under way.
     pub fn asked<'a>(&'a self, owner: &'a O) -> impl Iterator<Item = &'a Request> {
-        let of_owner = move |ask: &&Ask<O>| matches!(&ask.asker, Asker::Owner(own) if own == owner);
+        let of_owner = move |ask: &&OpenRequest<O>| matches!(&ask.asker, Requester::Owner(own) if own == owner);
         self.asks.iter().filter(of_owner).map(|ask| &ask.request)
     }
 
     /// Whether this owner's request was sent, and nothing has come that ends the wait for its answer.
     #[must_use]
     pub fn is_sent(&self, owner: &O) -> bool {
-        let is = |ask: &Ask<O>| matches!(&ask.asker, Asker::Owner(own) if own == owner);
+        let is = |ask: &OpenRequest<O>| matches!(&ask.asker, Requester::Owner(own) if own == owner);
         self.asks.iter().any(|ask| is(ask) && ask.sent.is_some())
     }
 
@@ -241,7 +248,7 @@ impl<O: PartialEq> Conversation<O> {
     /// Whether this coordinator owes an answer.
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
-        let owes = |ask: &Ask<O>| ask.sent.is_some_and(|sent| sent.peer == peer);
+        let owes = |ask: &OpenRequest<O>| ask.sent.is_some_and(|sent| sent.peer == peer);
         self.asks.iter().any(owes)
     }
 
@@ -292,7 +299,7 @@ impl<O: PartialEq> Conversation<O> {
 
     /// All that is unanswered will be sent again.
     pub(crate) fn ask_anew(&mut self) {
-        self.asks.retain(|ask| ask.asker != Asker::Probe);
+        self.asks.retain(|ask| ask.asker != Requester::Probe);
         for ask in &mut self.asks {
             ask.sent = None;
             if mutants::active(Mutant::ForgetEarlierSend) {
@@ -325,7 +332,7 @@ impl<O: PartialEq> Conversation<O> {
         }
         if passed(self.probe_at()) {
             let known = self.map;
-            self.push(now, Asker::Probe, Request::Map { known }, None);
+            self.push(now, Requester::Probe, Request::Map { known }, None);
         }
         let trouble = self.peers.trouble().map(str::to_owned);
         for ask in self.remove(|ask| passed(ask.deadline)) {

@@ -30,13 +30,13 @@ const ROOM: u8 = 0;
 /// The coordinators that this process knows, and its connections to them.
 #[derive(Debug)]
 pub struct Coordinators {
-    shared: Arc<Shared>,
+    shared: Arc<SharedConversation>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedConversation {
     identity: Identity,
-    state: Mutex<State>,
+    state: Mutex<ConversationState>,
     /// Made by the first call, on its runtime.
     wiring: OnceLock<Wiring>,
     ears: Arc<Ears>,
@@ -46,10 +46,10 @@ struct Shared {
 
 /// Hears what becomes of the wires, for as long as the coordinators are asked.
 #[derive(Debug)]
-struct Ears(Weak<Shared>);
+struct Ears(Weak<SharedConversation>);
 
 #[derive(Debug)]
-struct State {
+struct ConversationState {
     asking: Asking<u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Response, Unanswered>>>,
     next: u64,
@@ -65,12 +65,12 @@ impl Coordinators {
     #[must_use]
     pub fn new(addresses: &[Address], identity: Identity) -> Self {
         let addresses = addresses.iter().map(Address::to_string).collect();
-        let state = State {
+        let state = ConversationState {
             asking: Asking::new(ROOM, identity.clone(), addresses, Sequencing::AsGiven),
             waiting: BTreeMap::new(),
             next: 1,
         };
-        let shared = Arc::new_cyclic(|shared| Shared {
+        let shared = Arc::new_cyclic(|shared| SharedConversation {
             identity,
             state: Mutex::new(state),
             wiring: OnceLock::new(),
@@ -115,12 +115,12 @@ impl Drop for Coordinators {
 }
 
 /// A call that is waited for; given up when this is dropped.
-struct Waiter<'a> {
-    shared: &'a Shared,
+struct AnswerGuard<'a> {
+    shared: &'a SharedConversation,
     owner: u64,
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for AnswerGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
         if state.waiting.remove(&self.owner).is_some() {
@@ -129,11 +129,11 @@ impl Drop for Waiter<'_> {
     }
 }
 
-impl Shared {
+impl SharedConversation {
     async fn wait_for(&self, request: &Request, time: Duration) -> Result<Response, Unanswered> {
         let (answer, mut answered) = oneshot::channel();
         let owner = self.begin(answer);
-        let _waiter = Waiter {
+        let _waiter = AnswerGuard {
             shared: self,
             owner,
         };
@@ -173,7 +173,7 @@ impl Shared {
     }
 
     /// Gives the conversation an input, and does what follows.
-    fn step<T>(&self, input: impl FnOnce(&mut State, Micros) -> T) -> T {
+    fn step<T>(&self, input: impl FnOnce(&mut ConversationState, Micros) -> T) -> T {
         let mut state = self.state.lock();
         let result = input(&mut state, clock::now());
         while let Some(answered) = state.asking.poll_answered() {
@@ -200,7 +200,7 @@ impl Shared {
 }
 
 impl Ears {
-    fn step(&self, input: impl FnOnce(&mut State, Micros) -> bool) {
+    fn step(&self, input: impl FnOnce(&mut ConversationState, Micros) -> bool) {
         if let Some(shared) = self.0.upgrade() {
             shared.step(input);
         }

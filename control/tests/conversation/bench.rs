@@ -7,7 +7,7 @@ use std::time::Duration;
 use ramkeep_control::{Answered, Conversation, Sequencing, Unanswered};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{
-    Answer, GroupFacts, Once, Refused, Request, Response, Table, TabletMap,
+    Answer, GroupFacts, MappedTable, Once, Refused, Request, Response, TabletMap,
 };
 use ramkeep_wire::{
     Ballot, ClientId, ClientLease, ClusterId, LeaseSeal, MapVersion, Micros, PeerId, TableId,
@@ -168,7 +168,7 @@ pub(crate) fn map(version: u64) -> Answer {
 }
 
 pub(crate) fn table() -> Answer {
-    Answer::Table(Table {
+    Answer::Table(MappedTable {
         table: TableId(1),
         name: "t".into(),
         tablets: Vec::new(),

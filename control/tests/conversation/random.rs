@@ -9,7 +9,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ramkeep_control::{Answered, Conversation, Sequencing};
 use ramkeep_rpc::Identity;
-use ramkeep_wire::coordinator::{Answer, Refused, Request, Response, Table};
+use ramkeep_wire::coordinator::{Answer, MappedTable, Refused, Request, Response};
 use ramkeep_wire::{
     Ballot, ClientId, ClientLease, ListVersion, Micros, PeerId, TableId, postcards,
 };
@@ -76,7 +76,7 @@ fn ballot(round: u64) -> Ballot {
 }
 
 fn table_of(name: &str) -> Answer {
-    Answer::Table(Table {
+    Answer::Table(MappedTable {
         table: TableId(1),
         name: name.to_owned(),
         tablets: Vec::new(),

@@ -15,11 +15,11 @@ use crate::state::State;
 /// The acts without an answer yet, by token.
 #[derive(Debug, Default)]
 pub(super) struct Audit {
-    acts: BTreeMap<u64, Act>,
+    acts: BTreeMap<u64, AuditedAct>,
 }
 
 #[derive(Debug)]
-struct Act {
+struct AuditedAct {
     who: String,
     what: String,
 }
@@ -34,13 +34,13 @@ impl Audit {
                     format!("{} {name}", format!("{role:?}").to_lowercase())
                 }
             };
-            self.acts.insert(token, Act { who, what });
+            self.acts.insert(token, AuditedAct { who, what });
         }
     }
 
     /// It is answered.
     pub(super) fn end(&mut self, token: u64, answer: &Answer) {
-        let Some(Act { who, what }) = self.acts.remove(&token) else {
+        let Some(AuditedAct { who, what }) = self.acts.remove(&token) else {
             return;
         };
         let outcome = match answer {

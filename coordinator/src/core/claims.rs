@@ -11,10 +11,10 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::{Enlist, Refused, Request};
 use ramkeep_wire::limits::MAX_SERVERS;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command as OrderCommand, Order};
+use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Micros, ServerId};
 
-use super::{Coordinator, Output};
+use super::{Coordinator, CoreOutput};
 use crate::state::check_enlist;
 
 /// Claims that are looked into at the same time, each no larger than an enlistment may be: all may come back at once, each elsewhere.
@@ -26,7 +26,7 @@ const HEARD_LATER: Duration = Duration::from_millis(200);
 
 /// A server that says that it goes on with the directory of a living one.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct DirectoryClaim {
     pub(super) token: u64,
     request: Enlist,
     original: ServerId,
@@ -57,7 +57,7 @@ impl Coordinator {
         if let Some(watch) = self.watches.get_mut(&original) {
             watch.suspect(now);
         }
-        self.claims.push(Claim {
+        self.claims.push(DirectoryClaim {
             token,
             request,
             original,
@@ -83,13 +83,13 @@ impl Coordinator {
     /// Asks those whose identity is claimed, and lets in whose original is decided crashed.
     pub(super) fn look_into_claims(&mut self) {
         let state = &self.state;
-        let gone = |claim: &mut Claim| state.living(claim.original).is_err();
-        let granted: Vec<Claim> = self.claims.extract_if(.., gone).collect();
+        let gone = |claim: &mut DirectoryClaim| state.living(claim.original).is_err();
+        let granted: Vec<DirectoryClaim> = self.claims.extract_if(.., gone).collect();
         self.grant(granted);
         let (now, ballot) = (self.now, self.ballot());
         for claim in self.claims.iter_mut().filter(|claim| claim.next <= now) {
             claim.next = now + ASK_EVERY;
-            self.outputs.push_back(Output::Order {
+            self.outputs.push_back(CoreOutput::Order {
                 server: claim.original,
                 addresses: claim.elsewhere.clone(),
                 order: Order {
@@ -105,7 +105,7 @@ impl Coordinator {
         self.claims.iter().map(|claim| claim.next).min()
     }
 
-    fn grant(&mut self, granted: Vec<Claim>) {
+    fn grant(&mut self, granted: Vec<DirectoryClaim>) {
         for claim in granted {
             self.propose_request(claim.token, None, Request::Enlist(claim.request));
         }
@@ -113,7 +113,7 @@ impl Coordinator {
 
     /// No process of this identity is where it was: who has its directory goes on with it.
     pub(super) fn claim_is_free(&mut self, original: ServerId) {
-        let of = |claim: &mut Claim| claim.original == original;
+        let of = |claim: &mut DirectoryClaim| claim.original == original;
         let granted = self.claims.extract_if(.., of).collect();
         self.grant(granted);
     }
@@ -121,9 +121,10 @@ impl Coordinator {
     /// A server gave a sign of life: who claims its identity is refused.
     pub(super) fn claim_is_refused(&mut self, original: ServerId) {
         let now = self.now;
-        let later =
-            |claim: &mut Claim| claim.original == original && now.since(claim.since) >= HEARD_LATER;
-        let refused: Vec<Claim> = self.claims.extract_if(.., later).collect();
+        let later = |claim: &mut DirectoryClaim| {
+            claim.original == original && now.since(claim.since) >= HEARD_LATER
+        };
+        let refused: Vec<DirectoryClaim> = self.claims.extract_if(.., later).collect();
         for claim in refused {
             let found = self.state.servers().by_id(original);
             let address = found.and_then(|found| found.addresses.first());

@@ -9,9 +9,9 @@ use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
 
 /// Each with its place in the order in which they became known.
 #[derive(Debug, Default)]
-pub(super) struct Damaged(BTreeMap<DamagedReplica, usize>);
+pub(super) struct DamageReports(BTreeMap<DamagedReplica, usize>);
 
-impl Damaged {
+impl DamageReports {
     /// One was found, perhaps not for the first time.
     pub(super) fn note(&mut self, replica: DamagedReplica) {
         let place = self.0.len();
@@ -40,7 +40,7 @@ mod tests {
             master: ServerId(1),
             segment: SegmentId(1_000 - number),
         };
-        let mut damaged = Damaged::default();
+        let mut damaged = DamageReports::default();
         for number in (0..MAX_DAMAGED_REPORTED as u64 + 9).chain(0..9) {
             damaged.note(replica(number));
         }

@@ -6,12 +6,12 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClusterId, HashSeed, LeaseSecret, Secrets, postcards};
 
-use super::damaged::Damaged;
+use super::damaged::DamageReports;
 use super::duties::Duties;
 use super::waiting::Wanted;
-use super::{Coordinator, NOTHING_FOLLOWED, Origin, Output, Replacing};
-use crate::command::{Applied, Asker, Command, Outcome};
-use crate::consensus::{Decided, Event, Unreadable, peer, time};
+use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin, Replacing};
+use crate::command::{Applied, Command, CommandOutcome, Principal};
+use crate::consensus::{ConsensusEvent, Decided, Unreadable, peer, time};
 use crate::limits::{CLIENT_LEASE, MAX_REPLACING};
 use crate::state::State;
 
@@ -30,36 +30,37 @@ impl Coordinator {
     /// Says once that it can't go on.
     fn stop(&mut self, why: Unreadable) {
         self.stopped = true;
-        self.outputs.push_back(Output::Stop(why));
+        self.outputs.push_back(CoreOutput::Stop(why));
     }
 
-    fn event(&mut self, event: Event<Origin>) {
+    fn event(&mut self, event: ConsensusEvent<Origin>) {
         match event {
-            Event::Send(addresses, message) => {
-                self.outputs.push_back(Output::Send { addresses, message });
+            ConsensusEvent::Send(addresses, message) => {
+                self.outputs
+                    .push_back(CoreOutput::Send { addresses, message });
             }
-            Event::Persist(seq, records) => {
+            ConsensusEvent::Persist(seq, records) => {
                 self.backlog.add(seq, &records);
-                self.outputs.push_back(Output::Persist { seq, records });
+                self.outputs.push_back(CoreOutput::Persist { seq, records });
                 if mutants::active(Mutant::AnswerBeforeSync) {
                     let now = time(self.now);
                     self.consensus.node_mut().handle_persisted(now, seq);
                 }
             }
-            Event::SaveSnapshot(seq, snapshot, records) => {
+            ConsensusEvent::SaveSnapshot(seq, snapshot, records) => {
                 self.backlog.add(seq, &records);
-                self.outputs.push_back(Output::SaveSnapshot {
+                self.outputs.push_back(CoreOutput::SaveSnapshot {
                     seq,
                     snapshot,
                     records,
                 });
             }
-            Event::Restore(slot, state) => self.restore(slot, &state),
-            Event::Decided(decided) => self.apply(decided),
-            Event::Leads(ballot) => self.begin_to_lead(ballot),
-            Event::Deposed => self.cease_to_lead(),
-            Event::Lost(origin) => self.lost(&origin),
-            Event::Removed => self.outputs.push_back(Output::Removed),
+            ConsensusEvent::Restore(slot, state) => self.restore(slot, &state),
+            ConsensusEvent::Decided(decided) => self.apply(decided),
+            ConsensusEvent::Leads(ballot) => self.begin_to_lead(ballot),
+            ConsensusEvent::Deposed => self.cease_to_lead(),
+            ConsensusEvent::Lost(origin) => self.lost(&origin),
+            ConsensusEvent::Removed => self.outputs.push_back(CoreOutput::Removed),
         }
     }
 
@@ -170,7 +171,7 @@ impl Coordinator {
         self.leases.clear();
         self.duties = Duties::default();
         self.recoveries.forget();
-        self.damaged = Damaged::default();
+        self.damaged = DamageReports::default();
         self.followed = NOTHING_FOLLOWED;
         self.next_look = None;
         self.look = true;
@@ -202,7 +203,7 @@ impl Coordinator {
     }
 
     /// A command of this leader is decided and applied: its own side of it.
-    fn decided(&mut self, command: &Command, origin: Origin, outcome: Outcome) {
+    fn decided(&mut self, command: &Command, origin: Origin, outcome: CommandOutcome) {
         match origin {
             Origin::Own | Origin::Expire(_) => {}
             Origin::Fence(server) => _ = self.fences.remove(&server),
@@ -226,7 +227,7 @@ impl Coordinator {
         }
     }
 
-    fn answer_decided(&mut self, token: u64, command: &Command, outcome: Outcome) {
+    fn answer_decided(&mut self, token: u64, command: &Command, outcome: CommandOutcome) {
         match (outcome, command) {
             (Err(why), _) => self.reply_decided(token, Answer::Refused(why)),
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),
@@ -250,7 +251,7 @@ impl Coordinator {
         }
     }
 
-    fn create_decided(&mut self, token: u64, name: String, by: Asker, outcome: Outcome) {
+    fn create_decided(&mut self, token: u64, name: String, by: Principal, outcome: CommandOutcome) {
         match outcome {
             Ok(Applied::Table(table)) => self.wait(token, Wanted::Served(table)),
             Ok(_) => self.reply_decided(token, Answer::Noted),

@@ -4,7 +4,7 @@
 //! 1. A heartbeat or any reply clears a suspicion.
 //! 2. Nobody is decided crashed without probes that went unanswered, and time for answers to them.
 //! 3. Silence counts only while this coordinator was awake and leading: timers start afresh with
-//!    [`Watch::afresh`] (SAFETY 8), and time in which it was starved is taken off ([`Watch::starved`]).
+//!    [`Liveness::afresh`] (SAFETY 8), and time in which it was starved is taken off ([`Liveness::starved`]).
 //! 4. What another server says only begins a suspicion, and no more often than every
 //!    [`REPORT_SPACING`]: the leader's own probes decide (SAFETY 10).
 
@@ -19,7 +19,7 @@ use crate::limits::{
 
 /// What the leader knows of a living server beside the replicated state. Lost with the leader.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct Liveness {
     heard: Micros,
     suspicion: Option<Suspicion>,
     /// When another server's word began a suspicion last.
@@ -44,7 +44,7 @@ struct Suspicion {
 
 /// What to do about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum DetectorVerdict {
     /// Nothing.
     Fine,
     /// Ask it now.
@@ -55,7 +55,7 @@ pub(super) enum Verdict {
     Dead,
 }
 
-impl Watch {
+impl Liveness {
     pub(super) fn new(now: Micros) -> Self {
         Self {
             heard: now,
@@ -150,23 +150,23 @@ impl Watch {
     }
 
     /// Judges it; begins to suspect it if it was silent for `suspect_after`.
-    pub(super) fn judge(&mut self, now: Micros, suspect_after: Duration) -> Verdict {
+    pub(super) fn judge(&mut self, now: Micros, suspect_after: Duration) -> DetectorVerdict {
         if self.suspicion.is_none() && now.since(self.heard) >= suspect_after {
             self.suspect(now);
         }
         let Some(suspicion) = &self.suspicion else {
-            return Verdict::Fine;
+            return DetectorVerdict::Fine;
         };
         let spacing = suspicion.spacing();
         if suspicion.last_probe.is_none_or(|at| now >= at + spacing) {
             // The last probe had its time to be answered.
             return if suspicion.is_over(now) {
-                Verdict::Dead
+                DetectorVerdict::Dead
             } else {
-                Verdict::Probe
+                DetectorVerdict::Probe
             };
         }
-        Verdict::Wait
+        DetectorVerdict::Wait
     }
 
     /// When to judge it next.
@@ -208,20 +208,20 @@ mod tests {
 
     /// Judges every 10 ms until the server is dead or `until`; probes meet `answer`.
     fn run(
-        watch: &mut Watch,
+        watch: &mut Liveness,
         from: u64,
         until: u64,
-        mut probe: impl FnMut(&mut Watch, Micros),
+        mut probe: impl FnMut(&mut Liveness, Micros),
     ) -> Option<u64> {
         for ms in (from..until).step_by(10) {
             let now = Micros(ms * 1_000);
             match watch.judge(now, SUSPECT) {
-                Verdict::Dead => return Some(ms),
-                Verdict::Probe => {
+                DetectorVerdict::Dead => return Some(ms),
+                DetectorVerdict::Probe => {
                     watch.probed(now);
                     probe(watch, now);
                 }
-                Verdict::Fine | Verdict::Wait => {}
+                DetectorVerdict::Fine | DetectorVerdict::Wait => {}
             }
         }
         None
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_silent_server_is_probed_and_then_dead() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         let mut probes = 0;
         let dead = run(&mut watch, 0, 10_000, |_, _| probes += 1).unwrap();
         assert!((2_500..2_700).contains(&dead), "{dead}");
@@ -238,15 +238,15 @@ mod tests {
 
     #[test]
     fn a_closed_port_is_dead_sooner() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         watch.closed(Micros(0));
-        let dead = run(&mut watch, 0, 10_000, Watch::refused).unwrap();
+        let dead = run(&mut watch, 0, 10_000, Liveness::refused).unwrap();
         assert!((150..200).contains(&dead), "{dead}");
     }
 
     #[test]
     fn a_port_that_refused_once_is_not_yet_closed() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         watch.closed(Micros(0));
         let mut refuses = true;
         let dead = run(&mut watch, 0, 10_000, |watch, now| {
@@ -259,14 +259,14 @@ mod tests {
 
     #[test]
     fn a_closed_connection_alone_is_not_death() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         watch.closed(Micros(0));
-        assert_eq!(run(&mut watch, 0, 10_000, Watch::hear), None);
+        assert_eq!(run(&mut watch, 0, 10_000, Liveness::hear), None);
     }
 
     #[test]
     fn what_others_say_is_verified_at_a_bounded_pace() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         let mut verified = 0;
         for ms in 0..1_000 {
             let now = Micros(ms * 1_000);
@@ -280,22 +280,22 @@ mod tests {
 
     #[test]
     fn others_say_so_and_still_the_leaders_own_probes_decide() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         let dead = run(&mut watch, 0, 10_000, |watch, now| {
             watch.report(now);
         });
         assert!(dead.unwrap() >= 2_000, "{dead:?}");
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         let mut reporting = |from| {
             watch.report(Micros(from * 1_000));
-            run(&mut watch, from, from + 1_000, Watch::hear)
+            run(&mut watch, from, from + 1_000, Liveness::hear)
         };
         assert!((0..100).all(|second| reporting(second * 1_000).is_none()));
     }
 
     #[test]
     fn time_in_which_the_coordinator_did_not_run_is_nobodys_silence() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         watch.report(Micros(0));
         assert_eq!(run(&mut watch, 0, 1_900, |_, _| ()), None);
         // Again and again it runs for 10 ms of 900, each time before the answers reach it.
@@ -310,9 +310,12 @@ mod tests {
 
     #[test]
     fn sleep_of_the_coordinator_is_not_silence_of_the_server() {
-        let mut watch = Watch::new(Micros(0));
+        let mut watch = Liveness::new(Micros(0));
         assert_eq!(run(&mut watch, 0, 2_000, |_, _| ()), None, "suspected only");
         watch.afresh(Micros(60_000_000));
-        assert_eq!(watch.judge(Micros(60_000_000), SUSPECT), Verdict::Fine);
+        assert_eq!(
+            watch.judge(Micros(60_000_000), SUSPECT),
+            DetectorVerdict::Fine
+        );
     }
 }

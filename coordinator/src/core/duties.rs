@@ -13,7 +13,7 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::TabletState;
 use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command as OrderCommand, RecoveredTablet, TabletGrant};
+use ramkeep_wire::order::{OrderCommand, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, ListVersion, LogPosition, Micros, ServerId, TableId, TryId};
 
 use super::lot::Lot;
@@ -59,7 +59,7 @@ enum When {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Pace {
+struct RetrySchedule {
     when: When,
     tries: u32,
     /// When the last order was given, unless it was answered.
@@ -68,7 +68,7 @@ struct Pace {
     list: ListVersion,
 }
 
-impl Pace {
+impl RetrySchedule {
     /// There is more to be told: soon, but not at once while an order is about to be answered.
     fn hasten(&mut self, now: Micros, spacing: Duration) {
         let spaced = self.sent.map_or(now, |sent| (sent + spacing).max(now));
@@ -82,7 +82,7 @@ impl Pace {
 /// All duties with their pace.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
-    paces: BTreeMap<(ServerId, Duty), Pace>,
+    paces: BTreeMap<(ServerId, Duty), RetrySchedule>,
     lots: BTreeMap<(ServerId, Duty), Lot>,
     /// Tables that are gone and that a server has taken, late, after it had let go of them.
     late: BTreeSet<(ServerId, TableId)>,
@@ -107,7 +107,7 @@ impl Duties {
                 Duty::Update => confirmed(server).1,
                 _ => now,
             };
-            let mut pace = old.remove(&(server, duty)).unwrap_or(Pace {
+            let mut pace = old.remove(&(server, duty)).unwrap_or(RetrySchedule {
                 when: When::At(first),
                 tries: 0,
                 sent: None,
@@ -191,7 +191,7 @@ impl Duties {
         };
         lot.unconfirm(pieces);
         if !lot.is_done() {
-            self.paces.entry(key).or_insert(Pace {
+            self.paces.entry(key).or_insert(RetrySchedule {
                 when: When::At(now + RETRY_FIRST),
                 tries: 0,
                 sent: None,
@@ -207,7 +207,7 @@ impl Duties {
 
     /// Not before this.
     pub(super) fn put_off(&mut self, server: ServerId, duty: Duty, until: Micros) {
-        if let Some(Pace {
+        if let Some(RetrySchedule {
             when: When::At(at), ..
         }) = self.paces.get_mut(&(server, duty))
         {

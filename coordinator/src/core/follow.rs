@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command as OrderCommand, Order, TabletGrant};
+use ramkeep_wire::order::{Order, OrderCommand, TabletGrant};
 use ramkeep_wire::{ListVersion, LogPosition, Micros, ServerId, TableId};
 
-use super::detector::{Verdict, Watch};
+use super::detector::{DetectorVerdict, Liveness};
 use super::duties::{self, Duty};
 use super::waiting::Settled;
-use super::{Coordinator, NOTHING_FOLLOWED, Origin, Output};
+use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin};
 use crate::command::Command;
 use crate::limits::{EXPIRED_AT_ONCE, LEASE_CHECK, PAUSE_SEEN};
 
@@ -98,9 +98,9 @@ impl Coordinator {
             .retain(|server, _| state.living(*server).is_ok());
         for (server, found) in state.servers().iter() {
             if !found.is_crashed() {
-                let watch = self.watches.entry(server).or_insert(Watch::new(now));
+                let watch = self.watches.entry(server).or_insert(Liveness::new(now));
                 if begins && mutants::active(Mutant::TimersNotAfresh) {
-                    *watch = Watch::long_silent();
+                    *watch = Liveness::long_silent();
                 }
             }
         }
@@ -222,12 +222,12 @@ impl Coordinator {
                 continue;
             }
             match watch.judge(now, after) {
-                Verdict::Fine | Verdict::Wait => {}
-                Verdict::Probe => {
+                DetectorVerdict::Fine | DetectorVerdict::Wait => {}
+                DetectorVerdict::Probe => {
                     watch.probed(now);
                     asked.push(*server);
                 }
-                Verdict::Dead => {
+                DetectorVerdict::Dead => {
                     watch.declaring = true;
                     dead.push(*server);
                 }
@@ -323,7 +323,7 @@ impl Coordinator {
         let Ok(found) = self.state.living(server) else {
             return;
         };
-        let order = Output::Order {
+        let order = CoreOutput::Order {
             server,
             addresses: found.addresses.clone(),
             order: Order {

@@ -34,22 +34,22 @@ use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response, Settings, SuspicionCounts};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command as OrderCommand, Order, OrderReply, TabletGrant};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{
     Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ReplicationEpoch, SegmentId,
     ServerId,
 };
 
-use crate::command::{Asker, Command};
+use crate::command::{Command, Principal};
 use crate::consensus::{Consensus, Unreadable, peer, time};
 use crate::entropy::Entropy;
 use crate::limits::{PAUSE_SEEN, STARVED};
 use crate::state::State;
 use audit::Audit;
 use backlog::Backlog;
-use claims::Claim;
-use damaged::Damaged;
-use detector::Watch;
+use claims::DirectoryClaim;
+use damaged::DamageReports;
+use detector::Liveness;
 use duties::{Duties, Duty};
 use recovery::Recoveries;
 use waiting::{Waiting, Wanted};
@@ -92,7 +92,7 @@ pub fn default_settings() -> Settings {
 
 /// What must happen outside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum CoreOutput {
     /// Put these records into the journal for good, then call [`Coordinator::handle_persisted`]. In
     /// order with `SaveSnapshot`.
     Persist {
@@ -188,7 +188,7 @@ enum Origin {
     /// A request to be answered.
     Request(u64),
     /// A request for a table.
-    Create(u64, String, Asker),
+    Create(u64, String, Principal),
     /// A server was found crashed.
     Crash(ServerId),
     /// A server became ready, or its floor rose.
@@ -205,7 +205,7 @@ enum Origin {
 
 /// Things proposed on a server's behalf and not decided yet, so that no heartbeat proposes twice.
 #[derive(Debug, Default)]
-struct Reported {
+struct PendingReports {
     ready: bool,
     floor: Option<(SegmentId, ReplicationEpoch)>,
 }
@@ -230,7 +230,7 @@ pub struct Coordinator {
     entropy: Entropy,
     /// Bytes of a crashed master's log for one recovery master.
     partition_bytes: u64,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<CoreOutput>,
     now: Micros,
     /// The ballot under which it leads, once that is decided and applied.
     leads: Option<Ballot>,
@@ -249,17 +249,17 @@ pub struct Coordinator {
     syncs: u64,
     /// It can't go on.
     stopped: bool,
-    watches: BTreeMap<ServerId, Watch>,
-    reported: BTreeMap<ServerId, Reported>,
+    watches: BTreeMap<ServerId, Liveness>,
+    reported: BTreeMap<ServerId, PendingReports>,
     fences: BTreeMap<ServerId, Micros>,
     leases: BTreeMap<ClientId, Micros>,
     leases_checked: Micros,
     duties: Duties,
     recoveries: Recoveries,
-    damaged: Damaged,
+    damaged: DamageReports,
     waiting: Waiting,
     replacing: Vec<Replacing>,
-    claims: Vec<Claim>,
+    claims: Vec<DirectoryClaim>,
     audit: Audit,
     /// The versions of servers, tables and recoveries that were followed last.
     followed: (ListVersion, MapVersion, u64),
@@ -309,7 +309,7 @@ impl Coordinator {
             leases_checked: now,
             duties: Duties::default(),
             recoveries: Recoveries::default(),
-            damaged: Damaged::default(),
+            damaged: DamageReports::default(),
             waiting: Waiting::default(),
             replacing: Vec::new(),
             claims: Vec::new(),
@@ -322,9 +322,9 @@ impl Coordinator {
         match core
             .outputs
             .iter()
-            .find(|output| matches!(output, Output::Stop(_)))
+            .find(|output| matches!(output, CoreOutput::Stop(_)))
         {
-            Some(Output::Stop(unreadable)) => Err(RecoverError::Unreadable {
+            Some(CoreOutput::Stop(unreadable)) => Err(RecoverError::Unreadable {
                 what: format!("slot {}", unreadable.slot),
                 why: unreadable.why.clone(),
             }),
@@ -383,7 +383,7 @@ impl Coordinator {
     }
 
     /// The next thing that must happen outside.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll_output(&mut self) -> Option<CoreOutput> {
         self.outputs.pop_front()
     }
 
@@ -515,7 +515,8 @@ impl Coordinator {
     /// Answers with the tablet map: counts while the lease runs.
     fn reply_map(&mut self, token: u64) {
         let until = self.leased();
-        self.outputs.push_back(Output::ReplyMap { token, until });
+        self.outputs
+            .push_back(CoreOutput::ReplyMap { token, until });
     }
 
     /// Until when an answer from the state counts.
@@ -550,7 +551,7 @@ impl Coordinator {
 
     fn respond(&mut self, token: u64, response: Response, until: Option<Micros>) {
         self.audit.end(token, &response.answer);
-        self.outputs.push_back(Output::Reply {
+        self.outputs.push_back(CoreOutput::Reply {
             token,
             response,
             until,

@@ -11,13 +11,13 @@ use ramkeep_wire::{ClientId, Micros, Party, PeerId, Secrets, ServerId, TableId};
 
 use super::waiting::Wanted;
 use super::{Coordinator, Origin, Replacing};
-use crate::command::{Asker, Command};
+use crate::command::{Command, Principal};
 use crate::limits::CLIENT_LEASE;
 use crate::state::{check_change, check_enlist, check_loss, check_name};
 
 impl Coordinator {
     /// A request came in, from who says that it is that party, and has proved that. Its answer comes as
-    /// [`super::Output::Reply`] with `token`, now or later.
+    /// [`super::CoreOutput::Reply`] with `token`, now or later.
     pub fn handle_request(
         &mut self,
         now: Micros,
@@ -57,7 +57,7 @@ impl Coordinator {
             } => self.suspect(token, server, by, symptom),
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
-                self.create_table(token, name, Asker { user, once });
+                self.create_table(token, name, Principal { user, once });
             }
             Request::Map { known } => {
                 if known == self.state.map_version() {
@@ -140,17 +140,17 @@ impl Coordinator {
                 Command::ExpireClientLease { client }
             }
             Request::DropTable { name, once } => {
-                let by = Asker { user, once };
+                let by = Principal { user, once };
                 Command::DropTable { name, by }
             }
             Request::AcceptLoss(accepted) => Command::AcceptLoss(accepted),
             Request::ChangeAccess { change, once } => {
-                let by = Asker { user, once };
+                let by = Principal { user, once };
                 Command::ChangeAccess { change, by }
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::CreateTable { name, once } => {
-                let by = Asker { user, once };
+                let by = Principal { user, once };
                 let command = Command::CreateTable {
                     name: name.clone(),
                     by: by.clone(),
@@ -162,11 +162,11 @@ impl Coordinator {
         self.propose(&command, Origin::Request(token));
     }
 
-    pub(super) fn create_table(&mut self, token: u64, name: String, by: Asker) {
+    pub(super) fn create_table(&mut self, token: u64, name: String, by: Principal) {
         let known = self.state.tables().by_name(&name);
         match known.map(|record| (record.dropping.is_some(), record.table.table)) {
             None => {
-                let Asker { user, once } = by;
+                let Principal { user, once } = by;
                 self.propose_request(token, user, Request::CreateTable { name, once });
             }
             Some((true, _)) => self.wait(token, Wanted::Room(name, by)),

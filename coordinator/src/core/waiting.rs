@@ -4,7 +4,7 @@ use ramkeep_wire::access::Scope;
 use ramkeep_wire::coordinator::{Answer, Refused};
 use ramkeep_wire::{ListVersion, Micros, TableId};
 
-use crate::command::Asker;
+use crate::command::Principal;
 use crate::limits::{MAX_WAITING, WAIT_MOST};
 use crate::state::State;
 
@@ -12,7 +12,7 @@ use crate::state::State;
 #[derive(Clone, Debug)]
 pub(super) enum Wanted {
     /// A table that is being dropped to be gone, so that one of its name can be made.
-    Room(String, Asker),
+    Room(String, Principal),
     /// A table to be served.
     Served(TableId),
     /// A table to be gone.
@@ -27,7 +27,7 @@ pub(super) enum Settled {
     /// Answer it.
     Answer(u64, Answer),
     /// Try again to make the table.
-    Create(u64, String, Asker),
+    Create(u64, String, Principal),
 }
 
 #[derive(Debug)]

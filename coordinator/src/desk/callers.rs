@@ -34,7 +34,7 @@ pub struct SessionId(pub u64);
 
 /// One connection.
 #[derive(Debug)]
-struct Session {
+struct CallerSession {
     /// Who said hello.
     party: Party,
     /// What it has proved to be.
@@ -50,7 +50,7 @@ struct Session {
 
 /// A request without an answer yet.
 #[derive(Debug)]
-struct Asked {
+struct UnansweredRequest {
     by: SessionId,
     /// Of the answer.
     header: Header,
@@ -59,15 +59,15 @@ struct Asked {
 /// All who ask.
 #[derive(Debug, Default)]
 pub(super) struct Callers {
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<SessionId, CallerSession>,
     /// By token.
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, UnansweredRequest>,
     last: u64,
 }
 
 impl Callers {
     pub(super) fn open(&mut self, id: SessionId, party: Party, proved: Proved, cluster: ClusterId) {
-        let session = Session {
+        let session = CallerSession {
             party,
             proved,
             cluster,
@@ -115,7 +115,8 @@ impl Callers {
         self.sessions.get_mut(&by)?.unanswered += 1;
         self.last += 1;
         let header = request.reply(Kind::CoordinatorResponse);
-        self.asked.insert(self.last, Asked { by, header });
+        self.asked
+            .insert(self.last, UnansweredRequest { by, header });
         Some(self.last)
     }
 
@@ -127,7 +128,7 @@ impl Callers {
         payload: &[u8],
         facts: Option<GroupFacts>,
     ) -> Option<(SessionId, Vec<u8>)> {
-        let Asked { mut by, header } = self.asked.remove(&token)?;
+        let UnansweredRequest { mut by, header } = self.asked.remove(&token)?;
         if mutants::active(Mutant::AnswerTheNewest) {
             by = *self.sessions.last_key_value()?.0;
         }
@@ -158,7 +159,8 @@ impl Callers {
         facts: &GroupFacts,
     ) -> Option<(SessionId, Vec<u8>)> {
         let mut sessions = self.sessions.iter_mut();
-        let behind = |session: &Session| matches!(&session.told, Some((told, _)) if told != facts);
+        let behind =
+            |session: &CallerSession| matches!(&session.told, Some((told, _)) if told != facts);
         let (id, session) = sessions.find(|(_, session)| behind(session))?;
         let (told, header) = session.told.as_mut()?;
         told.clone_from(facts);

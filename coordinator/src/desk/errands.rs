@@ -14,7 +14,7 @@ use ramkeep_rpc::wires::{CallLost, CallRules, Calls, WireEnd, WireId, WireRules}
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command as OrderCommand, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::postcards::Malformed;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 

@@ -41,12 +41,12 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, PeerId, ServerId, postcards};
 
 use crate::consensus::Unreadable;
-use crate::core::{Coordinator, Output};
+use crate::core::{Coordinator, CoreOutput};
 use callers::Callers;
 pub use callers::{MAX_UNANSWERED, SessionId};
 use errands::Errand;
 use maps::EncodedMap;
-use moved::Moved;
+use moved::MoveCheck;
 use peers::PeerLines;
 
 /// What must happen outside, in this order.
@@ -121,7 +121,7 @@ pub struct Desk {
     /// From where members call, as was said in the log.
     told_moves: BTreeMap<paxos::PeerId, String>,
     /// As long as it is not known whether this coordinator runs where it was before.
-    moved: Option<Moved>,
+    moved: Option<MoveCheck>,
     /// The generation of the group that all who asked before were told.
     told_generation: Option<u32>,
     /// Why it is to end.
@@ -134,7 +134,7 @@ impl Desk {
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();
-        let moved = core.was_elsewhere().map(|at| Moved::from(me, at));
+        let moved = core.was_elsewhere().map(|at| MoveCheck::from(me, at));
         Self {
             moved,
             last: None,
@@ -425,14 +425,14 @@ impl Desk {
         output.or_else(|| self.errands.wires().poll_output())
     }
 
-    fn pass_on(&mut self, now: Micros, output: Output) -> Option<DeskOutput> {
+    fn pass_on(&mut self, now: Micros, output: CoreOutput) -> Option<DeskOutput> {
         match output {
-            Output::Persist { seq, records } => Some(DeskOutput::Persist(DiskJob {
+            CoreOutput::Persist { seq, records } => Some(DeskOutput::Persist(DiskJob {
                 seq,
                 snapshot: None,
                 records,
             })),
-            Output::SaveSnapshot {
+            CoreOutput::SaveSnapshot {
                 seq,
                 snapshot,
                 records,
@@ -441,11 +441,11 @@ impl Desk {
                 snapshot: Some(snapshot),
                 records,
             })),
-            Output::Send { addresses, message } => {
+            CoreOutput::Send { addresses, message } => {
                 self.peers.send(now, addresses, &message);
                 None
             }
-            Output::Reply {
+            CoreOutput::Reply {
                 token,
                 response,
                 until,
@@ -457,14 +457,14 @@ impl Desk {
                 };
                 self.reply(token, response)
             }
-            Output::ReplyMap { token, until } => {
+            CoreOutput::ReplyMap { token, until } => {
                 if !self.counts(now, until) {
                     return self.reply(token, self.core.not_leader());
                 }
                 let map = self.maps.current(&self.core);
                 self.reply_encoded(token, &map)
             }
-            Output::Order {
+            CoreOutput::Order {
                 server,
                 addresses,
                 order,
@@ -472,7 +472,7 @@ impl Desk {
                 self.order(now, server, &addresses, order);
                 None
             }
-            Output::Ask {
+            CoreOutput::Ask {
                 server,
                 addresses,
                 token,
@@ -481,8 +481,8 @@ impl Desk {
                 self.ask(now, server, &addresses, token, &request);
                 None
             }
-            Output::Removed => Some(self.ends(DeskEnd::Removed)),
-            Output::Stop(why) => Some(self.ends(why.into())),
+            CoreOutput::Removed => Some(self.ends(DeskEnd::Removed)),
+            CoreOutput::Stop(why) => Some(self.ends(why.into())),
         }
     }
 

@@ -18,14 +18,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The question whether this coordinator is where it was.
 #[derive(Debug)]
-pub(super) struct Moved {
+pub(super) struct MoveCheck {
     me: PeerId,
     address: String,
     wires: Wires<()>,
     until: Option<Micros>,
 }
 
-impl Moved {
+impl MoveCheck {
     /// It was at this address.
     pub(super) fn from(me: PeerId, address: String) -> Self {
         let rules = WireRules {

@@ -19,12 +19,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::ShellError;
-use super::journal_thread::Job;
+use super::journal_thread::JournalJob;
 use crate::desk::{Desk, DeskOutput, SessionId};
 
 /// Where a session's replies wait until its connection takes them.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct ReplyQueue {
     /// Whole envelopes.
     pub(super) bytes: Vec<u8>,
     /// Requests without an answer yet, as the desk has it.
@@ -32,11 +32,11 @@ pub(super) struct Outbox {
 }
 
 struct SessionEntry {
-    outbox: Arc<Mutex<Outbox>>,
+    outbox: Arc<Mutex<ReplyQueue>>,
     wake: Wake,
 }
 
-struct Inner {
+struct HubState {
     desk: Desk,
     sessions: BTreeMap<SessionId, SessionEntry>,
     last: u64,
@@ -46,12 +46,12 @@ struct Inner {
 
 /// The desk and all that is around it.
 pub(super) struct Hub {
-    inner: Mutex<Inner>,
+    inner: Mutex<HubState>,
     /// This one, for the tasks of wires.
     me: Weak<Self>,
     wiring: Wiring,
     identity: Identity,
-    jobs: Sender<Job>,
+    jobs: Sender<JournalJob>,
     closing: AtomicBool,
     timer: Notify,
     /// It may be known now whether this coordinator runs where it was.
@@ -65,10 +65,10 @@ impl Hub {
         desk: Desk,
         identity: Identity,
         runtime: Handle,
-    ) -> (Arc<Self>, Receiver<Job>) {
+    ) -> (Arc<Self>, Receiver<JournalJob>) {
         let (sender, jobs) = mpsc::channel();
         let hub = Arc::new_cyclic(|me| Self {
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(HubState {
                 desk,
                 sessions: BTreeMap::new(),
                 last: 0,
@@ -126,8 +126,12 @@ impl Hub {
     }
 
     /// Makes room for a session's replies.
-    pub(super) fn open_session(&self, peer: &Peer, wake: Wake) -> (SessionId, Arc<Mutex<Outbox>>) {
-        let outbox = Arc::new(Mutex::new(Outbox::default()));
+    pub(super) fn open_session(
+        &self,
+        peer: &Peer,
+        wake: Wake,
+    ) -> (SessionId, Arc<Mutex<ReplyQueue>>) {
+        let outbox = Arc::new(Mutex::new(ReplyQueue::default()));
         let mut inner = self.inner.lock();
         inner.last += 1;
         let session = SessionId(inner.last);
@@ -165,10 +169,10 @@ impl Hub {
         taken.map(|()| true)
     }
 
-    fn carry_out(&self, inner: &mut Inner) {
+    fn carry_out(&self, inner: &mut HubState) {
         while let Some(output) = inner.desk.poll_output(clock::now) {
             match output {
-                DeskOutput::Persist(job) => self.job(Job::Persist(job)),
+                DeskOutput::Persist(job) => self.job(JournalJob::Persist(job)),
                 DeskOutput::Wire(output) => {
                     if let Some(me) = self.me.upgrade() {
                         self.wiring.perform(output, &me);
@@ -191,7 +195,7 @@ impl Hub {
     }
 
     /// A journal thread that has ended has said why.
-    fn job(&self, job: Job) {
+    fn job(&self, job: JournalJob) {
         let _ = self.jobs.send(job);
     }
 
@@ -220,7 +224,7 @@ impl Hub {
     pub(super) fn close_journal(&self) {
         self.closing.store(true, Ordering::Relaxed);
         // If it has ended already, so much the better.
-        self.job(Job::Close);
+        self.job(JournalJob::Close);
     }
 
     /// Whether the journal thread is to end.
@@ -250,7 +254,7 @@ impl Hub {
     }
 }
 
-impl Inner {
+impl HubState {
     fn reply(&mut self, session: SessionId, mut bytes: Vec<u8>) {
         let Some(entry) = self.sessions.get(&session) else {
             return;

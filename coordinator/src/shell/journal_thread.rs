@@ -26,7 +26,7 @@ const MAX_TOGETHER: usize = 4 << 20;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What it is asked to do, in order.
-pub(super) enum Job {
+pub(super) enum JournalJob {
     /// Put this on the disk, and say when it is safe.
     Persist(DiskJob),
     /// End.
@@ -36,7 +36,7 @@ pub(super) enum Job {
 /// Starts it.
 pub(super) fn start(
     files: Files,
-    jobs: Receiver<Job>,
+    jobs: Receiver<JournalJob>,
     hub: Arc<Hub>,
 ) -> io::Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name("ramkeep-journal".into());
@@ -48,7 +48,7 @@ pub(super) fn start(
     })
 }
 
-fn run(mut files: Files, jobs: &Receiver<Job>, hub: &Arc<Hub>) -> Result<(), FilesError> {
+fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<(), FilesError> {
     let mut next = None;
     let rest = || {
         std::thread::sleep(RETRY);
@@ -56,19 +56,19 @@ fn run(mut files: Files, jobs: &Receiver<Job>, hub: &Arc<Hub>) -> Result<(), Fil
     };
     while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
         match job {
-            Job::Persist(DiskJob {
+            JournalJob::Persist(DiskJob {
                 seq,
                 snapshot: None,
                 records,
             }) => {
-                let mut batch = Batch::default();
+                let mut batch = RecordBatch::default();
                 batch.add(seq, records);
                 next = batch.gather(jobs);
                 let record = postcards::encode(&batch.records);
                 until_done(|| files.append(&record), rest)?;
                 hub.input(|desk, now| desk.handle_persisted(now, batch.seq));
             }
-            Job::Persist(DiskJob {
+            JournalJob::Persist(DiskJob {
                 seq,
                 snapshot: Some(snapshot),
                 records,
@@ -81,7 +81,7 @@ fn run(mut files: Files, jobs: &Receiver<Job>, hub: &Arc<Hub>) -> Result<(), Fil
                 until_done(|| files.snapshot(&snapshot, &records), rest)?;
                 hub.input(|desk, now| desk.handle_persisted(now, seq));
             }
-            Job::Close => return Ok(()),
+            JournalJob::Close => return Ok(()),
         }
     }
     Ok(())
@@ -116,7 +116,7 @@ fn until_done(
 
 /// Records that are written together.
 #[derive(Default)]
-struct Batch {
+struct RecordBatch {
     /// Of the last job in it.
     seq: u64,
     records: Vec<Record>,
@@ -124,7 +124,7 @@ struct Batch {
     bytes: usize,
 }
 
-impl Batch {
+impl RecordBatch {
     fn add(&mut self, seq: u64, records: Vec<Record>) {
         self.seq = seq;
         self.bytes += records.iter().map(Record::size).sum::<usize>();
@@ -132,10 +132,10 @@ impl Batch {
     }
 
     /// Adds the records that wait by now. The job that comes after them, if one does.
-    fn gather(&mut self, jobs: &Receiver<Job>) -> Option<Job> {
+    fn gather(&mut self, jobs: &Receiver<JournalJob>) -> Option<JournalJob> {
         while self.bytes < MAX_TOGETHER {
             match jobs.try_recv() {
-                Ok(Job::Persist(DiskJob {
+                Ok(JournalJob::Persist(DiskJob {
                     seq,
                     snapshot: None,
                     records,

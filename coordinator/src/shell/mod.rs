@@ -31,7 +31,7 @@ use ramkeep_wire::{Party, PeerId, postcards};
 
 use crate::core::{Config, Coordinator, RecoverError};
 use crate::desk::{Desk, DeskEnd};
-use files::{Files, FilesError, Recovered};
+use files::{DirectoryContents, Files, FilesError};
 use hub::Hub;
 use service::DeskService;
 
@@ -204,7 +204,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
 }
 
 /// What the files held, as the group has it.
-fn stored(recovered: &Recovered) -> Result<Stored, RecoverError> {
+fn stored(recovered: &DirectoryContents) -> Result<Stored, RecoverError> {
     fn read<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, RecoverError> {
         postcards::decode(bytes).map_err(|why| RecoverError::Unreadable {
             what: what.to_owned(),

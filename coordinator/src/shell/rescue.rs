@@ -11,8 +11,8 @@ use ramkeep_wire::{PeerId, postcards};
 
 use super::files::{self, Files, FilesError};
 use super::{ShellError, random, stored};
-use crate::journal::Owner;
-use crate::rescue::{Place, Rescue, RescueError, rescue};
+use crate::journal::JournalOwner;
+use crate::rescue::{Rescue, RescueError, RescueSeat, rescue};
 
 /// Why a directory is not gone on from.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub struct Prepared {
     /// The survivor.
     pub survivor: PeerId,
     files: Files,
-    others: Vec<(Owner, PathBuf)>,
+    others: Vec<(JournalOwner, PathBuf)>,
 }
 
 /// Looks at a survivor's directory, which nobody else has open.
@@ -74,7 +74,7 @@ pub fn prepare(
     let owner = files::owner(directory)?.ok_or(failed(RescueError::Nothing))?;
     let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
     let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
-    let place = |owner, address| Place { owner, address };
+    let place = |owner, address| RescueSeat { owner, address };
     // Where it was, unless it is said where it will be.
     let survivor = place(owner, address.unwrap_or_default());
     let mut places = vec![survivor];
@@ -84,7 +84,7 @@ pub fn prepare(
             return Err(RescueFailure::NotEmpty(other.directory.clone()));
         }
         let incarnation = random().map_err(ShellError::from)?;
-        let owner = Owner {
+        let owner = JournalOwner {
             peer: other.peer,
             incarnation,
         };

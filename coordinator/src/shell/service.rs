@@ -7,7 +7,7 @@ use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
-use super::hub::{Hub, Outbox};
+use super::hub::{Hub, ReplyQueue};
 use crate::desk::SessionId;
 
 /// Takes in requests, and what other coordinators say.
@@ -27,7 +27,7 @@ impl Service for DeskService {
 struct DeskSession {
     hub: Arc<Hub>,
     id: SessionId,
-    outbox: Arc<Mutex<Outbox>>,
+    outbox: Arc<Mutex<ReplyQueue>>,
 }
 
 impl Session for DeskSession {

@@ -11,9 +11,9 @@ use crate::limits::{MAX_CLIENTS, MAX_CLIENTS_PER_USER};
 
 /// The clients that hold a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Clients {
+pub struct ClientLeases {
     last: u64,
-    leases: BTreeMap<ClientId, Holder>,
+    leases: BTreeMap<ClientId, LeaseHolder>,
     nonces: BTreeMap<[u8; 16], ClientId>,
     /// How many leases those hold that may hold only so many.
     held: BTreeMap<String, usize>,
@@ -21,12 +21,12 @@ pub struct Clients {
 
 /// Who took a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Holder {
+struct LeaseHolder {
     nonce: [u8; 16],
     user: Option<String>,
 }
 
-impl Clients {
+impl ClientLeases {
     /// Gives a lease, the same for the same nonce.
     pub(super) fn open(
         &mut self,
@@ -50,14 +50,14 @@ impl Clients {
             *self.held.entry(user.clone()).or_default() += 1;
         }
         let user = user.cloned();
-        self.leases.insert(client, Holder { nonce, user });
+        self.leases.insert(client, LeaseHolder { nonce, user });
         self.nonces.insert(nonce, client);
         Ok(client)
     }
 
     /// Ends a lease; one that is not there has ended already.
     pub(super) fn expire(&mut self, client: ClientId) {
-        let Some(Holder { nonce, user }) = self.leases.remove(&client) else {
+        let Some(LeaseHolder { nonce, user }) = self.leases.remove(&client) else {
             return;
         };
         self.nonces.remove(&nonce);

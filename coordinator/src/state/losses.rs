@@ -14,7 +14,7 @@ use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::command::{Applied, Outcome};
+use crate::command::{Applied, CommandOutcome};
 use crate::limits::LOSSES_KEPT;
 
 /// The accepted losses, by master. Ids grow, so the oldest come first.
@@ -53,7 +53,7 @@ pub(crate) fn check_loss(loss: &Loss) -> Result<(), Refused> {
 }
 
 impl State {
-    pub(super) fn accept_loss(&mut self, accepted: &AcceptedLoss) -> Outcome {
+    pub(super) fn accept_loss(&mut self, accepted: &AcceptedLoss) -> CommandOutcome {
         let AcceptedLoss { master, loss } = accepted;
         check_loss(loss)?;
         self.check_crashed(*master)?;

@@ -25,11 +25,11 @@ use ramkeep_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Applied, Asker, Command, Outcome};
-pub use clients::Clients;
+use crate::command::{Applied, Command, CommandOutcome, Principal};
+pub use clients::ClientLeases;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
-pub use recoveries::{Partition, Recoveries, RecoveryRecord};
+pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
 pub(crate) use tables::grant;
@@ -55,17 +55,17 @@ pub struct State {
     map_version: MapVersion,
     servers: Servers,
     tables: Tables,
-    clients: Clients,
+    clients: ClientLeases,
     /// What came of the requests that clients may repeat.
-    results: Sessions<ClientId, Outcome>,
-    recoveries: Recoveries,
+    results: Sessions<ClientId, CommandOutcome>,
+    recoveries: PlannedRecoveries,
     losses: Losses,
     access: Access,
 }
 
 impl State {
     /// Applies a decided command.
-    pub fn apply(&mut self, command: &Command) -> Outcome {
+    pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
             Command::Bootstrap {
                 cluster,
@@ -139,10 +139,10 @@ impl State {
     /// to be `kept`. Without a master it is refused for now: who asks goes on asking.
     fn run_once(
         &mut self,
-        by: &Asker,
+        by: &Principal,
         kept: bool,
-        run: impl FnOnce(&mut Self) -> Outcome,
-    ) -> Outcome {
+        run: impl FnOnce(&mut Self) -> CommandOutcome,
+    ) -> CommandOutcome {
         let once = by.once.filter(|_| !mutants::active(Mutant::ForgetOnce));
         let Some(once) = once else { return run(self) };
         let client = once.lease.client;
@@ -164,7 +164,12 @@ impl State {
         }
     }
 
-    fn bootstrap(&mut self, cluster: ClusterId, secrets: Secrets, settings: &Settings) -> Outcome {
+    fn bootstrap(
+        &mut self,
+        cluster: ClusterId,
+        secrets: Secrets,
+        settings: &Settings,
+    ) -> CommandOutcome {
         if self.constants.is_some() {
             return Err(Refused::Invalid("the cluster exists already".into()));
         }
@@ -180,7 +185,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    fn lead(&mut self, ballot: Ballot) -> Outcome {
+    fn lead(&mut self, ballot: Ballot) -> CommandOutcome {
         if ballot <= self.ballot {
             return Err(Refused::Invalid(format!(
                 "ballot {ballot} is not above {}",
@@ -210,7 +215,7 @@ impl State {
     }
 
     /// A server that is blocked counts as dead: nobody talks to it any more.
-    fn block(&mut self, who: &Holder, blocked: bool) -> Outcome {
+    fn block(&mut self, who: &Holder, blocked: bool) -> CommandOutcome {
         check_name(who.name())?;
         let before = self.access.clone();
         self.access.block(who, blocked).map_err(Refused::Limit)?;
@@ -230,7 +235,12 @@ impl State {
 
     /// Whether who wants a command administers a table, or all of them. Judged here, where commands have an order:
     /// whatever comes after a right was taken goes without it.
-    fn administers(&self, by: &Asker, table: Option<TableId>, what: &str) -> Result<(), Refused> {
+    fn administers(
+        &self,
+        by: &Principal,
+        table: Option<TableId>,
+        what: &str,
+    ) -> Result<(), Refused> {
         let Some(user) = &by.user else {
             return Ok(());
         };
@@ -243,7 +253,7 @@ impl State {
         })
     }
 
-    fn change_access(&mut self, change: &AccessChange, by: &Asker) -> Outcome {
+    fn change_access(&mut self, change: &AccessChange, by: &Principal) -> CommandOutcome {
         check_change(change)?;
         let table = change.scope.table;
         self.administers(by, table, "say what others may do there")?;
@@ -296,13 +306,13 @@ impl State {
 
     /// The client leases.
     #[must_use]
-    pub fn clients(&self) -> &Clients {
+    pub fn clients(&self) -> &ClientLeases {
         &self.clients
     }
 
     /// The recoveries that are planned.
     #[must_use]
-    pub fn recoveries(&self) -> &Recoveries {
+    pub fn recoveries(&self) -> &PlannedRecoveries {
         &self.recoveries
     }
 

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use super::tables::{Tables, grant};
-use crate::command::{Applied, Outcome};
+use crate::command::{Applied, CommandOutcome};
 use crate::limits::MAX_PLANNED_TABLETS;
 
 /// One recovery master's share.
@@ -57,14 +57,14 @@ impl RecoveryRecord {
 
 /// The planned recoveries, by crashed master.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recoveries {
+pub struct PlannedRecoveries {
     changes: u64,
     by_master: BTreeMap<ServerId, RecoveryRecord>,
     /// Tries of plans that were given up: numbers are not used twice.
     tried: BTreeMap<ServerId, u32>,
 }
 
-impl Recoveries {
+impl PlannedRecoveries {
     /// Grows with every change.
     #[must_use]
     pub fn changes(&self) -> u64 {
@@ -93,7 +93,7 @@ impl State {
         master: ServerId,
         end: &LogEnd,
         parts: &[(Vec<TabletGrant>, ServerId)],
-    ) -> Outcome {
+    ) -> CommandOutcome {
         self.check_crashed(master)?;
         let planned = self.recoveries.by_master.get(&master);
         if planned.is_some_and(|record| record.end != *end) {
@@ -151,12 +151,12 @@ impl State {
         &self,
         master: ServerId,
         parts: &[(Vec<TabletGrant>, ServerId)],
-    ) -> Result<Cut, Refused> {
+    ) -> Result<SplitTables, Refused> {
         let mut by_table: BTreeMap<TableId, Vec<TabletGrant>> = BTreeMap::new();
         for grant in parts.iter().flat_map(|(grants, _)| grants) {
             by_table.entry(grant.table).or_default().push(*grant);
         }
-        let mut cut = Cut::default();
+        let mut cut = SplitTables::default();
         let mut added = 0;
         for (table, mut pieces) in by_table {
             let old = match self.tables.by_id(table) {
@@ -199,7 +199,7 @@ impl State {
         master: ServerId,
         attempt: u32,
         by: ServerId,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         self.check_recovery_master(by)?;
         let record = self.recoveries.by_master.get_mut(&master);
         let record = record.ok_or(Refused::Unknown)?;
@@ -222,7 +222,7 @@ impl State {
         attempt: u32,
         by: ServerId,
         taken: &[(TabletGrant, LogPosition)],
-    ) -> Outcome {
+    ) -> CommandOutcome {
         self.living(by)?;
         let record = self.recoveries.by_master.get(&master);
         let part = record.and_then(|record| record.partition(attempt));
@@ -244,7 +244,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn replace_plan(&mut self, master: ServerId, end: &LogEnd) -> Outcome {
+    pub(super) fn replace_plan(&mut self, master: ServerId, end: &LogEnd) -> CommandOutcome {
         let planned = self.recoveries.by_master.get(&master);
         let planned = planned.ok_or(Refused::Unknown)?;
         if planned.end != *end {
@@ -277,7 +277,7 @@ impl State {
     }
 
     /// A partition's tablets are down again, to be planned anew.
-    pub(super) fn give_back_partition(&mut self, master: ServerId, attempt: u32) -> Outcome {
+    pub(super) fn give_back_partition(&mut self, master: ServerId, attempt: u32) -> CommandOutcome {
         let record = self.recoveries.by_master.get_mut(&master);
         let parts = &mut record.ok_or(Refused::Unknown)?.partitions;
         let Some(at) = parts.iter().position(|part| part.attempt == attempt) else {
@@ -362,11 +362,11 @@ impl Tables {
 
 /// Tables as a plan leaves them.
 #[derive(Default)]
-struct Cut {
+struct SplitTables {
     tables: BTreeMap<TableId, Vec<Tablet>>,
 }
 
-impl Cut {
+impl SplitTables {
     fn lost(&self, range: &TabletGrant) -> Option<LostTablet> {
         let tablets = self.tables.get(&range.table)?;
         let at = tablets.binary_search_by_key(&range.first, |tablet| tablet.first);

@@ -20,7 +20,7 @@ use ramkeep_wire::{BootId, ListVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::command::{Applied, Outcome};
+use crate::command::{Applied, CommandOutcome};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
 };
@@ -227,7 +227,7 @@ impl Servers {
 }
 
 impl State {
-    pub(super) fn enlist(&mut self, request: &Enlist, key: CertificateKey) -> Outcome {
+    pub(super) fn enlist(&mut self, request: &Enlist, key: CertificateKey) -> CommandOutcome {
         if let Some(known) = self.servers.by_nonce(&request.nonce) {
             self.servers.living(known)?;
             return Ok(Applied::Server(known));
@@ -294,7 +294,7 @@ impl State {
         idle.into_iter().take(beyond).map(|(_, id)| id).collect()
     }
 
-    pub(super) fn declare_crashed(&mut self, server: ServerId) -> Outcome {
+    pub(super) fn declare_crashed(&mut self, server: ServerId) -> CommandOutcome {
         if !self.servers.was_issued(server) {
             return Err(Refused::Unknown);
         }
@@ -319,7 +319,7 @@ impl State {
         }
     }
 
-    pub(super) fn fenced(&mut self, server: ServerId) -> Outcome {
+    pub(super) fn fenced(&mut self, server: ServerId) -> CommandOutcome {
         let Some(dead) = self.servers.by_id.get_mut(&server) else {
             return Err(Refused::Unknown);
         };
@@ -347,7 +347,7 @@ impl State {
         }
     }
 
-    pub(super) fn server_ready(&mut self, server: ServerId) -> Outcome {
+    pub(super) fn server_ready(&mut self, server: ServerId) -> CommandOutcome {
         let found = self.servers.living_mut(server)?;
         if found.state == ServerState::Joining {
             found.state = ServerState::Up;
@@ -362,7 +362,7 @@ impl State {
         segment: SegmentId,
         epoch: ReplicationEpoch,
         backups: &[ServerId],
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let found = self.servers.living(master)?;
         if !found.roles.master {
             return Err(Refused::Invalid(format!("{master:?} is no master")));
@@ -420,7 +420,7 @@ impl State {
         master: ServerId,
         segment: SegmentId,
         epoch: ReplicationEpoch,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let found = self.servers.living_mut(master)?;
         found.check_reach(segment, epoch)?;
         if found.floor.is_none_or(|floor| floor < (segment, epoch)) {

@@ -12,21 +12,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::coordinator::{Refused, Table, Tablet, TabletState};
+use ramkeep_wire::coordinator::{MappedTable, Refused, Tablet, TabletState};
 use ramkeep_wire::limits::{MAX_TABLES, MAX_TABLETS_PER_TABLE, is_table_name};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::command::{Applied, Asker, Outcome};
+use crate::command::{Applied, CommandOutcome, Principal};
 use crate::limits::{MAX_MAP_BYTES, TABLE_BYTES, TABLET_BYTES};
 
 /// A table, and who must still let go of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRecord {
     /// As clients see it.
-    pub table: Table,
+    pub table: MappedTable,
     /// While it is being dropped: the owners that have not confirmed.
     pub dropping: Option<BTreeSet<ServerId>>,
 }
@@ -202,7 +202,7 @@ fn cut(table: TableId, owners: &[ServerId]) -> Vec<Tablet> {
 }
 
 impl State {
-    pub(super) fn create_table(&mut self, name: &str, by: &Asker) -> Outcome {
+    pub(super) fn create_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
         if let Some(record) = self.tables.by_name(name) {
             if record.dropping.is_some() {
                 return Err(Refused::Invalid(format!("table {name} is being dropped")));
@@ -229,7 +229,7 @@ impl State {
         self.tables.last += 1;
         let table = TableId(self.tables.last);
         let record = TableRecord {
-            table: Table {
+            table: MappedTable {
                 table,
                 name: name.into(),
                 tablets: cut(table, &owners),
@@ -265,7 +265,7 @@ impl State {
         &mut self,
         owner: ServerId,
         taken: &[(TabletGrant, LogPosition)],
-    ) -> Outcome {
+    ) -> CommandOutcome {
         self.servers.living(owner)?;
         let mut changed = false;
         for (taken, position) in taken {
@@ -292,7 +292,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn drop_table(&mut self, name: &str, by: &Asker) -> Outcome {
+    pub(super) fn drop_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
         let found = self.tables.names.get(name).copied();
         let table = found.ok_or(Refused::NoSuchTable)?;
         self.administers(by, Some(table), "drop that table")?;
@@ -318,7 +318,7 @@ impl State {
         Ok(Applied::Table(table))
     }
 
-    pub(super) fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId]) -> Outcome {
+    pub(super) fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId]) -> CommandOutcome {
         self.servers.living(owner)?;
         let mut gone = false;
         for table in tables {

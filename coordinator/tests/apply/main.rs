@@ -10,7 +10,7 @@ mod tries;
 use std::collections::BTreeSet;
 
 use ramkeep_coordinator::core::default_settings;
-use ramkeep_coordinator::{Applied, Asker, Command, State};
+use ramkeep_coordinator::{Applied, Command, Principal, State};
 use ramkeep_wire::access::{AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::certificate::Certificate;
 use ramkeep_wire::coordinator::{
@@ -94,14 +94,14 @@ fn create(name: &str) -> Command {
 fn create_once(name: &str, once: Option<Once>) -> Command {
     Command::CreateTable {
         name: name.into(),
-        by: Asker { user: None, once },
+        by: Principal { user: None, once },
     }
 }
 
 fn drop_once(name: &str, once: Option<Once>) -> Command {
     Command::DropTable {
         name: name.into(),
-        by: Asker { user: None, once },
+        by: Principal { user: None, once },
     }
 }
 
@@ -681,7 +681,7 @@ fn golden_commands_never_change() {
                 rights: Rights::READ,
                 granted: true,
             },
-            by: Asker {
+            by: Principal {
                 user: Some("bob".into()),
                 once: golden,
             },

@@ -21,8 +21,8 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => any_server().prop_map(|server| Command::DeclareCrashed { server }),
         1 => any_server().prop_map(|server| Command::Fenced { server }),
         4 => any_server().prop_map(|server| Command::ServerReady { server }),
-        2 => any_name().prop_map(|name| Command::CreateTable { name, by: Asker::default() }),
-        2 => any_name().prop_map(|name| Command::DropTable { name, by: Asker::default() }),
+        2 => any_name().prop_map(|name| Command::CreateTable { name, by: Principal::default() }),
+        2 => any_name().prop_map(|name| Command::DropTable { name, by: Principal::default() }),
         3 => (any_server(), 1..6_u32).prop_map(|(owner, table)| Command::TableDropped {
             table: TableId(table),
             owner,

@@ -4,14 +4,14 @@ use ramkeep_wire::access::{AccessChange, Rights, Scope};
 
 use super::*;
 
-fn by(user: &str) -> Asker {
-    Asker {
+fn by(user: &str) -> Principal {
+    Principal {
         user: Some(user.into()),
         once: None,
     }
 }
 
-fn change(user: Option<&str>, rights: Rights, granted: bool, by: Asker) -> Command {
+fn change(user: Option<&str>, rights: Rights, granted: bool, by: Principal) -> Command {
     let scope = Scope {
         user: user.map(str::to_owned),
         table: None,
@@ -31,7 +31,7 @@ fn is_denied(outcome: &Result<Applied, Refused>) -> bool {
 #[test]
 fn who_lost_a_right_gives_it_to_nobody_however_soon_it_asks() {
     let mut state = bootstrapped();
-    let taken = change(None, Rights::ALL, false, Asker::default());
+    let taken = change(None, Rights::ALL, false, Principal::default());
     decide(&mut state, &taken);
     let again = change(Some("eve"), Rights::ALL, true, by("eve"));
     assert!(is_denied(&state.apply(&again)));
@@ -42,7 +42,7 @@ fn who_lost_a_right_gives_it_to_nobody_however_soon_it_asks() {
 fn nobody_drops_a_table_without_the_right_though_it_is_made_just_now() {
     let mut state = bootstrapped();
     up(&mut state, 1);
-    let taken = change(None, Rights::ADMIN, false, Asker::default());
+    let taken = change(None, Rights::ADMIN, false, Principal::default());
     decide(&mut state, &taken);
     let (name, drops) = ("t".to_owned(), |by| Command::DropTable {
         name: "t".into(),
@@ -54,7 +54,7 @@ fn nobody_drops_a_table_without_the_right_though_it_is_made_just_now() {
         by,
     };
     assert!(is_denied(&state.apply(&makes(by("eve")))));
-    let made = state.apply(&makes(Asker::default()));
+    let made = state.apply(&makes(Principal::default()));
     assert_eq!(
         state.apply(&makes(by("eve"))),
         made,
@@ -69,7 +69,7 @@ fn what_has_run_is_answered_though_the_right_was_taken_since() {
     let client = leased(&mut state, 1);
     let once = once(client, 1);
     let user = Some("bob".into());
-    let own = change(None, Rights::ALL, false, Asker { user, once });
+    let own = change(None, Rights::ALL, false, Principal { user, once });
     assert_eq!(state.apply(&own), Ok(Applied::Done));
     assert_eq!(state.apply(&own), Ok(Applied::Done));
     assert!(is_denied(&state.apply(&change(

@@ -45,7 +45,7 @@ fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
     let whole = |table| range(table, 0, u64::MAX);
     let drops = Command::DropTable {
         name: "t".into(),
-        by: Asker::default(),
+        by: Principal::default(),
     };
     type Ends = fn(ServerId, [ServerId; 2]) -> Command;
     let ends: [(&str, Ends); 3] = [

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::coordinator::{Answer, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use crate::recovery::cast;
@@ -16,8 +16,8 @@ fn create_many(world: &mut World, count: usize) -> Vec<u64> {
 /// How many pieces each order has.
 fn pieces(orders: &[(ServerId, Order)]) -> Vec<usize> {
     let pieces = orders.iter().map(|(_, order)| match &order.command {
-        Command::TakeTablets(grants) => grants.len(),
-        Command::DropTables(tables) => tables.len(),
+        OrderCommand::TakeTablets(grants) => grants.len(),
+        OrderCommand::DropTables(tables) => tables.len(),
         other => panic!("{other:?}"),
     });
     pieces.collect()

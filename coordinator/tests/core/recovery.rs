@@ -4,7 +4,7 @@
 use ramkeep_wire::coordinator::{
     AcceptedLoss, Answer, Loss, RecoveryReport, Refused, Request, TabletState,
 };
-use ramkeep_wire::order::{Command, OrderReply};
+use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId, TableId};
 
 use crate::world::*;
@@ -132,7 +132,7 @@ fn one_who_was_given_up_is_not_listened_to() {
         .unwrap();
     let positions = order.tablets.iter().map(|_| LogPosition(77)).collect();
     let late = OrderReply::Recovered(positions);
-    let order = Command::Recover(order);
+    let order = OrderCommand::Recover(order);
     world.reply(ALONE, first, &order, late);
     assert!(is_lost(&world, table));
     // All had their turn, and say why they can't.

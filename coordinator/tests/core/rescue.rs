@@ -1,16 +1,16 @@
 //! Most coordinators are lost for good, and the last one goes on.
 
 use paxos::{Record, Stored};
-use ramkeep_coordinator::journal::Owner;
-use ramkeep_coordinator::rescue::{Place, Rescue, RescueError, rescue};
+use ramkeep_coordinator::journal::JournalOwner;
+use ramkeep_coordinator::rescue::{Rescue, RescueError, RescueSeat, rescue};
 use ramkeep_wire::coordinator::Answer;
 use ramkeep_wire::{Ballot, PeerId};
 
 use crate::world::*;
 
-fn place(world: &World, peer: u32) -> Place {
-    Place {
-        owner: Owner {
+fn place(world: &World, peer: u32) -> RescueSeat {
+    RescueSeat {
+        owner: JournalOwner {
             peer: PeerId(peer),
             incarnation: world.machines[&peer].incarnation,
         },
@@ -101,7 +101,7 @@ fn a_rescue_may_make_a_whole_group() {
         // The world gives another disk with the next life.
         world.machine(*peer).incarnation = [200 + *peer as u8; 16];
     }
-    let places: Vec<Place> = [survivor]
+    let places: Vec<RescueSeat> = [survivor]
         .iter()
         .chain(&lost)
         .map(|at| place(&world, *at))

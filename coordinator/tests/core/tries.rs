@@ -2,7 +2,7 @@
 
 use ramkeep_wire::coordinator::{Answer, Heartbeat, Request};
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
-use ramkeep_wire::order::Recovery;
+use ramkeep_wire::order::RecoveryOrder;
 use ramkeep_wire::{ClientId, ClientLease, EndedRound, HeldTry, LogPosition, ServerId};
 
 use crate::recovery::cast;
@@ -49,7 +49,7 @@ fn a_report_is_answered_with_the_page_of_ended_clients_that_it_asks_for() {
 }
 
 /// What a recovery master of `master` was ordered.
-fn orders(world: &World, master: ServerId) -> Vec<Recovery> {
+fn orders(world: &World, master: ServerId) -> Vec<RecoveryOrder> {
     let fakes = world.servers.values();
     let orders = fakes.flat_map(|fake| &fake.recoveries);
     orders.filter(|one| one.master == master).cloned().collect()
@@ -65,7 +65,7 @@ fn with_its_orders_a_recovery_master_hears_of_all_leases_that_have_ended() {
     // Another leader does not know what was told.
     world.restart();
     let before = orders(&world, m).len();
-    let is_told = |orders: &[Recovery]| {
+    let is_told = |orders: &[RecoveryOrder]| {
         let mut round = EndedRound::default();
         orders.iter().for_each(|order| round.took(&order.ended));
         round.is_complete()

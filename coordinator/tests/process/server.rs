@@ -10,7 +10,7 @@ use ramkeep_wire::certificate::{Certificate, SegmentKind};
 use ramkeep_wire::coordinator::{Answer, Enlist, Heartbeat, Request};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{
     Ballot, BootId, LogPosition, Micros, Party, ReplicationEpoch, SegmentId, ServerId, postcards,
 };
@@ -40,18 +40,18 @@ impl Session for Orders {
             let order: Order = postcards::decode(envelope.payload).unwrap();
             *self.ballot.lock() = order.ballot;
             let reply = match order.command {
-                Command::TakeTablets(grants) => {
+                OrderCommand::TakeTablets(grants) => {
                     OrderReply::Taken(grants.iter().map(|_| Some(LogPosition(9))).collect())
                 }
-                Command::TakeRecovered(recovered) => {
+                OrderCommand::TakeRecovered(recovered) => {
                     OrderReply::Taken(recovered.iter().map(|one| Some(one.takeover)).collect())
                 }
-                Command::Probe => {
+                OrderCommand::Probe => {
                     self.probes.fetch_add(1, Ordering::Relaxed);
                     OrderReply::Done
                 }
-                Command::DropTables(_) | Command::UpdateServers(_) => OrderReply::Done,
-                Command::Recover(_) => OrderReply::NotReady,
+                OrderCommand::DropTables(_) | OrderCommand::UpdateServers(_) => OrderReply::Done,
+                OrderCommand::Recover(_) => OrderReply::NotReady,
             };
             let header = envelope.header.reply(Kind::OrderReply);
             envelope::append(out, header, &postcards::encode(&reply));

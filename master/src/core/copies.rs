@@ -16,9 +16,9 @@ const MOST: usize = 32;
 
 /// The hashes of what was sent so far.
 #[derive(Debug, Default)]
-pub(super) struct Copies(BTreeMap<(ServerId, SegmentId), Certifier>);
+pub(super) struct CopyHashes(BTreeMap<(ServerId, SegmentId), Certifier>);
 
-impl Copies {
+impl CopyHashes {
     /// Follows a message. If it ends a copy that is not right, it ends none any more, and this is false.
     pub(super) fn prove(
         &mut self,
@@ -103,7 +103,7 @@ mod tests {
         );
         let certificate = certifier.certify(&claim);
         let send = |contents: &[u8]| {
-            let mut copies = Copies::default();
+            let mut copies = CopyHashes::default();
             let mut last = 0;
             for (from, to) in [(0, 5), (5, contents.len())] {
                 let is_last = to == contents.len();

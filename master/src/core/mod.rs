@@ -33,11 +33,11 @@ use ramkeep_wire::{
 pub use scrub::{CHUNK, ScrubAsk};
 
 use crate::lease::LeaseEnd;
-use crate::recovery::Recoveries;
+use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
-use crate::replication::{Config, Output, Replication};
+use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
-use copies::Copies;
+use copies::CopyHashes;
 use scrub::Scrub;
 use slots::SlotLog;
 
@@ -88,27 +88,27 @@ pub trait Sink {
 pub struct Master {
     config: MasterConfig,
     store: Store,
-    control: Mutex<Control>,
+    control: Mutex<ControlPlane>,
     lease: LeaseEnd,
-    recoveries: Mutex<Recoveries>,
+    recoveries: Mutex<RecoveryMaster>,
     /// Of the server list that was taken in last; the shell looks here for new servers to connect.
     list_version: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Control {
+struct ControlPlane {
     replication: Replication,
     ballot: Ballot,
     list: ServerList,
     gate: Gate,
     /// With k = 0: the lease from the coordinator (SAFETY 7).
     granted: Micros,
-    outputs: Vec<(Output, Slot)>,
+    outputs: Vec<(ReplicationOutput, Slot)>,
     requests: Vec<Request>,
     /// Records that failed and are tried again from the time given.
     failed_records: Vec<(Micros, SegmentId, ReplicationEpoch, bool)>,
     scrub: Scrub,
-    copies: Copies,
+    copies: CopyHashes,
     waited: Waited,
     /// The client leases that have ended, as far as they were heard of.
     clients: EndedRound,
@@ -150,7 +150,7 @@ impl Master {
             first_segment: SegmentId(1),
         })?;
         let lease_us = u64::from(settings.lease_us);
-        let replication = Replication::new(Config {
+        let replication = Replication::new(ReplicationConfig {
             me: config.me,
             replicas,
             slow_backup_us: lease_us * SUSPECT_EIGHTHS / RENEWALS_PER_LEASE,
@@ -161,7 +161,7 @@ impl Master {
             backup_wait_us: u64::from(settings.backup_wait_us),
             seed: config.seed,
         });
-        let control = Control {
+        let control = ControlPlane {
             replication,
             ballot: Ballot::default(),
             list: ServerList::default(),
@@ -171,12 +171,12 @@ impl Master {
             requests: Vec::new(),
             failed_records: Vec::new(),
             scrub: Scrub::default(),
-            copies: Copies::default(),
+            copies: CopyHashes::default(),
             waited: Waited::default(),
             clients: EndedRound::default(),
         };
         Ok(Self {
-            recoveries: Mutex::new(Recoveries::new(config.cluster)),
+            recoveries: Mutex::new(RecoveryMaster::new(config.cluster)),
             config,
             store,
             control: Mutex::new(control),
@@ -242,7 +242,7 @@ impl Master {
             control.replication.pump(now, &mut slots, &mut collect)
         };
         for (output, slot) in outputs.iter_mut() {
-            if let Output::Replicate { message, .. } = output
+            if let ReplicationOutput::Replicate { message, .. } = output
                 && let Some(found) = slots.slot(message.segment)
             {
                 *slot = found;
@@ -264,7 +264,7 @@ impl Master {
         self.publish(now, until);
         for (output, slot) in outputs.drain(..) {
             match output {
-                Output::Replicate { to, message } => {
+                ReplicationOutput::Replicate { to, message } => {
                     let range = message.offset as usize..message.length as usize;
                     let bytes = self
                         .store
@@ -277,9 +277,9 @@ impl Master {
                     }
                     sink.replicate(to, &message);
                 }
-                Output::Free { to, segments } => sink.free(to, segments),
-                Output::Keep { to, segments } => sink.keep(to, segments),
-                Output::RecordEpoch {
+                ReplicationOutput::Free { to, segments } => sink.free(to, segments),
+                ReplicationOutput::Keep { to, segments } => sink.keep(to, segments),
+                ReplicationOutput::RecordEpoch {
                     segment,
                     epoch,
                     backups,
@@ -304,7 +304,7 @@ impl Master {
         self.lease.publish(now, until, patience);
     }
 
-    fn set_gate(&self, now: Micros, control: &mut Control) {
+    fn set_gate(&self, now: Micros, control: &mut ControlPlane) {
         let unvouched = self.config.settings.replicas == 0 && now >= control.granted;
         let gate = if self.is_fenced() || unvouched {
             Gate::NotReady
@@ -359,7 +359,7 @@ impl Master {
     }
 
     /// The recoveries on this master: to be driven, and to be asked.
-    pub fn recoveries(&self) -> MutexGuard<'_, Recoveries> {
+    pub fn recoveries(&self) -> MutexGuard<'_, RecoveryMaster> {
         self.recoveries.lock()
     }
 

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command, Order, OrderReply, Recovery};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 
-use super::{Control, Master, listed};
+use super::{ControlPlane, Master, listed};
 use crate::store::{Gate, NotTaken};
 
 impl Master {
@@ -19,19 +19,19 @@ impl Master {
         }
         control.ballot = control.ballot.max(order.ballot);
         match order.command {
-            Command::Probe => OrderReply::Done,
-            Command::UpdateServers(list) => {
+            OrderCommand::Probe => OrderReply::Done,
+            OrderCommand::UpdateServers(list) => {
                 self.take_list(&mut control, list);
                 OrderReply::Done
             }
-            Command::TakeTablets(grants) => {
+            OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
-            Command::TakeRecovered(recovered) => {
+            OrderCommand::TakeRecovered(recovered) => {
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
-            Command::Recover(order) => self.recover(&control, order),
-            Command::DropTables(tables) => {
+            OrderCommand::Recover(order) => self.recover(&control, order),
+            OrderCommand::DropTables(tables) => {
                 // Nothing was served of them if the order came before.
                 let _ = self.store.drop_tables(&tables);
                 OrderReply::Done
@@ -39,7 +39,7 @@ impl Master {
         }
     }
 
-    fn recover(&self, control: &Control, order: Recovery) -> OrderReply {
+    fn recover(&self, control: &ControlPlane, order: RecoveryOrder) -> OrderReply {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
         }
@@ -52,7 +52,7 @@ impl Master {
     /// Takes all together. Where one can't be taken each is on its own, so that it holds up no other.
     fn take_tablets<T>(
         &self,
-        control: &Control,
+        control: &ControlPlane,
         given: &[T],
         take: impl Fn(&[T]) -> Result<Vec<LogPosition>, NotTaken>,
     ) -> OrderReply {
@@ -75,7 +75,7 @@ impl Master {
     }
 
     /// Takes in a server list, unless one as new was.
-    pub(super) fn take_list(&self, control: &mut Control, list: ServerList) {
+    pub(super) fn take_list(&self, control: &mut ControlPlane, list: ServerList) {
         if list.version <= control.list.version {
             return;
         }
@@ -83,7 +83,7 @@ impl Master {
             self.store.set_access(list.access.clone());
         }
         let before = std::mem::replace(&mut control.list, list);
-        let Control {
+        let ControlPlane {
             replication, list, ..
         } = control;
         // One that is not listed any more was crashed when it was forgotten.

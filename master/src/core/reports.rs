@@ -6,7 +6,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Heartbeat, MasterStats, Refused, Request, Response};
 use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
 
-use super::{Control, Master};
+use super::{ControlPlane, Master};
 
 /// How long after a coordinator could not be asked it is asked again.
 const RETRY_REQUEST: Duration = Duration::from_millis(20);
@@ -110,7 +110,7 @@ impl Master {
         self.stats_with(&self.control.lock())
     }
 
-    fn stats_with(&self, control: &Control) -> MasterStats {
+    fn stats_with(&self, control: &ControlPlane) -> MasterStats {
         let under_replicated =
             u32::try_from(control.replication.under_replicated()).unwrap_or(u32::MAX);
         let mut stats = self.store.stats();

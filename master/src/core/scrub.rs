@@ -17,7 +17,7 @@ use ramkeep_wire::coordinator::DamagedReplica;
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_REPLICATE_BYTES};
 use ramkeep_wire::{Certificate, SegmentId, ServerId};
 
-use super::{Control, Master};
+use super::{ControlPlane, Master};
 
 /// Bytes read back at a time: with its header the answer fits the buffers of connections.
 pub const CHUNK: u32 = 248 << 10;
@@ -38,7 +38,7 @@ pub struct ScrubAsk {
 pub(super) struct Scrub {
     /// The last replica whose reading was begun.
     done: (ServerId, SegmentId),
-    reading: Option<Reading>,
+    reading: Option<ScrubRead>,
     /// The last reading was for a segment that is not right in memory.
     mends: bool,
     /// The last one that was read for that.
@@ -48,7 +48,7 @@ pub(super) struct Scrub {
 
 /// A replica that is being read.
 #[derive(Debug)]
-struct Reading {
+struct ScrubRead {
     from: ServerId,
     claim: Claim,
     certificate: Certificate,
@@ -61,7 +61,7 @@ struct Reading {
 
 /// What an answer means for a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum ScrubVerdict {
     /// More is to be read.
     GoOn,
     /// It is whole.
@@ -108,8 +108,8 @@ impl Master {
     }
 
     /// The replica after the last one, backup by backup; or one of a segment that is not right in memory.
-    fn next_reading(&self, control: &mut Control) -> Option<Reading> {
-        let Control {
+    fn next_reading(&self, control: &mut ControlPlane) -> Option<ScrubRead> {
+        let ControlPlane {
             replication, scrub, ..
         } = control;
         scrub.mends = !scrub.mends;
@@ -135,7 +135,7 @@ impl Master {
             info.kind,
             info.length,
         );
-        Some(Reading {
+        Some(ScrubRead {
             from,
             claim,
             certificate: info.sealed?,
@@ -153,12 +153,12 @@ impl Master {
             return false;
         };
         let verdict = reading.judge(answer);
-        let is_damaged = verdict == Verdict::Misfit && reading.again;
+        let is_damaged = verdict == ScrubVerdict::Misfit && reading.again;
         if is_damaged && !self.is_right_in_memory(&reading) {
             self.store.set_rotten(reading.claim.segment);
             return false;
         }
-        if let Some(copy) = reading.copy.take_if(|_| verdict == Verdict::Right) {
+        if let Some(copy) = reading.copy.take_if(|_| verdict == ScrubVerdict::Right) {
             self.store.mend(reading.claim.segment, copy);
             return false;
         }
@@ -168,17 +168,17 @@ impl Master {
             return false;
         }
         match verdict {
-            Verdict::GoOn => control.scrub.reading = Some(reading),
-            Verdict::Right | Verdict::Unknown => {}
+            ScrubVerdict::GoOn => control.scrub.reading = Some(reading),
+            ScrubVerdict::Right | ScrubVerdict::Unknown => {}
             // The others on it are read another time.
-            Verdict::Silent => control.scrub.done = (backup, SegmentId(u64::MAX)),
-            Verdict::Misfit if !reading.again => {
+            ScrubVerdict::Silent => control.scrub.done = (backup, SegmentId(u64::MAX)),
+            ScrubVerdict::Misfit if !reading.again => {
                 reading.certifier = Certifier::new(&self.config.key);
                 reading.copy = reading.copy.map(|_| Vec::new());
                 reading.again = true;
                 control.scrub.reading = Some(reading);
             }
-            Verdict::Misfit => {
+            ScrubVerdict::Misfit => {
                 tracing::warn!(%backup, %segment, "a replica is damaged: it is replaced");
                 control.replication.replica_damaged(segment, backup);
                 control.scrub.note(DamagedReplica {
@@ -193,7 +193,7 @@ impl Master {
     }
 
     /// Whether the log's own bytes are what the segment's certificate proves.
-    fn is_right_in_memory(&self, reading: &Reading) -> bool {
+    fn is_right_in_memory(&self, reading: &ScrubRead) -> bool {
         let (guard, slot) = {
             let mut writer = self.store.writer();
             let info = writer.log_mut().info(reading.claim.segment);
@@ -213,7 +213,7 @@ impl Scrub {
     }
 }
 
-impl Reading {
+impl ScrubRead {
     /// Whether these are the segment's bytes.
     fn proves(&self, key: &CertificateKey, bytes: &[u8]) -> bool {
         let mut certifier = Certifier::new(key);
@@ -226,28 +226,28 @@ impl Reading {
         (self.claim.length - self.certifier.length()).min(CHUNK)
     }
 
-    fn judge(&mut self, answer: Option<&(BackupResponse, &[u8])>) -> Verdict {
+    fn judge(&mut self, answer: Option<&(BackupResponse, &[u8])>) -> ScrubVerdict {
         let (replica, bytes) = match answer {
-            None => return Verdict::Silent,
+            None => return ScrubVerdict::Silent,
             Some((BackupResponse::Bytes { replica, .. }, bytes)) => (replica, bytes),
             // It said that it had it.
-            Some((BackupResponse::Unknown, _)) => return Verdict::Misfit,
-            _ => return Verdict::Unknown,
+            Some((BackupResponse::Unknown, _)) => return ScrubVerdict::Misfit,
+            _ => return ScrubVerdict::Unknown,
         };
         if !self.fits(replica) || bytes.len() != self.wanted() as usize {
-            return Verdict::Misfit;
+            return ScrubVerdict::Misfit;
         }
         self.certifier.update(bytes);
         if let Some(copy) = &mut self.copy {
             copy.extend_from_slice(bytes);
         }
         if self.certifier.length() < self.claim.length {
-            return Verdict::GoOn;
+            return ScrubVerdict::GoOn;
         }
         if self.certifier.certify(&self.claim) == self.certificate {
-            Verdict::Right
+            ScrubVerdict::Right
         } else {
-            Verdict::Misfit
+            ScrubVerdict::Misfit
         }
     }
 
@@ -276,7 +276,7 @@ mod tests {
         );
         let mut certifier = Certifier::new(&key);
         certifier.update(b"like");
-        let reading = Reading {
+        let reading = ScrubRead {
             from: ServerId(2),
             certificate: certifier.certify(&claim),
             claim,

@@ -36,13 +36,13 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
-use ramkeep_memory::{AtomicArray, Line, WORDS_PER_LINE};
+use ramkeep_memory::{AtomicArray, CacheLine, WORDS_PER_LINE};
 use ramkeep_wire::{KeyHash, Spot};
 
 use overflow::{Overflow, OverflowBuckets};
-use place::{Growth, MAX_LEVEL, Place};
+use place::{BucketId, Growth, MAX_LEVEL};
 pub use reference::{OFFSET_BITS, REFERENCE_BITS, Reference, SLOT_BITS};
-use sync::{AtomicWord, Figure, Ordering, pause};
+use sync::{AtomicWord, Ordering, Statistic, pause};
 pub use writer::{EntryHashes, IndexFull, IndexWriter};
 
 /// Bytes that an index grows by, at most, when so many entries come.
@@ -80,10 +80,10 @@ pub struct Index {
     levels: [OnceLock<AtomicArray>; MAX_LEVEL as usize + 1],
     overflow: OverflowBuckets,
     max_level: u32,
-    entries: Figure,
-    overflow_in_use: Figure,
+    entries: Statistic,
+    overflow_in_use: Statistic,
     /// Overflow buckets that were ever used.
-    overflow_touched: Figure,
+    overflow_touched: Statistic,
 }
 
 impl Index {
@@ -108,9 +108,9 @@ impl Index {
             levels,
             overflow: OverflowBuckets::new(max_buckets)?,
             max_level: max_buckets.next_power_of_two().ilog2(),
-            entries: Figure::new(0),
-            overflow_in_use: Figure::new(0),
-            overflow_touched: Figure::new(0),
+            entries: Statistic::new(0),
+            overflow_in_use: Statistic::new(0),
+            overflow_touched: Statistic::new(0),
         });
         Ok((Arc::clone(&index), IndexWriter::new(index)))
     }
@@ -295,7 +295,7 @@ impl Index {
 
 /// A bucket and its overflow buckets, as they were when a walk began.
 struct Chain<'a> {
-    place: Place,
-    first: &'a Line,
+    place: BucketId,
+    first: &'a CacheLine,
     meta: u64,
 }

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use ramkeep_memory::{AtomicArray, Line};
+use ramkeep_memory::{AtomicArray, CacheLine};
 
 /// The number of an overflow bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl OverflowBuckets {
     }
 
     #[inline]
-    pub(super) fn line(&self, bucket: Overflow) -> &Line {
+    pub(super) fn line(&self, bucket: Overflow) -> &CacheLine {
         self.0.line(bucket.0 as usize)
     }
 

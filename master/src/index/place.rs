@@ -33,7 +33,7 @@ pub(super) struct Growth {
 
 /// A bucket: its number at a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct BucketId {
     pub(super) level: u32,
     pub(super) bucket: u64,
 }
@@ -88,22 +88,22 @@ impl Growth {
 
     /// The bucket of `hash`.
     #[inline]
-    pub(super) fn place(self, hash: KeyHash) -> Place {
+    pub(super) fn place(self, hash: KeyHash) -> BucketId {
         self.place_at(hash.spot())
     }
 
     /// The bucket of a spot.
     #[inline]
-    pub(super) fn place_at(self, spot: Spot) -> Place {
+    pub(super) fn place_at(self, spot: Spot) -> BucketId {
         let bucket = top_bits(spot, self.level);
         if bucket < self.split {
             let level = self.level + 1;
-            Place {
+            BucketId {
                 level,
                 bucket: top_bits(spot, level),
             }
         } else {
-            Place {
+            BucketId {
                 level: self.level,
                 bucket,
             }
@@ -111,7 +111,7 @@ impl Growth {
     }
 }
 
-impl Place {
+impl BucketId {
     /// The first and the last spot that belong here.
     pub(super) fn spots(self) -> (Spot, Spot) {
         let below = u64::MAX.checked_shr(self.level).unwrap_or(0);

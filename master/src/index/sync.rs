@@ -4,7 +4,7 @@ pub(super) use ramkeep_memory::AtomicWord;
 pub(super) use std::sync::atomic::Ordering;
 
 /// Figures for people to read. They order nothing, so loom need not know them.
-pub(super) type Figure = std::sync::atomic::AtomicU64;
+pub(super) type Statistic = std::sync::atomic::AtomicU64;
 
 /// Lets the writer go on before a reader tries again.
 #[inline]

@@ -9,11 +9,11 @@
 
 use std::sync::Arc;
 
-use ramkeep_memory::Line;
+use ramkeep_memory::CacheLine;
 use ramkeep_wire::KeyHash;
 
 use super::overflow::{FreeOverflow, Overflow};
-use super::place::{Growth, Place};
+use super::place::{BucketId, Growth};
 use super::reference::{REFERENCE_BITS, Reference};
 use super::sync::{AtomicWord, Ordering};
 use super::{BUCKET_BYTES, ENTRIES, FIRST_LEVEL, Index, META};
@@ -82,16 +82,16 @@ pub struct IndexWriter {
     /// What keeps the index from growing: its memory rots.
     rotten: Option<Reference>,
     /// Kept to save allocations: what a split has in its hands.
-    scratch: Scratch,
+    scratch: ChainScratch,
 }
 
 #[derive(Debug, Default)]
-struct Scratch {
+struct ChainScratch {
     words: Vec<u64>,
     overflow: Vec<Overflow>,
 }
 
-impl Scratch {
+impl ChainScratch {
     fn clear(&mut self) {
         self.words.clear();
         self.overflow.clear();
@@ -99,8 +99,8 @@ impl Scratch {
 }
 
 /// A word in a chain, with what leads to it.
-struct Found<'a> {
-    first: &'a Line,
+struct ChainPosition<'a> {
+    first: &'a CacheLine,
     word: &'a AtomicWord,
 }
 
@@ -117,7 +117,7 @@ impl IndexWriter {
             released: 0,
             touched: 0,
             rotten: None,
-            scratch: Scratch::default(),
+            scratch: ChainScratch::default(),
         }
     }
 
@@ -161,7 +161,7 @@ impl IndexWriter {
     }
 
     #[cold]
-    fn is_chosen(&self, place: Place, hash: KeyHash) -> bool {
+    fn is_chosen(&self, place: BucketId, hash: KeyHash) -> bool {
         let buckets = self.chain(place).count() as u64;
         let is_alike =
             |word: &&AtomicWord| word.load(Ordering::Relaxed) >> REFERENCE_BITS == place.tag(hash);
@@ -172,8 +172,8 @@ impl IndexWriter {
     }
 
     /// The buckets of a chain.
-    fn chain(&self, place: Place) -> impl Iterator<Item = &Line> {
-        let next = |line: &&Line| linked(line).map(|next| self.index.overflow.line(next));
+    fn chain(&self, place: BucketId) -> impl Iterator<Item = &CacheLine> {
+        let next = |line: &&CacheLine| linked(line).map(|next| self.index.overflow.line(next));
         std::iter::successors(Some(self.first_line(place)), next)
     }
 
@@ -256,25 +256,30 @@ impl IndexWriter {
             .store(self.free.touched(), Ordering::Relaxed);
     }
 
-    fn first_line(&self, place: Place) -> &Line {
+    fn first_line(&self, place: BucketId) -> &CacheLine {
         self.index.level(place.level).line(place.bucket as usize)
     }
 
-    fn find(&self, place: Place, hash: KeyHash, reference: Reference) -> Option<Found<'_>> {
+    fn find(
+        &self,
+        place: BucketId,
+        hash: KeyHash,
+        reference: Reference,
+    ) -> Option<ChainPosition<'_>> {
         let sought = place.tag(hash) << REFERENCE_BITS | reference.bits();
         let first = self.first_line(place);
         let mut line = first;
         loop {
             let is_sought = |word: &&AtomicWord| word.load(Ordering::Relaxed) == sought;
             if let Some(word) = line[..ENTRIES].iter().find(is_sought) {
-                return Some(Found { first, word });
+                return Some(ChainPosition { first, word });
             }
             line = self.index.overflow.line(linked(line)?);
         }
     }
 
     /// The last bucket of a chain, if it is an overflow bucket, and the bucket before it.
-    fn last_two<'a>(&'a self, first: &'a Line) -> (&'a Line, Option<Overflow>) {
+    fn last_two<'a>(&'a self, first: &'a CacheLine) -> (&'a CacheLine, Option<Overflow>) {
         let (mut before, mut last) = (first, linked(first));
         while let Some(overflow) = last {
             let line = self.index.overflow.line(overflow);
@@ -285,7 +290,7 @@ impl IndexWriter {
     }
 
     /// Puts a word into the first gap of a chain, adding an overflow bucket if there is none.
-    fn add(&mut self, place: Place, word: u64) -> Result<(), IndexFull> {
+    fn add(&mut self, place: BucketId, word: u64) -> Result<(), IndexFull> {
         let index = Arc::clone(&self.index);
         let mut line = index.level(place.level).line(place.bucket as usize);
         while let Some(overflow) = linked(line) {
@@ -319,7 +324,7 @@ impl IndexWriter {
     /// Replaces the two buckets that were split last by the one that they came from. False if that can't be done now.
     pub(super) fn merge_last(&mut self, hashes: &impl EntryHashes) -> bool {
         let growth = self.growth.before();
-        let place = Place {
+        let place = BucketId {
             level: growth.level,
             bucket: growth.split,
         };
@@ -341,7 +346,7 @@ impl IndexWriter {
     }
 
     /// Readers see other buckets from now on. Those from before are free.
-    fn take_over(&mut self, growth: Growth, scratch: &mut Scratch) {
+    fn take_over(&mut self, growth: Growth, scratch: &mut ChainScratch) {
         self.growth = growth;
         let state = &self.index.growth;
         state.store(growth.word(), Ordering::Release);
@@ -353,7 +358,7 @@ impl IndexWriter {
     /// Replaces the next bucket in line by two of the next level. False if the index cannot grow.
     pub(super) fn split_next(&mut self, hashes: &impl EntryHashes) -> bool {
         let growth = self.growth;
-        let place = Place {
+        let place = BucketId {
             level: growth.level,
             bucket: growth.split,
         };
@@ -375,7 +380,7 @@ impl IndexWriter {
     }
 
     /// Adds the words of a chain, and its overflow buckets.
-    fn gather(&self, place: Place, scratch: &mut Scratch) {
+    fn gather(&self, place: BucketId, scratch: &mut ChainScratch) {
         let mut line = self.first_line(place);
         loop {
             let words = line[..ENTRIES]
@@ -390,7 +395,12 @@ impl IndexWriter {
 
     /// Writes the words of `place` to the two buckets that replace it, not yet seen by readers. False if it is not
     /// known where they belong, for the memory of an entry rots: the chain stays until that is mended.
-    fn distribute(&mut self, place: Place, words: &mut [u64], hashes: &impl EntryHashes) -> bool {
+    fn distribute(
+        &mut self,
+        place: BucketId,
+        words: &mut [u64],
+        hashes: &impl EntryHashes,
+    ) -> bool {
         // Partitioned in place: the first bucket's words, then the second's.
         let mut firsts = 0;
         for at in 0..words.len() {
@@ -412,7 +422,7 @@ impl IndexWriter {
     }
 
     /// Makes words what they are in `place`. False if the log does not say of all that they belong there.
-    fn retag(&mut self, place: Place, words: &mut [u64], hashes: &impl EntryHashes) -> bool {
+    fn retag(&mut self, place: BucketId, words: &mut [u64], hashes: &impl EntryHashes) -> bool {
         let references = words.iter().copied().filter_map(Reference::of_word);
         references.for_each(|reference| hashes.prefetch(reference));
         for word in words {
@@ -426,7 +436,7 @@ impl IndexWriter {
     }
 
     /// Writes a bucket that readers do not know yet, with as many overflow buckets as it takes.
-    fn write_chain(&mut self, place: Place, words: &[u64]) {
+    fn write_chain(&mut self, place: BucketId, words: &[u64]) {
         let mut chunks = words.chunks(ENTRIES);
         let first = chunks.next().unwrap_or(&[]);
         let mut next = None;
@@ -477,24 +487,24 @@ impl IndexWriter {
 }
 
 /// The overflow bucket that follows a bucket. The writer's own stores need no ordering to it.
-fn linked(line: &Line) -> Option<Overflow> {
+fn linked(line: &CacheLine) -> Option<Overflow> {
     Overflow::linked(line[META].load(Ordering::Relaxed))
 }
 
 /// Changes the link of a bucket, and leaves its version.
-fn set_link(line: &Line, next: Option<Overflow>) {
+fn set_link(line: &CacheLine, next: Option<Overflow>) {
     let version = line[META].load(Ordering::Relaxed) & !LINK_MASK;
     line[META].store(version | Overflow::link(next), Ordering::Release);
 }
 
-fn is_empty(line: &Line) -> bool {
+fn is_empty(line: &CacheLine) -> bool {
     line[..ENTRIES]
         .iter()
         .all(|word| word.load(Ordering::Relaxed) == 0)
 }
 
 /// Sets every word of a bucket: `words`, then empty ones, then version and link.
-fn fill(line: &Line, words: &[u64], meta: u64) {
+fn fill(line: &CacheLine, words: &[u64], meta: u64) {
     for (at, word) in line[..ENTRIES].iter().enumerate() {
         word.store(words.get(at).copied().unwrap_or(0), Ordering::Release);
     }
@@ -502,7 +512,7 @@ fn fill(line: &Line, words: &[u64], meta: u64) {
 }
 
 /// The word as it is in `place`; none if the log has no entry of that place there.
-fn retag(place: Place, word: u64, hashes: &impl EntryHashes) -> Option<u64> {
+fn retag(place: BucketId, word: u64, hashes: &impl EntryHashes) -> Option<u64> {
     let reference = Reference::of_word(word)?;
     let (first, last) = place.spots();
     let hash = hashes.hash_of(reference)?;

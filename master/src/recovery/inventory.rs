@@ -25,7 +25,7 @@ pub(super) const MAX_ASKS_PER_BACKUP: usize = 3;
 
 /// A backup as this recovery knows it.
 #[derive(Debug, Default)]
-pub(super) struct Backup {
+pub(super) struct SourceBackup {
     /// The last segment of the inventory so far.
     pub(super) after: Option<SegmentId>,
     pub(super) complete: bool,
@@ -42,7 +42,7 @@ pub(super) struct Backup {
     replicas: usize,
 }
 
-impl Backup {
+impl SourceBackup {
     pub(super) fn may_ask(&self, now: Micros) -> bool {
         !self.lost && self.retry_at <= now && self.in_flight < MAX_ASKS_PER_BACKUP
     }
@@ -75,7 +75,7 @@ impl Backup {
 /// The living backups, and what they hold.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
-    pub(super) backups: BTreeMap<ServerId, Backup>,
+    pub(super) backups: BTreeMap<ServerId, SourceBackup>,
     holders: BTreeMap<SegmentId, Vec<(ServerId, ReplicaInfo)>>,
     /// Copies that turned out not to be what they should be.
     aside: BTreeSet<(ServerId, SegmentId)>,
@@ -105,9 +105,9 @@ impl Inventory {
             .map(|entry| entry.server)
             .filter(is_there);
         for server in living {
-            self.backups.entry(server).or_insert(Backup {
+            self.backups.entry(server).or_insert(SourceBackup {
                 is_new: self.has_list,
-                ..Backup::default()
+                ..SourceBackup::default()
             });
         }
         self.has_list = true;

@@ -33,15 +33,15 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_TRIES_HELD};
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{OrderReply, Recovery, TabletGrant};
+use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
     ClusterId, EndedClients, EndedRound, HeldTry, LogPosition, Micros, ServerId, TryId,
 };
 
 use crate::store::{Finished, ReplayId, Store};
-pub use gather::{AskId, Job};
-use gather::{Failure, Gather};
-pub use replayer::{Driven, Outcome, Replayer};
+pub use gather::{AskId, ReplayJob};
+use gather::{Gather, GatherFailure};
+pub use replayer::{Driven, Replayer, ReplayerOutcome};
 
 /// Recoveries that one master works on at a time.
 pub const MAX_RECOVERIES: usize = 8;
@@ -52,9 +52,9 @@ const _: () = assert!(MAX_RECOVERIES < MAX_TRIES_HELD);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecoveryId(u64);
 
-/// A request to a backup. It is answered by [`Recoveries::handle_answer`], in any case.
+/// A request to a backup. It is answered by [`RecoveryMaster::handle_answer`], in any case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct FetchRequest {
     /// Whom.
     pub to: ServerId,
     /// Repeated in the answer.
@@ -65,9 +65,9 @@ pub struct Ask {
 
 /// What a replayer does next.
 #[derive(Debug)]
-enum Next {
+enum ReplayerTask {
     /// This.
-    Job(Job),
+    Job(ReplayJob),
     /// Nothing yet.
     Nothing,
     /// The recovery was given up: it is to be abandoned.
@@ -75,29 +75,29 @@ enum Next {
 }
 
 #[derive(Debug)]
-enum Progress {
+enum TryState {
     /// Under way.
     Running,
     /// All is in the log.
     Finished(Finished),
     /// It can't be done, and nothing of it is left here but dead entries of the log.
-    Failed(Failure),
+    Failed(GatherFailure),
 }
 
 #[derive(Debug)]
 struct Active {
     id: RecoveryId,
-    order: Recovery,
+    order: RecoveryOrder,
     gather: Gather,
     replay: Option<ReplayId>,
-    progress: Progress,
+    progress: TryState,
     /// The leases that have ended, as far as the orders told; none once they told all.
     untold: Option<EndedRound>,
 }
 
 /// All recoveries of one master.
 #[derive(Debug)]
-pub struct Recoveries {
+pub struct RecoveryMaster {
     cluster: ClusterId,
     last: u64,
     active: Vec<Active>,
@@ -105,7 +105,7 @@ pub struct Recoveries {
     bad: BTreeSet<DamagedReplica>,
 }
 
-impl Recoveries {
+impl RecoveryMaster {
     /// None yet.
     #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
@@ -122,7 +122,7 @@ impl Recoveries {
     pub fn handle_order(
         &mut self,
         store: &Store,
-        order: Recovery,
+        order: RecoveryOrder,
         list: &ServerList,
     ) -> OrderReply {
         self.forget_served(store);
@@ -146,7 +146,7 @@ impl Recoveries {
     }
 
     /// Whether a try that is not known here may begin. Nothing has changed if not.
-    fn check_room_for(&mut self, order: &Recovery, list: &ServerList) -> Result<(), String> {
+    fn check_room_for(&mut self, order: &RecoveryOrder, list: &ServerList) -> Result<(), String> {
         let same = |active: &&Active| overlaps(&active.order, order);
         let newest = self.active.iter().filter(same).map(|a| a.order.attempt);
         if newest.max().is_some_and(|newest| newest > order.attempt) {
@@ -161,7 +161,7 @@ impl Recoveries {
         }
         if self.active.len() >= MAX_TRIES_HELD {
             // Should it come to be ordered again, it is one try more, as it would be elsewhere.
-            let failed = |active: &Active| matches!(active.progress, Progress::Failed(_));
+            let failed = |active: &Active| matches!(active.progress, TryState::Failed(_));
             let Some(oldest) = self.active.iter().position(failed) else {
                 return Err(format!("{MAX_TRIES_HELD} tries wait here to be taken"));
             };
@@ -170,7 +170,7 @@ impl Recoveries {
         Ok(())
     }
 
-    fn start(&mut self, order: Recovery, list: &ServerList) -> &Active {
+    fn start(&mut self, order: RecoveryOrder, list: &ServerList) -> &Active {
         self.last += 1;
         let id = RecoveryId(self.last);
         let mut gather = Gather::new(self.cluster, &order);
@@ -183,7 +183,7 @@ impl Recoveries {
             id,
             gather,
             replay: None,
-            progress: Progress::Running,
+            progress: TryState::Running,
             untold: left_of(EndedRound::default(), &order.ended),
             order,
         })
@@ -203,7 +203,7 @@ impl Recoveries {
     pub fn take_list(&mut self, list: &ServerList) {
         // Nobody waits for what is not finished; what is, may have been given out and not taken yet.
         let is_needed = |active: &Active| {
-            matches!(active.progress, Progress::Finished(_)) || !is_over(list, active.order.master)
+            matches!(active.progress, TryState::Finished(_)) || !is_over(list, active.order.master)
         };
         self.active.retain(is_needed);
         for active in &mut self.active {
@@ -212,15 +212,15 @@ impl Recoveries {
     }
 
     /// The next request to send.
-    pub fn poll_ask(&mut self, now: Micros) -> Option<Ask> {
+    pub fn poll_ask(&mut self, now: Micros) -> Option<FetchRequest> {
         for active in self.active.iter_mut().filter(|active| active.is_running()) {
             match active.gather.poll_ask(now) {
                 Ok(Some((to, id, request))) => {
                     let id = (active.id, id);
-                    return Some(Ask { to, id, request });
+                    return Some(FetchRequest { to, id, request });
                 }
                 Ok(None) => {}
-                Err(reason) => active.come_to(Progress::Failed(reason)),
+                Err(reason) => active.come_to(TryState::Failed(reason)),
             }
         }
         None
@@ -245,60 +245,63 @@ impl Recoveries {
     }
 
     /// What the replayer of a recovery is to do next.
-    fn next_job(&mut self, id: RecoveryId) -> Next {
+    fn next_job(&mut self, id: RecoveryId) -> ReplayerTask {
         match self.active.iter_mut().find(|active| active.id == id) {
-            None => Next::Ended,
+            None => ReplayerTask::Ended,
             Some(Active {
-                progress: Progress::Failed(_),
+                progress: TryState::Failed(_),
                 ..
-            }) => Next::Ended,
-            Some(active) => active.gather.next_job().map_or(Next::Nothing, Next::Job),
+            }) => ReplayerTask::Ended,
+            Some(active) => active
+                .gather
+                .next_job()
+                .map_or(ReplayerTask::Nothing, ReplayerTask::Job),
         }
     }
 
     /// What came of a replayer's work.
-    pub fn handle_outcome(&mut self, id: RecoveryId, outcome: Outcome) {
+    pub fn handle_outcome(&mut self, id: RecoveryId, outcome: ReplayerOutcome) {
         let Some(active) = self.active.iter_mut().find(|active| active.id == id) else {
             return;
         };
         let result = match outcome {
-            Outcome::Begun(replay) => {
+            ReplayerOutcome::Begun(replay) => {
                 active.replay = Some(replay);
                 Ok(())
             }
-            Outcome::Digest { items, admitted } => {
+            ReplayerOutcome::Digest { items, admitted } => {
                 tracing::info!(segments = items.len(), admitted, "the end is proved");
                 active.gather.handle_digest(items, admitted)
             }
-            Outcome::Admitted => {
+            ReplayerOutcome::Admitted => {
                 active.gather.handle_admitted();
                 Ok(())
             }
-            Outcome::NoRoom { needs, room } => {
-                active.come_to(Progress::Failed(Failure::no_room(needs, room)));
+            ReplayerOutcome::NoRoom { needs, room } => {
+                active.come_to(TryState::Failed(GatherFailure::no_room(needs, room)));
                 Ok(())
             }
-            Outcome::Proved { segment, memory } => {
+            ReplayerOutcome::Proved { segment, memory } => {
                 active.gather.handle_proved(segment, memory);
                 Ok(())
             }
-            Outcome::Replayed { segment, memory } => {
+            ReplayerOutcome::Replayed { segment, memory } => {
                 active.gather.handle_replayed(segment, memory);
                 Ok(())
             }
-            Outcome::Bad { segment, from } => {
+            ReplayerOutcome::Bad { segment, from } => {
                 active.gather.handle_bad(segment, from);
                 Ok(())
             }
-            Outcome::Finished(finished) => {
-                active.come_to(Progress::Finished(finished));
+            ReplayerOutcome::Finished(finished) => {
+                active.come_to(TryState::Finished(finished));
                 Ok(())
             }
-            Outcome::Failed(reason) => Err(reason),
+            ReplayerOutcome::Failed(reason) => Err(reason),
         };
         note_bad(&mut self.bad, &mut active.gather);
         if let Err(reason) = result {
-            active.come_to(Progress::Failed(reason.into()));
+            active.come_to(TryState::Failed(reason.into()));
         }
     }
 
@@ -339,7 +342,7 @@ impl Recoveries {
 
 impl Active {
     /// It is over with: what it worked with goes.
-    fn come_to(&mut self, progress: Progress) {
+    fn come_to(&mut self, progress: TryState) {
         self.progress = progress;
         self.gather.rest();
     }
@@ -348,19 +351,19 @@ impl Active {
         HeldTry {
             id: self.order.id(),
             takeover: match &self.progress {
-                Progress::Finished(finished) => Some(finished.takeover),
-                Progress::Running | Progress::Failed(_) => None,
+                TryState::Finished(finished) => Some(finished.takeover),
+                TryState::Running | TryState::Failed(_) => None,
             },
         }
     }
 
     fn is_running(&self) -> bool {
-        matches!(self.progress, Progress::Running)
+        matches!(self.progress, TryState::Running)
     }
 
     /// Whether this is the try that the order names.
-    fn is_of(&self, order: &Recovery) -> bool {
-        let failed = matches!(self.progress, Progress::Failed(_));
+    fn is_of(&self, order: &RecoveryOrder) -> bool {
+        let failed = matches!(self.progress, TryState::Failed(_));
         self.order.id() == order.id()
             && (self.order == *order || !mutants::active(Mutant::RestartOnNews))
             && (!failed || !mutants::active(Mutant::FailedTryBeginsAnew))
@@ -374,13 +377,13 @@ impl Active {
     fn report(&self, durable: LogPosition) -> OrderReply {
         let told = self.untold.is_none() || mutants::active(Mutant::RecoveredBeforeTold);
         match &self.progress {
-            Progress::Finished(finished)
+            TryState::Finished(finished)
                 if (finished.end <= durable && told)
                     || mutants::active(Mutant::RecoveredBeforeDurable) =>
             {
                 OrderReply::Recovered(vec![finished.takeover; self.order.tablets.len()])
             }
-            Progress::Running | Progress::Finished(_) => {
+            TryState::Running | TryState::Finished(_) => {
                 let (segments, of, bytes) = self.gather.progress();
                 OrderReply::Recovering {
                     segments,
@@ -388,7 +391,7 @@ impl Active {
                     bytes,
                 }
             }
-            Progress::Failed(failure) => failure.reply(),
+            TryState::Failed(failure) => failure.reply(),
         }
     }
 }
@@ -420,7 +423,7 @@ fn end(store: &Store, active: &Active) {
 }
 
 /// The answer if the tablets, or some of them, are served here.
-fn served(store: &Store, order: &Recovery) -> Option<OrderReply> {
+fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
     let tablets = store.tablets();
     let taken = |range: &TabletGrant| {
         let owned = tablets.iter().find(|owned| owned.range == *range);
@@ -436,7 +439,7 @@ fn served(store: &Store, order: &Recovery) -> Option<OrderReply> {
         .map(OrderReply::Recovered)
 }
 
-fn overlaps(one: &Recovery, other: &Recovery) -> bool {
+fn overlaps(one: &RecoveryOrder, other: &RecoveryOrder) -> bool {
     let meets = |a: &TabletGrant, b: &TabletGrant| {
         a.table == b.table && a.first <= b.last && b.first <= a.last
     };

@@ -17,19 +17,19 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{LastReport, LostTablet, Recovery};
+use ramkeep_wire::order::{LastReport, LostTablet, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
 
-use super::gather::{Fetched, Job};
-use super::{Next, Recoveries, RecoveryId};
-use crate::store::{Finished, Replay, ReplayError, ReplayId, Step, Store};
+use super::gather::{Fetched, ReplayJob};
+use super::{RecoveryId, RecoveryMaster, ReplayerTask};
+use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
 
 /// Bytes that a replay takes in before it waits until all that it had taken in before them is durable.
 const MAX_AHEAD: usize = 1 << 19;
 
 /// What came of some work.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ReplayerOutcome {
     /// The replay is known to the store.
     Begun(ReplayId),
     /// The end is proved.
@@ -102,11 +102,11 @@ enum Stepped {
     /// It needs a job.
     Idle,
     /// This came of it.
-    Said(Outcome),
+    Said(ReplayerOutcome),
 }
 
 #[derive(Debug)]
-enum Work {
+enum ReplayerState {
     Begin,
     Purge,
     Idle,
@@ -146,11 +146,11 @@ pub struct Replayer {
     /// Bytes taken in since the log stood at `behind`, which must be durable before many more follow.
     ahead: usize,
     behind: LogPosition,
-    work: Work,
+    work: ReplayerState,
 }
 
 impl Replayer {
-    pub(super) fn new(order: &Recovery) -> Self {
+    pub(super) fn new(order: &RecoveryOrder) -> Self {
         Self {
             key: order.key,
             tablets: order.tablets.clone(),
@@ -161,14 +161,14 @@ impl Replayer {
             admitted: false,
             ahead: 0,
             behind: LogPosition::ZERO,
-            work: Work::Begin,
+            work: ReplayerState::Begin,
         }
     }
 
     /// Does a piece of its recovery's work: proves one segment, replays one batch, takes a job, or
     /// tells what came of one. Whoever drives it stops with [`Driven::Finished`] or
     /// [`Driven::Ended`].
-    pub fn drive<R: DerefMut<Target = Recoveries>>(
+    pub fn drive<R: DerefMut<Target = RecoveryMaster>>(
         &mut self,
         id: RecoveryId,
         store: &Store,
@@ -181,12 +181,12 @@ impl Replayer {
             Stepped::Worked => Driven::Worked,
             Stepped::Wait => Driven::WaitsForBackups,
             Stepped::Idle => match recoveries().next_job(id) {
-                Next::Job(job) => {
+                ReplayerTask::Job(job) => {
                     self.give(job);
                     Driven::Worked
                 }
-                Next::Nothing => Driven::WaitsForSegments,
-                Next::Ended => self.abandon(store),
+                ReplayerTask::Nothing => Driven::WaitsForSegments,
+                ReplayerTask::Ended => self.abandon(store),
             },
             Stepped::Said(outcome) => self.tell(id, store, &mut recoveries(), outcome),
         }
@@ -196,12 +196,12 @@ impl Replayer {
         &mut self,
         id: RecoveryId,
         store: &Store,
-        recoveries: &mut Recoveries,
-        outcome: Outcome,
+        recoveries: &mut RecoveryMaster,
+        outcome: ReplayerOutcome,
     ) -> Driven {
         let driven = match &outcome {
-            Outcome::Failed(_) | Outcome::NoRoom { .. } => self.abandon(store),
-            Outcome::Finished(finished) => Driven::Finished(finished.end),
+            ReplayerOutcome::Failed(_) | ReplayerOutcome::NoRoom { .. } => self.abandon(store),
+            ReplayerOutcome::Finished(finished) => Driven::Finished(finished.end),
             _ => Driven::Told,
         };
         recoveries.handle_outcome(id, outcome);
@@ -209,24 +209,24 @@ impl Replayer {
     }
 
     /// Hands over the next job; the last one must be done.
-    fn give(&mut self, job: Job) {
-        assert!(matches!(self.work, Work::Idle), "a job at a time");
+    fn give(&mut self, job: ReplayJob) {
+        assert!(matches!(self.work, ReplayerState::Idle), "a job at a time");
         self.work = match job {
-            Job::End(fetched) => Work::Prove {
+            ReplayJob::End(fetched) => ReplayerState::Prove {
                 fetched,
                 then: Then::TellDigest,
             },
-            Job::Admit => Work::Admit,
-            Job::ReplayEnd => Work::ReplayEnd,
-            Job::Proof(fetched) => Work::Prove {
+            ReplayJob::Admit => ReplayerState::Admit,
+            ReplayJob::ReplayEnd => ReplayerState::ReplayEnd,
+            ReplayJob::Proof(fetched) => ReplayerState::Prove {
                 fetched,
                 then: Then::Measure,
             },
-            Job::Segment(fetched) => Work::Prove {
+            ReplayJob::Segment(fetched) => ReplayerState::Prove {
                 fetched,
                 then: Then::Replay,
             },
-            Job::Finish => Work::Finish,
+            ReplayJob::Finish => ReplayerState::Finish,
         };
     }
 
@@ -234,8 +234,8 @@ impl Replayer {
         match self.try_step(store) {
             Ok(stepped) => stepped,
             Err(ReplayError::NoRoom { needs, room }) => {
-                self.work = Work::Over;
-                Stepped::Said(Outcome::NoRoom { needs, room })
+                self.work = ReplayerState::Over;
+                Stepped::Said(ReplayerOutcome::NoRoom { needs, room })
             }
             Err(error) => self.fail(format!("the replay failed: {error}")),
         }
@@ -249,8 +249,8 @@ impl Replayer {
     }
 
     fn fail(&mut self, reason: String) -> Stepped {
-        self.work = Work::Over;
-        Stepped::Said(Outcome::Failed(reason))
+        self.work = ReplayerState::Over;
+        Stepped::Said(ReplayerOutcome::Failed(reason))
     }
 
     fn is_far_ahead(&mut self, store: &Store) -> bool {
@@ -266,50 +266,54 @@ impl Replayer {
     }
 
     fn try_step(&mut self, store: &Store) -> Result<Stepped, ReplayError> {
-        match std::mem::replace(&mut self.work, Work::Over) {
-            Work::Begin => {
+        match std::mem::replace(&mut self.work, ReplayerState::Over) {
+            ReplayerState::Begin => {
                 let mut replay = store.begin_replay(&self.tablets)?;
                 if self.has_losses {
                     replay.skip_lost_versions();
                 }
                 let id = replay.id();
                 self.replay = Some(replay);
-                self.work = Work::Purge;
-                Ok(Stepped::Said(Outcome::Begun(id)))
+                self.work = ReplayerState::Purge;
+                Ok(Stepped::Said(ReplayerOutcome::Begun(id)))
             }
-            Work::Purge => {
+            ReplayerState::Purge => {
                 let more = self.replay()?.purge(store)?;
-                self.work = if more { Work::Purge } else { Work::Idle };
+                self.work = if more {
+                    ReplayerState::Purge
+                } else {
+                    ReplayerState::Idle
+                };
                 Ok(Stepped::Worked)
             }
-            Work::Idle => {
-                self.work = Work::Idle;
+            ReplayerState::Idle => {
+                self.work = ReplayerState::Idle;
                 Ok(Stepped::Idle)
             }
-            Work::Prove { fetched, then } => self.prove(store, fetched, then),
-            Work::Admit => {
+            ReplayerState::Prove { fetched, then } => self.prove(store, fetched, then),
+            ReplayerState::Admit => {
                 let Some(need) = self.replay()?.admit(store)? else {
-                    self.work = Work::Admit;
+                    self.work = ReplayerState::Admit;
                     return Ok(Stepped::Wait);
                 };
                 tracing::info!(bytes = need.total(), "there is memory for what counts");
                 self.admitted = true;
-                self.work = Work::Idle;
-                Ok(Stepped::Said(Outcome::Admitted))
+                self.work = ReplayerState::Idle;
+                Ok(Stepped::Said(ReplayerOutcome::Admitted))
             }
-            Work::ReplayEnd => {
+            ReplayerState::ReplayEnd => {
                 let proved = self.end.take().ok_or(ReplayError::Ended)?;
                 self.go_on(store, proved, 0)
             }
-            Work::Replay { proved, at } => self.go_on(store, proved, at),
-            Work::Finish => {
+            ReplayerState::Replay { proved, at } => self.go_on(store, proved, at),
+            ReplayerState::Finish => {
                 let Some(finished) = self.replay()?.finish(store)? else {
-                    self.work = Work::Finish;
+                    self.work = ReplayerState::Finish;
                     return Ok(Stepped::Wait);
                 };
-                Ok(Stepped::Said(Outcome::Finished(finished)))
+                Ok(Stepped::Said(ReplayerOutcome::Finished(finished)))
             }
-            Work::Over => Err(ReplayError::Ended),
+            ReplayerState::Over => Err(ReplayError::Ended),
         }
     }
 
@@ -330,18 +334,18 @@ impl Replayer {
             contents,
         } = fetched;
         let segment = claim.segment;
-        self.work = Work::Idle;
+        self.work = ReplayerState::Idle;
         let Ok(proved) = ProvedSegment::prove(claim, certificate, contents, &self.key) else {
-            return Ok(Stepped::Said(Outcome::Bad { segment, from }));
+            return Ok(Stepped::Said(ReplayerOutcome::Bad { segment, from }));
         };
         match then {
             Then::Measure => {
                 self.measure(&proved)?;
                 let memory = proved.into_contents();
-                Ok(Stepped::Said(Outcome::Proved { segment, memory }))
+                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
             }
             Then::Replay => {
-                self.work = Work::Replay { proved, at: 0 };
+                self.work = ReplayerState::Replay { proved, at: 0 };
                 Ok(Stepped::Worked)
             }
             Then::TellDigest => self.tell_digest(store, proved),
@@ -370,7 +374,7 @@ impl Replayer {
         self.measure(&end)?;
         self.end = Some(end);
         let admitted = self.admitted;
-        Ok(Stepped::Said(Outcome::Digest { items, admitted }))
+        Ok(Stepped::Said(ReplayerOutcome::Digest { items, admitted }))
     }
 
     fn go_on(
@@ -380,19 +384,19 @@ impl Replayer {
         at: usize,
     ) -> Result<Stepped, ReplayError> {
         let (at, stepped) = match self.replay()?.step(store, &proved.segment(), at)? {
-            Step::At(next) => {
+            ReplayStep::At(next) => {
                 self.ahead += next - at;
                 (next, Stepped::Worked)
             }
-            Step::Wait(again) => (again, Stepped::Wait),
-            Step::Done => {
-                self.work = Work::Idle;
+            ReplayStep::Wait(again) => (again, Stepped::Wait),
+            ReplayStep::Done => {
+                self.work = ReplayerState::Idle;
                 let segment = proved.segment().claim().segment;
                 let memory = proved.into_contents();
-                return Ok(Stepped::Said(Outcome::Replayed { segment, memory }));
+                return Ok(Stepped::Said(ReplayerOutcome::Replayed { segment, memory }));
             }
         };
-        self.work = Work::Replay { proved, at };
+        self.work = ReplayerState::Replay { proved, at };
         Ok(stepped)
     }
 }

@@ -10,17 +10,17 @@ use std::collections::BTreeSet;
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{Output, Replication};
+use super::{Replication, ReplicationOutput};
 
 /// Damaged replicas.
 #[derive(Debug, Default)]
-pub(super) struct Damaged {
+pub(super) struct DamagedReplicas {
     all: BTreeSet<(ServerId, SegmentId)>,
     /// Of those, the ones whose backup is still to be told to free them.
     due: BTreeSet<(ServerId, SegmentId)>,
 }
 
-impl Damaged {
+impl DamagedReplicas {
     /// Whether a replica of the segment on that backup was damaged.
     pub(super) fn was_on(&self, server: ServerId, id: SegmentId) -> bool {
         self.all.contains(&(server, id))
@@ -60,7 +60,7 @@ impl Replication {
     }
 
     /// Tells backups to free what is damaged.
-    pub(super) fn free_damaged(&mut self, send: &mut impl FnMut(Output)) {
+    pub(super) fn free_damaged(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
         let (segments, backups) = (&self.segments, &self.backups);
         self.damaged.due.retain(|(to, id)| {
             if segments.get(id).is_some_and(|segment| segment.is_on(*to)) {
@@ -68,7 +68,7 @@ impl Replication {
             }
             let connected = backups.is_connected(*to);
             if connected {
-                send(Output::Free {
+                send(ReplicationOutput::Free {
                     to: *to,
                     segments: vec![*id],
                 });

@@ -30,12 +30,12 @@ const STALLED: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Lacking {
     /// Without any closed replica, or survivors that the cleaner waits for.
-    bare: Turns,
-    others: Turns,
+    bare: HealingQueue,
+    others: HealingQueue,
 }
 
 #[derive(Debug, Default)]
-struct Turns {
+struct HealingQueue {
     waiting: BTreeSet<SegmentId>,
     /// The last of them that was looked at.
     looked_at: SegmentId,
@@ -43,7 +43,7 @@ struct Turns {
 
 /// Whether copies may go on.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct HealingPace {
     rests_until: Micros,
 }
 
@@ -71,7 +71,7 @@ impl Lacking {
         self.bare.waiting.iter().chain(&self.others.waiting)
     }
 
-    fn turns(&mut self, bare: bool) -> &mut Turns {
+    fn turns(&mut self, bare: bool) -> &mut HealingQueue {
         match bare {
             true => &mut self.bare,
             false => &mut self.others,
@@ -79,7 +79,7 @@ impl Lacking {
     }
 }
 
-impl Turns {
+impl HealingQueue {
     fn next(&mut self) -> Option<SegmentId> {
         let after = SegmentId(self.looked_at.0 + 1);
         let next = self.waiting.range(after..).next();
@@ -88,7 +88,7 @@ impl Turns {
     }
 }
 
-impl Pace {
+impl HealingPace {
     /// A message of a copy, sent at `sent`, is answered.
     pub(super) fn answered(&mut self, now: Micros, sent: Micros) {
         let rest = (now.since(sent) * REST).min(MAX_REST);

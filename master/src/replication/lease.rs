@@ -33,7 +33,7 @@ const _: () = assert!((1 + SUSPECT_EIGHTHS) * 2 <= RENEWALS_PER_LEASE && RENEWAL
 
 /// What one backup has granted.
 #[derive(Clone, Copy, Debug, Default)]
-struct Grant {
+struct BackupGrant {
     /// When it was last asked.
     asked: Micros,
     /// The lease from it is over then.
@@ -42,7 +42,7 @@ struct Grant {
 
 /// Grants by backup.
 #[derive(Debug, Default)]
-pub(super) struct Leases(BTreeMap<ServerId, Grant>);
+pub(super) struct Leases(BTreeMap<ServerId, BackupGrant>);
 
 impl Leases {
     /// A message goes out that asks for a grant.

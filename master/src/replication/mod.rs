@@ -40,8 +40,8 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
-use damaged::Damaged;
-use healing::{Lacking, Pace};
+use damaged::DamagedReplicas;
+use healing::{HealingPace, Lacking};
 use lease::Leases;
 use orphans::Orphans;
 use placement::Backups;
@@ -108,7 +108,7 @@ pub struct LogSegment {
 
 /// Constants of replication.
 #[derive(Clone, Copy, Debug)]
-pub struct Config {
+pub struct ReplicationConfig {
     /// This master: never its own backup.
     pub me: ServerId,
     /// Copies of each segment on backups.
@@ -132,7 +132,7 @@ pub struct Config {
 
 /// What the shell has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum ReplicationOutput {
     /// Send a replication message; its bytes are `offset..length` of the segment.
     Replicate {
         /// To which backup.
@@ -169,7 +169,7 @@ pub enum Output {
 /// The replication of one master's log.
 #[derive(Debug)]
 pub struct Replication {
-    config: Config,
+    config: ReplicationConfig,
     backups: Backups,
     segments: BTreeMap<SegmentId, Replicated>,
     /// Heads that are not closed on k backups, and closed segments that are being copied: all that
@@ -180,11 +180,11 @@ pub struct Replication {
     /// Backups that are to be told first what the log has.
     greeted: BTreeSet<ServerId>,
     /// How fast they are copied.
-    pace: Pace,
+    pace: HealingPace,
     /// Replicas left behind by changes, to be freed once they are not needed.
     orphans: Orphans,
     /// Replicas that are not what they should be.
-    damaged: Damaged,
+    damaged: DamagedReplicas,
     /// Whose frames a server took over by restarting with their directory, back to the first.
     frames_of: BTreeMap<ServerId, ServerId>,
     /// Acknowledgements on their way that are of replicas given up since: they say nothing of a
@@ -207,7 +207,7 @@ pub struct Replication {
 impl Replication {
     /// For a log that starts empty.
     #[must_use]
-    pub fn new(config: Config) -> Self {
+    pub fn new(config: ReplicationConfig) -> Self {
         Self {
             backups: Backups::new(config.seed),
             config,
@@ -215,9 +215,9 @@ impl Replication {
             active: BTreeSet::new(),
             lacking: Lacking::default(),
             greeted: BTreeSet::new(),
-            pace: Pace::default(),
+            pace: HealingPace::default(),
             orphans: Orphans::default(),
-            damaged: Damaged::default(),
+            damaged: DamagedReplicas::default(),
             frames_of: BTreeMap::new(),
             late_acks: BTreeMap::new(),
             recovering_since: None,
@@ -235,7 +235,7 @@ impl Replication {
         &mut self,
         now: Micros,
         log: &mut impl ReplicatedLog,
-        send: &mut impl FnMut(Output),
+        send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
         if self.config.replicas == 0 {
             return self.pump_without_backups(log);
@@ -285,14 +285,14 @@ impl Replication {
     }
 
     /// Tells who has just been connected which segments there are (invariant 9).
-    fn greet(&mut self, log: &impl ReplicatedLog, send: &mut impl FnMut(Output)) {
+    fn greet(&mut self, log: &impl ReplicatedLog, send: &mut impl FnMut(ReplicationOutput)) {
         for to in std::mem::take(&mut self.greeted) {
             if self.backups.is_connected(to) && !mutants::active(Mutant::FreeOnlyOnce) {
                 let mut segments = log.all();
                 if mutants::active(Mutant::KeepNoNewSurvivors) {
                     segments.retain(|id| !self.segments.get(id).is_some_and(|one| one.young));
                 }
-                send(Output::Keep { to, segments });
+                send(ReplicationOutput::Keep { to, segments });
             }
         }
     }
@@ -318,7 +318,7 @@ impl Replication {
         now: Micros,
         id: SegmentId,
         log: &mut impl ReplicatedLog,
-        send: &mut impl FnMut(Output),
+        send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
         let Some(info) = log.segment(id) else {
             self.forget(id);
@@ -349,7 +349,7 @@ impl Replication {
         id: SegmentId,
         info: &LogSegment,
         log: &mut impl ReplicatedLog,
-        send: &mut impl FnMut(Output),
+        send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
         let replicas = self.config.replicas;
         let Some(segment) = self.segments.get(&id) else {
@@ -367,7 +367,7 @@ impl Replication {
                 segment.recorded(record);
             } else {
                 let backups = segment.backups();
-                send(Output::RecordEpoch {
+                send(ReplicationOutput::RecordEpoch {
                     segment: id,
                     epoch: record,
                     backups,

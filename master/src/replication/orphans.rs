@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{MAX_FREES, Output, Replication};
+use super::{MAX_FREES, Replication, ReplicationOutput};
 
 /// Replicas left behind, by backup.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Orphans {
 
 impl Replication {
     /// Frees what can be freed by now.
-    pub(super) fn free_orphans(&mut self, send: &mut impl FnMut(Output)) {
+    pub(super) fn free_orphans(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
         if !std::mem::take(&mut self.orphans.due) {
             return;
         }
@@ -43,7 +43,7 @@ impl Replication {
                 let due: Vec<SegmentId> = ids.iter().filter(|id| whole(id)).copied().collect();
                 ids.retain(|id| !whole(id));
                 for some in due.chunks(MAX_FREES) {
-                    send(Output::Free {
+                    send(ReplicationOutput::Free {
                         to: *to,
                         segments: some.to_vec(),
                     });

@@ -44,7 +44,7 @@ pub struct Progress {
 
 /// What a replica should be.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct ReplicaGoal {
     /// The segment's bytes.
     pub length: u32,
     /// The replication epoch.
@@ -57,7 +57,7 @@ pub struct Wanted {
 
 /// The next message to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct NextMessage {
     /// See [`ramkeep_wire::replicate::flags`].
     pub flags: u8,
     /// Where its bytes start.
@@ -97,7 +97,7 @@ impl Replica {
 
     /// The next message, if one is needed and may be sent now.
     #[must_use]
-    pub fn next_step(&self, wanted: &Wanted) -> Option<Step> {
+    pub fn next_step(&self, wanted: &ReplicaGoal) -> Option<NextMessage> {
         let sent = &self.sent;
         let up_to_date = sent.opened
             && sent.certified == wanted.length
@@ -124,7 +124,7 @@ impl Replica {
         };
         let whole = length == wanted.length;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-        Some(Step {
+        Some(NextMessage {
             flags: flag(!sent.opened, flags::OPEN)
                 | flag(whole, flags::COMPLETE)
                 | flag(whole && wanted.close, flags::CLOSED)
@@ -135,7 +135,7 @@ impl Replica {
     }
 
     /// Notes that `step` was sent under `epoch`.
-    pub fn sent(&mut self, now: Micros, step: &Step, epoch: ReplicationEpoch) {
+    pub fn sent(&mut self, now: Micros, step: &NextMessage, epoch: ReplicationEpoch) {
         self.waits_from(now);
         let whole = step.flags & flags::COMPLETE != 0;
         self.sent = Progress {
@@ -154,9 +154,9 @@ impl Replica {
     /// The message that renews the lease and changes nothing: what was sent last, without a byte.
     /// None while something is on its way that does as well, or nothing is there to name.
     #[must_use]
-    pub fn renewal(&self) -> Option<Step> {
+    pub fn renewal(&self) -> Option<NextMessage> {
         let idle = self.sent.opened && self.in_flight.is_empty();
-        idle.then_some(Step {
+        idle.then_some(NextMessage {
             flags: flags::LEASE,
             offset: self.sent.length,
             length: self.sent.length,
@@ -199,8 +199,8 @@ mod tests {
 
     const EPOCH: ReplicationEpoch = ReplicationEpoch(1);
 
-    fn wanted(length: u32, close: bool) -> Wanted {
-        Wanted {
+    fn wanted(length: u32, close: bool) -> ReplicaGoal {
+        ReplicaGoal {
             length,
             epoch: EPOCH,
             close,
@@ -254,7 +254,7 @@ mod tests {
         let mut replica = Replica::new(ServerId(1));
         let open = replica.next_step(&wanted(100, false)).expect("opens");
         replica.sent(Micros(0), &open, EPOCH);
-        let next = Wanted {
+        let next = ReplicaGoal {
             epoch: ReplicationEpoch(2),
             ..wanted(100, false)
         };

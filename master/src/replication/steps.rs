@@ -4,9 +4,9 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
 
-use super::replica::{Step, Wanted};
+use super::replica::{NextMessage, ReplicaGoal};
 use super::segment::Replicated;
-use super::{LogSegment, Output, ReplicatedLog, Replication};
+use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
 
 impl Replication {
     pub(super) fn send_steps(
@@ -15,7 +15,7 @@ impl Replication {
         id: SegmentId,
         info: &LogSegment,
         log: &mut impl ReplicatedLog,
-        send: &mut impl FnMut(Output),
+        send: &mut impl FnMut(ReplicationOutput),
     ) {
         let may_close = info.sealed.is_some() && self.may_close(id);
         let paced = self.segments.get(&id).is_some_and(Replicated::is_paced);
@@ -24,7 +24,7 @@ impl Replication {
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
         };
-        let wanted = Wanted {
+        let wanted = ReplicaGoal {
             length: info.length,
             epoch: segment.wanted_epoch(),
             close: may_close,
@@ -57,14 +57,14 @@ impl Replication {
                 if cleans && message.has(flags::OPEN) {
                     message.flags |= flags::CLEANS;
                 }
-                send(Output::Replicate { to, message });
+                send(ReplicationOutput::Replicate { to, message });
                 replica.sent(now, &step, wanted.epoch);
             }
             let due = wanted.lease && self.leases.due(now, to, self.config.renew_us);
             if let Some(step) = replica.renewal().filter(|_| due) {
                 self.leases.asked(now, to);
                 let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);
-                send(Output::Replicate { to, message });
+                send(ReplicationOutput::Replicate { to, message });
                 replica.waits_from(now);
             }
         }
@@ -90,7 +90,7 @@ impl Replication {
 fn message(
     segment: SegmentId,
     info: &LogSegment,
-    step: &Step,
+    step: &NextMessage,
     epoch: ReplicationEpoch,
     certificate: Certificate,
 ) -> Replicate<'static> {

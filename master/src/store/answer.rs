@@ -10,11 +10,11 @@ pub type Shown = Result<Durable, LogPosition>;
 
 /// An operation that was refused before it looked at or changed any object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Refused(pub(super) Status);
+pub(super) struct RefusedOp(pub(super) Status);
 
 /// What came of a mutation.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer {
+pub struct MutationAnswer {
     /// How it went.
     pub status: Status,
     /// See [`Status`].
@@ -27,7 +27,7 @@ pub struct Answer {
     pub appended: bool,
 }
 
-impl Answer {
+impl MutationAnswer {
     #[inline]
     pub(super) fn new(status: Status, version: Version, shown: Shown) -> Self {
         Self {

@@ -10,7 +10,7 @@ use super::Store;
 
 /// Who asks.
 #[derive(Debug, Default)]
-pub(super) struct Asker(Option<Limited>);
+pub(super) struct DataPeer(Option<Limited>);
 
 /// A client that may do what it was given rights for.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct Limited {
     permissions: Permissions,
 }
 
-impl Asker {
+impl DataPeer {
     /// The client with this name in its certificate; one without may do everything.
     pub(super) fn new(user: Option<&str>) -> Self {
         Self(user.map(|user| Limited {

@@ -9,14 +9,14 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, Status};
 use ramkeep_wire::{ClientId, RpcId};
 
-use super::answer::Answer;
-use super::completions::Admission;
+use super::answer::MutationAnswer;
+use super::completions::CallAdmission;
 use super::tablets::Owned;
 use super::writer::Writer;
 
 /// Whose calls an envelope carries.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Caller {
+pub struct CallingClient {
     /// Who; 0: nobody whose calls are remembered.
     pub client: ClientId,
     /// All its calls up to this one are over.
@@ -31,29 +31,30 @@ impl Writer {
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
-        caller: Caller,
+        caller: CallingClient,
         item: &Item<'_>,
         gate: Option<Status>,
-    ) -> Answer {
+    ) -> MutationAnswer {
         let call = match self.completions.admit(caller.client, caller.ack, item.rpc) {
-            Admission::Fresh(call) => Some(call),
-            Admission::Unremembered => None,
-            Admission::Known(saved) => {
+            CallAdmission::Fresh(call) => Some(call),
+            CallAdmission::Unremembered => None,
+            CallAdmission::Known(saved) => {
                 let shown = self.log.durability().reached(saved.until);
-                let answer = Answer::new(saved.status, saved.version, shown.ok_or(saved.until));
-                return Answer {
+                let answer =
+                    MutationAnswer::new(saved.status, saved.version, shown.ok_or(saved.until));
+                return MutationAnswer {
                     counter: saved.counter(),
                     ..answer
                 };
             }
-            Admission::Refused(status) => return Answer::refused(status),
+            CallAdmission::Refused(status) => return MutationAnswer::refused(status),
         };
         let answer = match (gate, item.op) {
-            (Some(status), _) => Answer::refused(status),
+            (Some(status), _) => MutationAnswer::refused(status),
             (None, Op::Write) => self.write_as(call, guard, owned, item.value, item.rules),
             (None, Op::Remove) => self.remove_as(call, guard, owned, item.rules),
             (None, Op::Increment) => self.increment_as(call, guard, owned, item.value, item.rules),
-            (None, Op::Read | Op::Scan) => Answer::refused(Status::Invalid),
+            (None, Op::Read | Op::Scan) => MutationAnswer::refused(Status::Invalid),
         };
         if let Some(call) = call
             && answer.status != Status::RetryLater

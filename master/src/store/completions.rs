@@ -27,7 +27,7 @@ use ramkeep_wire::{
     ClientId, EndedClients, KeyHash, KnownEnded, LogPosition, RpcId, TableId, Version,
 };
 
-use super::answer::Answer;
+use super::answer::MutationAnswer;
 use super::tablets::Owned;
 
 /// Results that one master saves at most; a client that wants more is told to try again.
@@ -68,20 +68,20 @@ impl Fresh {
 
 /// Whether a call may run.
 #[derive(Debug)]
-pub(super) enum Admission {
+pub(super) enum CallAdmission {
     /// It runs; its result must be saved.
     Fresh(Fresh),
     /// It runs, and nobody will ask for its result again.
     Unremembered,
     /// It ran.
-    Known(Saved),
+    Known(SavedResult),
     /// It may not, or not now.
     Refused(Status),
 }
 
 /// A result.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Saved {
+pub(super) struct SavedResult {
     rpc: RpcId,
     pub(super) version: Version,
     counter: i64,
@@ -95,8 +95,8 @@ pub(super) struct Saved {
     has_counter: bool,
 }
 
-impl Saved {
-    fn of(rpc: RpcId, owned: Owned<'_>, answer: &Answer, head: Slot) -> Self {
+impl SavedResult {
+    fn of(rpc: RpcId, owned: Owned<'_>, answer: &MutationAnswer, head: Slot) -> Self {
         Self {
             rpc,
             version: answer.version,
@@ -129,7 +129,7 @@ struct Kept {
 
 impl Kept {
     #[inline]
-    fn add(&mut self, saved: &Saved) {
+    fn add(&mut self, saved: &SavedResult) {
         self.results += 1;
         if let Some(Slot(slot)) = saved.slot {
             let slot = slot as usize;
@@ -141,7 +141,7 @@ impl Kept {
     }
 
     #[inline]
-    fn remove(&mut self, saved: &Saved) {
+    fn remove(&mut self, saved: &SavedResult) {
         self.results -= 1;
         if let Some(Slot(slot)) = saved.slot {
             self.bytes[slot as usize] -= completion_len(saved.has_counter) as u32;
@@ -151,13 +151,13 @@ impl Kept {
 
 /// The calls of one client.
 #[derive(Debug, Default)]
-struct Calls {
+struct ClientCalls {
     ack: RpcId,
     /// In growing order of rpc ids, all above `ack`.
-    saved: VecDeque<Saved>,
+    saved: VecDeque<SavedResult>,
 }
 
-impl Calls {
+impl ClientCalls {
     /// Forgets what is over.
     #[inline]
     fn acknowledge(&mut self, ack: RpcId, kept: &mut Kept) {
@@ -189,7 +189,7 @@ impl Calls {
 pub(super) struct Completions {
     ended: KnownEnded,
     places: BTreeMap<ClientId, usize>,
-    calls: Vec<Calls>,
+    calls: Vec<ClientCalls>,
     free: Vec<usize>,
     /// The client asked for last, and its place.
     last: Option<(ClientId, usize)>,
@@ -229,33 +229,33 @@ impl Completions {
 
     /// Whether the call `rpc` of a client, whose calls up to `ack` are over, may run.
     #[inline]
-    pub(super) fn admit(&mut self, client: ClientId, ack: RpcId, rpc: RpcId) -> Admission {
+    pub(super) fn admit(&mut self, client: ClientId, ack: RpcId, rpc: RpcId) -> CallAdmission {
         if client == ClientId(0) || rpc == RpcId(0) {
-            return Admission::Unremembered;
+            return CallAdmission::Unremembered;
         }
         let calls = match self.enter(client, MAX_CLIENTS) {
             Ok(place) => &mut self.calls[place],
-            Err(status) => return Admission::Refused(status),
+            Err(status) => return CallAdmission::Refused(status),
         };
         calls.acknowledge(ack, &mut self.kept);
         if mutants::active(Mutant::ForgetUnacknowledged) {
             calls.forget(RpcId(rpc.0 - 1), &mut self.kept);
         }
         if rpc <= calls.ack {
-            return Admission::Refused(Status::Stale);
+            return CallAdmission::Refused(Status::Stale);
         }
         match calls.find(rpc) {
             Ok(at) if !mutants::active(Mutant::ForgetCompletion) => {
-                Admission::Known(calls.saved[at])
+                CallAdmission::Known(calls.saved[at])
             }
             _ if rpc.0 - calls.ack.0 > MAX_RPC_WINDOW
                 || (self.kept.results >= self.most
                     && calls.saved.len() * self.places.len() >= self.most
                     && rpc.0 > calls.ack.0 + 1) =>
             {
-                Admission::Refused(Status::RetryLater)
+                CallAdmission::Refused(Status::RetryLater)
             }
-            _ => Admission::Fresh(Fresh {
+            _ => CallAdmission::Fresh(Fresh {
                 client,
                 rpc,
                 ack: calls.ack,
@@ -265,11 +265,20 @@ impl Completions {
 
     /// Saves what came of a call; if it appended something that is in the slot `head`.
     #[inline]
-    pub(super) fn save(&mut self, fresh: Fresh, owned: Owned<'_>, answer: &Answer, head: Slot) {
-        self.put(fresh.client, Saved::of(fresh.rpc, owned, answer, head));
+    pub(super) fn save(
+        &mut self,
+        fresh: Fresh,
+        owned: Owned<'_>,
+        answer: &MutationAnswer,
+        head: Slot,
+    ) {
+        self.put(
+            fresh.client,
+            SavedResult::of(fresh.rpc, owned, answer, head),
+        );
     }
 
-    fn put(&mut self, client: ClientId, saved: Saved) {
+    fn put(&mut self, client: ClientId, saved: SavedResult) {
         let Ok(place) = self.enter(client, usize::MAX) else {
             return;
         };
@@ -302,7 +311,7 @@ impl Completions {
             None if self.places.len() >= most => return Err(Status::RetryLater),
             None => {
                 let place = self.free.pop().unwrap_or_else(|| {
-                    self.calls.push(Calls::default());
+                    self.calls.push(ClientCalls::default());
                     self.calls.len() - 1
                 });
                 self.places.insert(client, place);
@@ -369,7 +378,7 @@ impl Completions {
         } = *completion;
         self.put(
             client,
-            Saved {
+            SavedResult {
                 rpc,
                 version,
                 counter: counter.unwrap_or(0),

@@ -36,7 +36,7 @@ impl Durable {
 }
 
 #[derive(Debug, Default)]
-struct SlotState {
+struct DurableLength {
     /// Which segment the slot holds.
     segment: AtomicU64,
     /// How many bytes of it are on all its backups.
@@ -47,7 +47,7 @@ struct SlotState {
 /// apart from what every read loads.
 #[derive(Debug)]
 pub struct Durability {
-    slots: Box<[SlotState]>,
+    slots: Box<[DurableLength]>,
     /// A [`LogPosition`]: the log is durable up to here.
     position: CachePadded<AtomicU64>,
     /// Where the newest removal ends. Who finds nothing may be seeing that removal (SAFETY 2).
@@ -57,7 +57,7 @@ pub struct Durability {
 impl Durability {
     pub(super) fn new(slots: usize) -> Self {
         Self {
-            slots: (0..slots).map(|_| SlotState::default()).collect(),
+            slots: (0..slots).map(|_| DurableLength::default()).collect(),
             position: CachePadded::new(AtomicU64::new(0)),
             last_removal: CachePadded::new(AtomicU64::new(0)),
         }

@@ -21,12 +21,12 @@ pub(super) struct Entries<'g> {
 
 /// An object with its place.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found<'g> {
+pub(super) struct LocatedObject<'g> {
     pub(super) object: Object<'g>,
     pub(super) reference: Reference,
 }
 
-impl Found<'_> {
+impl LocatedObject<'_> {
     /// Where it ends in its segment.
     #[inline]
     pub(super) fn end(&self) -> u32 {
@@ -47,7 +47,7 @@ impl<'g> Entries<'g> {
 
     /// The object of a key.
     #[inline]
-    pub(super) fn find(self, index: &Index, owned: Owned<'_>) -> Option<Found<'g>> {
+    pub(super) fn find(self, index: &Index, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
         let mut found = None;
         let reference = index.lookup(owned.hash(), |reference| {
             found = self
@@ -55,7 +55,7 @@ impl<'g> Entries<'g> {
                 .filter(|object| object.table == owned.table() && object.key == owned.key());
             found.is_some()
         })?;
-        found.map(|object| Found { object, reference })
+        found.map(|object| LocatedObject { object, reference })
     }
 
     /// Asks for the object that the index most likely gives for `hash`. Only a hint.

@@ -9,7 +9,7 @@ use super::tablets::Owned;
 
 /// What a read found, and when that may be shown.
 #[derive(Clone, Copy, Debug)]
-pub struct Read<'g> {
+pub struct ReadAnswer<'g> {
     /// The object; none if there is none.
     pub object: Option<Object<'g>>,
     /// When the client may know.
@@ -20,13 +20,13 @@ impl Store {
     /// The object of a key. What `guard` was made before is seen.
     #[must_use]
     #[inline]
-    pub fn read<'g>(&'g self, guard: &'g Guard, owned: Owned<'_>) -> Read<'g> {
+    pub fn read<'g>(&'g self, guard: &'g Guard, owned: Owned<'_>) -> ReadAnswer<'g> {
         match self.entries(guard).find(self.index(), owned) {
-            Some(found) => Read {
+            Some(found) => ReadAnswer {
                 object: Some(found.object),
                 shown: self.durability().entry(found.reference.slot(), found.end()),
             },
-            None => Read {
+            None => ReadAnswer {
                 object: None,
                 shown: self.durability().miss(),
             },

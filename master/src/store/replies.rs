@@ -4,7 +4,7 @@
 //! 1. No byte of a reply gets to the output without a [`Durable`], and none that shows what was
 //!    looked up without the master lease.
 //! 2. Held replies go out in the order in which they were held.
-//! 3. What is held is bounded: [`Output::is_over`] is asked before each operation.
+//! 3. What is held is bounded: [`ReplySink::is_over`] is asked before each operation.
 
 use std::collections::VecDeque;
 
@@ -115,12 +115,12 @@ struct HeldReply {
     len: usize,
     /// Of the envelope that it goes in; none for bytes that are whole envelopes.
     header: Option<Header>,
-    claim: Claim,
+    claim: ReplyClaim,
 }
 
 /// What a reply tells of, and so what it needs beside a [`Durable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Claim {
+enum ReplyClaim {
     /// What was looked up: the lease, and others are asked if it is gone.
     Looked,
     /// What was appended and acknowledged by backups: nothing.
@@ -132,14 +132,14 @@ enum Claim {
 
 /// Replies that wait, first in, first out.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct HeldReplies {
     replies: VecDeque<HeldReply>,
     bytes: Vec<u8>,
     /// Bytes before this are sent.
     sent: usize,
 }
 
-impl Held {
+impl HeldReplies {
     pub(super) fn is_empty(&self) -> bool {
         self.replies.is_empty()
     }
@@ -168,15 +168,15 @@ impl Held {
             len,
             header: Some(*header),
             claim: if appended {
-                Claim::Backed
+                ReplyClaim::Backed
             } else {
-                Claim::Looked
+                ReplyClaim::Looked
             },
         });
     }
 
     /// Takes whole envelopes back from the output, from `start` on.
-    fn take_back(&mut self, out: &mut Vec<u8>, start: usize, claim: Claim) {
+    fn take_back(&mut self, out: &mut Vec<u8>, start: usize, claim: ReplyClaim) {
         if start < out.len() {
             let (position, len) = (LogPosition::ZERO, out.len() - start);
             self.bytes.extend_from_slice(&out[start..]);
@@ -199,8 +199,8 @@ impl Held {
     ) {
         while let Some(first) = self.replies.front() {
             let bytes = &self.bytes[self.sent..self.sent + first.len];
-            if first.claim != Claim::Backed && lease != MasterLease::Held {
-                if lease == MasterLease::Lost || first.claim == Claim::Unbacked {
+            if first.claim != ReplyClaim::Backed && lease != MasterLease::Held {
+                if lease == MasterLease::Lost || first.claim == ReplyClaim::Unbacked {
                     break;
                 }
                 replies.refuse(first.header.as_ref(), bytes);
@@ -239,17 +239,17 @@ impl Held {
 
 /// Where answers go: out, or to those that wait.
 #[derive(Debug)]
-pub(super) struct Output<'s> {
+pub(super) struct ReplySink<'s> {
     pub(super) replies: Replies<'s>,
-    pub(super) held: &'s mut Held,
+    pub(super) held: &'s mut HeldReplies,
     /// Something was appended that has no backups to wait for.
     unbacked: bool,
     /// More than this is not to be in the output.
     room: usize,
 }
 
-impl<'s> Output<'s> {
-    pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut Held, room: usize) -> Self {
+impl<'s> ReplySink<'s> {
+    pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut HeldReplies, room: usize) -> Self {
         Self {
             replies: Replies::new(out),
             held,
@@ -259,7 +259,7 @@ impl<'s> Output<'s> {
     }
 }
 
-impl Output<'_> {
+impl ReplySink<'_> {
     /// Sends an item or holds it.
     #[inline]
     pub(super) fn put(
@@ -285,9 +285,9 @@ impl Output<'_> {
         self.replies.seal();
         if lease != MasterLease::Held {
             let claim = if self.unbacked {
-                Claim::Unbacked
+                ReplyClaim::Unbacked
             } else {
-                Claim::Looked
+                ReplyClaim::Looked
             };
             self.held.take_back(self.replies.out, start, claim);
         }

@@ -22,10 +22,10 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId, Version};
 
 use super::Store;
-use super::asker::Asker;
+use super::asker::DataPeer;
 use super::durability::Durable;
-use super::entries::{Entries, Found};
-use super::replies::Output;
+use super::entries::{Entries, LocatedObject};
+use super::replies::ReplySink;
 use crate::index::{EntryHashes, Reference};
 
 /// Scans that one connection may have under way.
@@ -42,7 +42,7 @@ const _: () = assert!(MAX_VALUE + MAX_KEY + 64 + RESPONSE_ITEM_LEN <= MAX_PAYLOA
 
 /// A page under way.
 #[derive(Debug)]
-struct Scan {
+struct OpenPage {
     header: Header,
     id: u32,
     table: TableId,
@@ -64,7 +64,7 @@ struct Scan {
 
 /// How a page stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum PageProgress {
     /// There are buckets to look at.
     Building,
     /// It shows all that there is up to this spot; of the last object's only what is before that.
@@ -76,13 +76,13 @@ enum Progress {
 /// The scans of one connection; one at a time is worked on.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    queue: VecDeque<Scan>,
-    scratch: Scratch,
+    queue: VecDeque<OpenPage>,
+    scratch: ScanScratch,
 }
 
 /// Kept to save allocations.
 #[derive(Debug, Default)]
-struct Scratch {
+struct ScanScratch {
     bucket: Vec<Reference>,
     wanted: Vec<(Spot, Reference)>,
 }
@@ -98,7 +98,7 @@ impl Scans {
         if self.queue.len() >= MAX_SCANS {
             return Err(Status::RetryLater);
         }
-        self.queue.push_back(Scan {
+        self.queue.push_back(OpenPage {
             header: *header,
             id: item.id,
             table: item.table,
@@ -114,7 +114,7 @@ impl Scans {
     }
 
     /// Tells all to ask another server.
-    pub(super) fn refuse(&mut self, output: &mut Output<'_>) {
+    pub(super) fn refuse(&mut self, output: &mut ReplySink<'_>) {
         for scan in self.queue.drain(..) {
             let item = response(scan.id, Status::WrongServer, &[]);
             output.put(Ok(Durable::of_nothing()), false, &scan.header, &item);
@@ -125,9 +125,9 @@ impl Scans {
     pub(super) fn step(
         &mut self,
         store: &Store,
-        asker: &Asker,
+        asker: &DataPeer,
         guard: &Guard,
-        output: &mut Output<'_>,
+        output: &mut ReplySink<'_>,
     ) {
         let Some(scan) = self.queue.front_mut() else {
             return;
@@ -146,17 +146,17 @@ impl Scans {
             self.queue.pop_front();
             return;
         }
-        let mut progress = Progress::Building;
+        let mut progress = PageProgress::Building;
         for _ in 0..BUCKETS_PER_STEP {
             progress = scan.bucket(store, guard, &mut self.scratch);
-            if progress != Progress::Building {
+            if progress != PageProgress::Building {
                 break;
             }
         }
         let until = match progress {
-            Progress::Building => return,
-            Progress::Until(spot) => spot,
-            Progress::Rotten => {
+            PageProgress::Building => return,
+            PageProgress::Until(spot) => spot,
+            PageProgress::Rotten => {
                 let item = response(scan.id, Status::RetryLater, &[]);
                 output.put(Ok(Durable::of_nothing()), false, &scan.header, &item);
                 self.queue.pop_front();
@@ -189,7 +189,7 @@ fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_> {
     }
 }
 
-impl Scan {
+impl OpenPage {
     fn is_owned(&self, store: &Store) -> bool {
         let tablets = store.tablets();
         let is_owned = |range: &RangeInclusive<KeyHash>| {
@@ -199,7 +199,7 @@ impl Scan {
     }
 
     /// Puts the objects of the next bucket on the page.
-    fn bucket(&mut self, store: &Store, guard: &Guard, scratch: &mut Scratch) -> Progress {
+    fn bucket(&mut self, store: &Store, guard: &Guard, scratch: &mut ScanScratch) -> PageProgress {
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
         let entries = store.entries(guard);
         scratch
@@ -210,7 +210,7 @@ impl Scan {
         for &reference in &scratch.bucket {
             let Some(object) = entries.object(reference) else {
                 store.set_rotten(store.durability().segment_in(reference.slot()));
-                return Progress::Rotten;
+                return PageProgress::Rotten;
             };
             if object.table != self.table {
                 continue;
@@ -224,8 +224,8 @@ impl Scan {
         sort(entries, &mut scratch.wanted);
         for &(spot, reference) in &scratch.wanted {
             let object = entries.object(reference);
-            if object.is_some_and(|object| !self.put(store, &Found { object, reference })) {
-                return Progress::Until(self.last);
+            if object.is_some_and(|object| !self.put(store, &LocatedObject { object, reference })) {
+                return PageProgress::Until(self.last);
             }
             self.last = spot;
         }
@@ -234,9 +234,9 @@ impl Scan {
         match spots.end().next() {
             Some(next) if self.buckets > 0 => {
                 self.at = next;
-                Progress::Building
+                PageProgress::Building
             }
-            _ => Progress::Until(*spots.end()),
+            _ => PageProgress::Until(*spots.end()),
         }
     }
 
@@ -254,7 +254,7 @@ impl Scan {
     }
 
     /// Puts an object on the page if there is room; the first always has it.
-    fn put(&mut self, store: &Store, found: &Found<'_>) -> bool {
+    fn put(&mut self, store: &Store, found: &LocatedObject<'_>) -> bool {
         let Object {
             version,
             key,

@@ -18,11 +18,11 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientLease, KeyHash, Version};
 
 use super::Store;
-use super::answer::{Answer, Shown};
-use super::asker::Asker;
-use super::calls::Caller;
+use super::answer::{MutationAnswer, Shown};
+use super::asker::DataPeer;
+use super::calls::CallingClient;
 use super::durability::Durable;
-use super::replies::{Held, Output};
+use super::replies::{HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::tablets::Tablets;
 use super::writer::Writer;
@@ -44,20 +44,20 @@ pub enum MasterLease {
 /// The data operations of one connection.
 #[derive(Debug, Default)]
 pub struct DataSession {
-    asker: Asker,
+    asker: DataPeer,
     /// The last one that was proved.
     lease: ClientLease,
-    held: Held,
+    held: HeldReplies,
     scans: Scans,
     /// See [`DataSession::limit`].
-    room: Room,
+    room: OutputRoom,
 }
 
 /// Bytes that may be in a connection's output before nothing more is done.
 #[derive(Clone, Copy, Debug)]
-struct Room(usize);
+struct OutputRoom(usize);
 
-impl Default for Room {
+impl Default for OutputRoom {
     fn default() -> Self {
         Self(MAX_UNSENT)
     }
@@ -65,17 +65,17 @@ impl Default for Room {
 
 /// The operations that were read from a connection in one go.
 #[derive(Debug)]
-pub struct Batch<'s> {
+pub struct OperationBatch<'s> {
     store: &'s Store,
-    asker: &'s mut Asker,
+    asker: &'s mut DataPeer,
     guard: Guard,
     tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
     scans: &'s mut Scans,
     lease: &'s mut ClientLease,
-    output: Output<'s>,
+    output: ReplySink<'s>,
     /// Whose envelope is being read.
-    caller: Caller,
+    caller: CallingClient,
     /// The output was this long before.
     start: usize,
     /// What it answers was judged.
@@ -93,21 +93,21 @@ impl DataSession {
     #[must_use]
     pub fn of(user: Option<&str>) -> Self {
         Self {
-            asker: Asker::new(user),
+            asker: DataPeer::new(user),
             ..Self::default()
         }
     }
 
     /// From now on operations are refused while more than `room` bytes are in the output.
     pub fn limit(&mut self, room: usize) {
-        self.room = Room(room);
+        self.room = OutputRoom(room);
     }
 
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
     #[must_use = "a batch that is not ended answers nothing"]
-    pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> Batch<'s> {
+    pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> OperationBatch<'s> {
         self.asker.look(store);
-        Batch {
+        OperationBatch {
             store,
             asker: &mut self.asker,
             guard: store.pin(),
@@ -117,8 +117,8 @@ impl DataSession {
             lease: &mut self.lease,
             start: out.len(),
             ended: false,
-            caller: Caller::default(),
-            output: Output::new(out, &mut self.held, self.room.0),
+            caller: CallingClient::default(),
+            output: ReplySink::new(out, &mut self.held, self.room.0),
         }
     }
 
@@ -135,7 +135,7 @@ impl DataSession {
         }
         self.asker.look(store);
         let start = out.len();
-        let mut output = Output::new(out, &mut self.held, self.room.0);
+        let mut output = ReplySink::new(out, &mut self.held, self.room.0);
         let judged = lease();
         output
             .held
@@ -181,7 +181,7 @@ impl DataSession {
     }
 }
 
-impl Batch<'_> {
+impl OperationBatch<'_> {
     /// Does what an envelope asks for, item by item, in order.
     ///
     /// # Errors
@@ -193,7 +193,7 @@ impl Batch<'_> {
             self.store.prove(items.lease, self.asker.user())?;
             *self.lease = items.lease;
         }
-        self.caller = Caller {
+        self.caller = CallingClient {
             client: items.lease.client,
             ack: items.ack,
         };
@@ -305,7 +305,7 @@ impl Batch<'_> {
     }
 
     #[inline]
-    fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> Answer {
+    fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
         let writer = self.writer.get_or_insert_with(|| {
             let writer = self.store.writer();
             self.tablets = self.store.tablets();
@@ -313,7 +313,7 @@ impl Batch<'_> {
             writer
         });
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
-            return Answer::refused(Status::WrongServer);
+            return MutationAnswer::refused(Status::WrongServer);
         };
         // What has run is answered, whatever its client may do now.
         let gate = match self.asker.may(item.op, item.table) {
@@ -324,7 +324,7 @@ impl Batch<'_> {
     }
 
     #[inline]
-    fn answer(&mut self, reply: &Header, id: u32, answer: &Answer) {
+    fn answer(&mut self, reply: &Header, id: u32, answer: &MutationAnswer) {
         let counter = answer.counter.map(i64::to_le_bytes);
         let value = counter.as_ref().map_or(&[][..], |bytes| &bytes[..]);
         let item = ResponseItem {
@@ -353,7 +353,7 @@ impl Batch<'_> {
     }
 }
 
-impl Drop for Batch<'_> {
+impl Drop for OperationBatch<'_> {
     /// What was not judged is not shown.
     fn drop(&mut self) {
         if !self.ended {

@@ -120,7 +120,7 @@ impl Store {
             );
         }
         let slots = wanted.min(most as u64) as u32;
-        let buckets = config.memory / INDEX_SHARE / size_of::<ramkeep_memory::Line>() as u64;
+        let buckets = config.memory / INDEX_SHARE / size_of::<ramkeep_memory::CacheLine>() as u64;
         let (index, index_writer) = Index::new(usize::try_from(buckets).unwrap_or(usize::MAX))?;
         let least = index.bytes() + LEAST_SEGMENTS as u64 * segment_size;
         if config.memory < least {

@@ -17,9 +17,9 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, Spot, TableId};
 
-use super::entries::{Entries, Found};
+use super::entries::{Entries, LocatedObject};
 use super::tablets::overlap;
-use super::writer::{Current, Writer};
+use super::writer::{CurrentObject, Writer};
 use crate::index::{EntryHashes, Reference};
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
@@ -165,8 +165,8 @@ impl Writer {
             let (table, first, last) = (object.table, hash, hash);
             let is_swept = self.sweep.is_pending(&TabletGrant { table, first, last });
             if is_swept {
-                let found = Found { object, reference };
-                self.forget(hash, object.key.len(), &Current::of(&found));
+                let found = LocatedObject { object, reference };
+                self.forget(hash, object.key.len(), &CurrentObject::of(&found));
                 any = true;
             }
         }

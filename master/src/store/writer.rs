@@ -18,11 +18,11 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version};
 
 use super::account::{self, Account, Need};
-use super::answer::{Answer, Refused, Shown};
+use super::answer::{MutationAnswer, RefusedOp, Shown};
 use super::completions::{Completions, Fresh};
 use super::durability::Durable;
-use super::entries::{Entries, Found};
-use super::log::{AppendError, Appended, Frames, Log, MAX_GROUP_ENTRIES};
+use super::entries::{Entries, LocatedObject};
+use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
 use super::replay::{ReplayId, Replays};
 use super::sweep::Sweep;
 use super::tablets::Owned;
@@ -42,7 +42,7 @@ pub struct Writer {
 
 /// The object that a mutation meets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Current {
+pub(super) struct CurrentObject {
     pub(super) reference: Reference,
     pub(super) version: Version,
     /// See [`Object::lasting_len`].
@@ -55,9 +55,9 @@ pub(super) struct Current {
     end: u32,
 }
 
-impl Current {
+impl CurrentObject {
     #[inline]
-    pub(super) fn of(found: &Found<'_>) -> Self {
+    pub(super) fn of(found: &LocatedObject<'_>) -> Self {
         let object = &found.object;
         Self {
             reference: found.reference,
@@ -91,7 +91,7 @@ impl Writer {
         owned: Owned<'_>,
         value: &[u8],
         rules: RejectRules,
-    ) -> Answer {
+    ) -> MutationAnswer {
         self.write_as(None, guard, owned, value, rules)
     }
 
@@ -103,24 +103,29 @@ impl Writer {
         owned: Owned<'_>,
         value: &[u8],
         rules: RejectRules,
-    ) -> Answer {
+    ) -> MutationAnswer {
         if !(MIN_KEY..=MAX_KEY).contains(&owned.key().len()) || value.len() > MAX_VALUE {
-            return Answer::refused(Status::TooLarge);
+            return MutationAnswer::refused(Status::TooLarge);
         }
         let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
             return rejected;
         }
         match self.put(guard, owned, value, current, (call, None)) {
-            Ok((version, shown)) => Answer::appended(version, shown),
-            Err(Refused(status)) => Answer::refused(status),
+            Ok((version, shown)) => MutationAnswer::appended(version, shown),
+            Err(RefusedOp(status)) => MutationAnswer::refused(status),
         }
     }
 
     /// Removes a key's object, unless `rules` refuse. Removing what is not there is done at once,
     /// with version 0. Nobody asks for the result again.
     #[inline]
-    pub fn remove(&mut self, guard: &Guard, owned: Owned<'_>, rules: RejectRules) -> Answer {
+    pub fn remove(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        rules: RejectRules,
+    ) -> MutationAnswer {
         self.remove_as(None, guard, owned, rules)
     }
 
@@ -131,17 +136,17 @@ impl Writer {
         guard: &Guard,
         owned: Owned<'_>,
         rules: RejectRules,
-    ) -> Answer {
+    ) -> MutationAnswer {
         let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
             return rejected;
         }
         let Some(current) = current else {
-            return Answer::new(Status::Ok, Version(0), self.log.durability().miss());
+            return MutationAnswer::new(Status::Ok, Version(0), self.log.durability().miss());
         };
         match self.kill(call, owned, &current) {
-            Ok(shown) => Answer::appended(current.version, shown),
-            Err(Refused(status)) => Answer::refused(status),
+            Ok(shown) => MutationAnswer::appended(current.version, shown),
+            Err(RefusedOp(status)) => MutationAnswer::refused(status),
         }
     }
 
@@ -155,9 +160,9 @@ impl Writer {
         owned: Owned<'_>,
         operand: &[u8],
         rules: RejectRules,
-    ) -> Answer {
+    ) -> MutationAnswer {
         let Ok(operand) = operand.try_into().map(i64::from_le_bytes) else {
-            return Answer::refused(Status::Invalid);
+            return MutationAnswer::refused(Status::Invalid);
         };
         let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
@@ -165,12 +170,12 @@ impl Writer {
         }
         let counter = match current {
             None => 0,
-            Some(Current {
+            Some(CurrentObject {
                 counter: Some(counter),
                 ..
             }) => counter,
             Some(current) => {
-                return Answer::new(
+                return MutationAnswer::new(
                     Status::NotACounter,
                     current.version,
                     self.seen(Some(&current)),
@@ -179,11 +184,11 @@ impl Writer {
         };
         let Some(sum) = counter.checked_add(operand) else {
             let version = current.map_or(Version(0), |current| current.version);
-            return Answer::new(Status::Overflow, version, self.seen(current.as_ref()));
+            return MutationAnswer::new(Status::Overflow, version, self.seen(current.as_ref()));
         };
         match self.put(guard, owned, &sum.to_le_bytes(), current, (call, Some(sum))) {
-            Ok((version, shown)) => Answer::appended(version, shown).with_counter(sum),
-            Err(Refused(status)) => Answer::refused(status),
+            Ok((version, shown)) => MutationAnswer::appended(version, shown).with_counter(sum),
+            Err(RefusedOp(status)) => MutationAnswer::refused(status),
         }
     }
 
@@ -217,7 +222,7 @@ impl Writer {
     }
 
     #[inline]
-    pub(super) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<Current> {
+    pub(super) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<CurrentObject> {
         let entries = Entries {
             hasher: &self.hasher,
             memory: self.log.memory(),
@@ -225,21 +230,25 @@ impl Writer {
         };
         entries
             .find(self.index.index(), owned)
-            .map(|found| Current::of(&found))
+            .map(|found| CurrentObject::of(&found))
     }
 
     /// The answer to an operation that its rules refuse: a read, for it appends nothing (SAFETY 1).
     #[inline]
-    fn rejected(&self, current: Option<Current>, rules: RejectRules) -> Option<Answer> {
+    fn rejected(
+        &self,
+        current: Option<CurrentObject>,
+        rules: RejectRules,
+    ) -> Option<MutationAnswer> {
         let version = current.map(|current| current.version);
         rules.reject(version).then(|| {
             let shown = self.seen(current.as_ref());
-            Answer::new(Status::Rejected, version.unwrap_or_default(), shown)
+            MutationAnswer::new(Status::Rejected, version.unwrap_or_default(), shown)
         })
     }
 
     /// When an answer may be shown that tells of `current`, or of its absence.
-    fn seen(&self, current: Option<&Current>) -> Shown {
+    fn seen(&self, current: Option<&CurrentObject>) -> Shown {
         let durability = self.log.durability();
         match current {
             Some(current) => durability.entry(current.reference.slot(), current.end),
@@ -254,24 +263,24 @@ impl Writer {
         guard: &Guard,
         owned: Owned<'_>,
         value: &[u8],
-        current: Option<Current>,
+        current: Option<CurrentObject>,
         (call, counter): (Option<Fresh>, Option<i64>),
-    ) -> Result<(Version, Shown), Refused> {
+    ) -> Result<(Version, Shown), RefusedOp> {
         let grows = current.is_none_or(|old| value.len() > old.value_len);
-        if let Frames::Full { recovering } = self.log.frames
+        if let FrameBudget::Full { recovering } = self.log.frames
             && grows
         {
-            return Err(Refused(match recovering {
+            return Err(RefusedOp(match recovering {
                 true => Status::RetryLater,
                 false => Status::OutOfMemory,
             }));
         }
         if current.is_none() && self.index.is_crowded(owned.hash()) {
-            return Err(Refused(Status::Crowded));
+            return Err(RefusedOp(Status::Crowded));
         }
         let version = current.map_or_else(|| self.first_version(), |old| old.version.next());
         if current.is_some_and(|old| old.version == version) {
-            return Err(Refused(Status::Overflow));
+            return Err(RefusedOp(Status::Overflow));
         }
         let object = NewEntry::Object(Object {
             table: owned.table(),
@@ -295,9 +304,9 @@ impl Writer {
         owned: Owned<'_>,
         object: NewEntry<'_>,
         value: usize,
-        current: Option<Current>,
+        current: Option<CurrentObject>,
         completion: Option<NewEntry<'_>>,
-    ) -> Result<LogPosition, Refused> {
+    ) -> Result<LogPosition, RefusedOp> {
         let key = owned.key();
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
@@ -356,8 +365,8 @@ impl Writer {
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
-        old: &Current,
-    ) -> Result<Shown, Refused> {
+        old: &CurrentObject,
+    ) -> Result<Shown, RefusedOp> {
         if mutants::active(Mutant::LoseTombstone) {
             self.forget(owned.hash(), owned.key().len(), old);
             return Ok(self.appended(self.log.appended_position()));
@@ -374,8 +383,8 @@ impl Writer {
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
-        old: &Current,
-    ) -> Result<Appended, Refused> {
+        old: &CurrentObject,
+    ) -> Result<Appended, RefusedOp> {
         let tombstone = self.tombstone(owned, old);
         let completion = call.map(|call| call.completion(owned, old.version, None));
         let group = [completion.unwrap_or(tombstone), tombstone];
@@ -384,7 +393,7 @@ impl Writer {
 
     /// Takes an object, whose tombstone is in the log, out of index and account.
     #[inline]
-    pub(super) fn take_out(&mut self, owned: Owned<'_>, old: &Current, tombstone: Reference) {
+    pub(super) fn take_out(&mut self, owned: Owned<'_>, old: &CurrentObject, tombstone: Reference) {
         let removed = self.index.remove(owned.hash(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
         self.killed(owned, old, tombstone, tombstone_len(owned.key().len()));
@@ -393,7 +402,7 @@ impl Writer {
     /// The index does not show an object any more. What says so stands there and takes so many bytes as long as the
     /// object is in the log; the object's entry has to say it of the one before from now on.
     #[inline]
-    fn killed(&mut self, owned: Owned<'_>, old: &Current, told: Reference, takes: usize) {
+    fn killed(&mut self, owned: Owned<'_>, old: &CurrentObject, told: Reference, takes: usize) {
         let (key, slot) = (owned.key().len(), old.reference.slot());
         let before = old.replaces.and_then(|segment| self.log.slot_of(segment));
         let usage = self.log.usage_mut();
@@ -406,7 +415,7 @@ impl Writer {
     }
 
     /// Takes an object out of index and account; the log keeps it as a dead entry.
-    pub(super) fn forget(&mut self, hash: KeyHash, key: usize, old: &Current) {
+    pub(super) fn forget(&mut self, hash: KeyHash, key: usize, old: &CurrentObject) {
         let removed = self.index.remove(hash, old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let usage = self.log.usage_mut();
@@ -414,7 +423,7 @@ impl Writer {
         self.account.removed(key, old.value_len, old.len);
     }
 
-    fn tombstone<'k>(&self, owned: Owned<'k>, old: &Current) -> NewEntry<'k> {
+    fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
         NewEntry::Tombstone(Tombstone {
             table: owned.table(),
             version: old.version,
@@ -430,7 +439,7 @@ impl Writer {
         group: &[NewEntry<'_>],
         takes: u64,
         gives: u64,
-    ) -> Result<Appended, Refused> {
+    ) -> Result<Appended, RefusedOp> {
         if takes > gives && takes - gives > self.room(takes) {
             return Err(self.no_memory());
         }
@@ -455,10 +464,10 @@ impl Writer {
 
     /// Live data fills what the log can hold. Of dropped tables it is about to be given back: that is waited for.
     #[cold]
-    fn no_memory(&mut self) -> Refused {
+    fn no_memory(&mut self) -> RefusedOp {
         let comes_back = self.sweep.gives_back();
         self.account.cleaning.waits += u64::from(comes_back);
-        Refused(match comes_back {
+        RefusedOp(match comes_back {
             true => Status::RetryLater,
             false => Status::OutOfMemory,
         })
@@ -554,8 +563,8 @@ impl Writer {
 }
 
 #[cold]
-pub(super) fn refusal(error: AppendError) -> Refused {
-    Refused(match error {
+pub(super) fn refusal(error: AppendError) -> RefusedOp {
+    RefusedOp(match error {
         // The account says what fits: it is the cleaner that is waited for.
         AppendError::Full | AppendError::Rolling => Status::RetryLater,
         AppendError::TooLarge => Status::TooLarge,

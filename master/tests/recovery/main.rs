@@ -9,7 +9,7 @@ mod world;
 use ramkeep_master::recovery::{MAX_RECOVERIES, gather};
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
-use ramkeep_wire::order::{LogEnd, OrderReply, RecoveredTablet, Recovery, TabletGrant};
+use ramkeep_wire::order::{LogEnd, OrderReply, RecoveredTablet, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{ClientId, EndedClients, HeldTry, KeyHash, Micros, SegmentId, ServerId};
 
 use durable::make_durable;
@@ -150,7 +150,11 @@ fn damaged(copies: &[Copy], which: &[usize]) -> (Vec<Copy>, Vec<SegmentId>) {
 
 /// All copies of some segments are damaged: those are named, and nothing is left that counts. Whether
 /// something was appended.
-fn names_all_that_is_damaged(world: &mut World, order: &Recovery, named: &[SegmentId]) -> bool {
+fn names_all_that_is_damaged(
+    world: &mut World,
+    order: &RecoveryOrder,
+    named: &[SegmentId],
+) -> bool {
     let began = world.appended();
     let reply = world.recover(order);
     let OrderReply::CannotProve { segments, why } = reply else {
@@ -241,10 +245,10 @@ fn however_often_it_fails_memory_is_left_for_what_is_served() {
 }
 
 /// The same try, ordered by one who has learned that more clients' leases have ended.
-fn knowing_more(order: &Recovery) -> Recovery {
+fn knowing_more(order: &RecoveryOrder) -> RecoveryOrder {
     let next = ClientId(order.ended.below.0 + 1);
     let ended = EndedClients::among(std::iter::empty(), next);
-    Recovery {
+    RecoveryOrder {
         ended,
         ..order.clone()
     }
@@ -489,7 +493,7 @@ fn a_higher_attempt_ends_a_lower_one_and_a_lower_one_is_refused() {
 }
 
 /// A world in which all is replayed and durable, and nothing is taken; and the try.
-fn replayed() -> (World, Recovery, HeldTry) {
+fn replayed() -> (World, RecoveryOrder, HeldTry) {
     let (copies, order) = crashed();
     let mut world = World::new([(2, Backup::with(&copies))]);
     let reply = world.recover(&order);
@@ -593,7 +597,7 @@ fn recoveries_that_were_given_up_make_room() {
 }
 
 /// Recovers, and tells how many objects there are then.
-fn objects_after(world: &mut World, order: &Recovery) -> u64 {
+fn objects_after(world: &mut World, order: &RecoveryOrder) -> u64 {
     let reply = world.recover(order);
     assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
     let safe = world.store.writer().log().safe_version();

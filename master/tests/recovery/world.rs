@@ -3,13 +3,13 @@
 use crate::durable::make_durable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ramkeep_master::recovery::{Ask, Driven, Recoveries, RecoveryId, Replayer};
+use ramkeep_master::recovery::{Driven, FetchRequest, RecoveryId, RecoveryMaster, Replayer};
 use ramkeep_master::store::{Store, StoreConfig};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::{CertificateKey, Claim};
 use ramkeep_wire::coordinator::{Roles, ServerEntry, ServerList, ServerState};
 use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::order::{LastReport, LogEnd, LostTablet, OrderReply, Recovery, TabletGrant};
+use ramkeep_wire::order::{LastReport, LogEnd, LostTablet, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
     BootId, ClusterId, KeyHash, ListVersion, LogPosition, Micros, ReplicationEpoch, Secrets,
     SegmentId, ServerId, TableId,
@@ -60,18 +60,22 @@ pub(crate) type Copy = (ReplicaInfo, Vec<u8>);
 
 /// Replicas of the crashed master's log, oldest first, and the order to recover it. The last is the
 /// head, longer than the end that was decided.
-pub(crate) fn crashed() -> (Vec<Copy>, Recovery) {
+pub(crate) fn crashed() -> (Vec<Copy>, RecoveryOrder) {
     crashed_after(1)
 }
 
 /// The same, each object written so many times.
-pub(crate) fn crashed_after(times: u32) -> (Vec<Copy>, Recovery) {
+pub(crate) fn crashed_after(times: u32) -> (Vec<Copy>, RecoveryOrder) {
     crashed_with(80, SEGMENT * times, times).expect("the end is in the head")
 }
 
 /// The same, with memory for so many segments of that size, its index included. None if what came last did not go into
 /// the head in which the end is.
-pub(crate) fn crashed_with(segments: u64, size: u32, times: u32) -> Option<(Vec<Copy>, Recovery)> {
+pub(crate) fn crashed_with(
+    segments: u64,
+    size: u32,
+    times: u32,
+) -> Option<(Vec<Copy>, RecoveryOrder)> {
     let source = store_of(DEAD, segments, size);
     source.take_tablets(&[whole()]).unwrap();
     let tablets = source.tablets();
@@ -141,7 +145,7 @@ pub(crate) fn crashed_with(segments: u64, size: u32, times: u32) -> Option<(Vec<
     });
     let copies: Vec<_> = copies.collect();
     assert!(copies.len() > 4, "several segments");
-    let order = Recovery {
+    let order = RecoveryOrder {
         ended: ramkeep_wire::EndedClients::default(),
         master: DEAD,
         key: KEY,
@@ -223,7 +227,7 @@ impl Backup {
 /// A recovery master and the backups.
 pub(crate) struct World {
     pub(crate) store: Store,
-    pub(crate) recoveries: Recoveries,
+    pub(crate) recoveries: RecoveryMaster,
     pub(crate) backups: BTreeMap<ServerId, Backup>,
     pub(crate) now: Micros,
     /// What is appended becomes durable when the log rolls over only.
@@ -233,14 +237,14 @@ pub(crate) struct World {
     pub(crate) waited: usize,
     replayers: Vec<(RecoveryId, Option<Replayer>)>,
     /// Requests whose answer is on its way.
-    asked: VecDeque<Ask>,
+    asked: VecDeque<FetchRequest>,
 }
 
 impl World {
     pub(crate) fn new(backups: impl IntoIterator<Item = (u64, Backup)>) -> Self {
         Self {
             store: store(ME),
-            recoveries: Recoveries::new(CLUSTER),
+            recoveries: RecoveryMaster::new(CLUSTER),
             backups: backups
                 .into_iter()
                 .map(|(id, backup)| (ServerId(id), backup))
@@ -332,7 +336,7 @@ impl World {
         }
     }
 
-    pub(crate) fn order(&mut self, order: &Recovery) -> OrderReply {
+    pub(crate) fn order(&mut self, order: &RecoveryOrder) -> OrderReply {
         let list = self.list();
         self.recoveries
             .handle_order(&self.store, order.clone(), &list)
@@ -404,7 +408,7 @@ impl World {
     }
 
     /// Gives the order until it is done or refused, for ten seconds at most.
-    pub(crate) fn recover(&mut self, order: &Recovery) -> OrderReply {
+    pub(crate) fn recover(&mut self, order: &RecoveryOrder) -> OrderReply {
         for _ in 0..1_000 {
             let reply = self.order(order);
             if !matches!(reply, OrderReply::Recovering { .. }) {
@@ -417,7 +421,7 @@ impl World {
     }
 
     /// The reason why it can't be done.
-    pub(crate) fn fail(&mut self, order: &Recovery) -> String {
+    pub(crate) fn fail(&mut self, order: &RecoveryOrder) -> String {
         match self.recover(order) {
             OrderReply::CannotRecover(why) | OrderReply::CannotProve { why, .. } => why,
             other => panic!("it was not refused: {other:?}"),
@@ -430,7 +434,7 @@ impl World {
     }
 
     /// Recovers, takes the tablets, and finds all objects that count.
-    pub(crate) fn succeed(&mut self, order: &Recovery) {
+    pub(crate) fn succeed(&mut self, order: &RecoveryOrder) {
         let reply = self.recover(order);
         let OrderReply::Recovered(positions) = reply else {
             panic!("it was not recovered: {reply:?}");

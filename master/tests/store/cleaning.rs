@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use ramkeep_master::store::{Cleaned, ReplayError, Step, Store};
+use ramkeep_master::store::{Cleaned, ReplayError, ReplayStep, Store};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::{self, Entry, NewEntry, Object};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, SegmentId, TableId, Version};
@@ -417,12 +417,12 @@ fn what_a_replay_remembers_stops_no_writer() {
         let mut segment = newest.next().unwrap();
         while let Ok(step) = replay.step(&store, &segment.segment(), at) {
             (at, steps) = match step {
-                Step::At(next) => (next, steps + 1),
-                Step::Wait(again) => {
+                ReplayStep::At(next) => (next, steps + 1),
+                ReplayStep::Wait(again) => {
                     while store.sweep(64) {}
                     (again, steps + 1)
                 }
-                Step::Done => {
+                ReplayStep::Done => {
                     segment = newest.next().unwrap();
                     (0, steps + 1)
                 }

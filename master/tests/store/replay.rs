@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ramkeep_master::store::{Finished, NotTaken, Replay, ReplayError, Step, Store, StoreConfig};
+use ramkeep_master::store::{
+    Finished, NotTaken, Replay, ReplayError, ReplayStep, Store, StoreConfig,
+};
 use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::{Entry, NewEntry, Object, Tombstone};
@@ -87,12 +89,12 @@ pub(crate) fn replay_segment(
     let mut at = 0;
     loop {
         match replay.step(store, &segment.segment(), at)? {
-            Step::At(next) => at = next,
-            Step::Wait(again) => {
+            ReplayStep::At(next) => at = next,
+            ReplayStep::Wait(again) => {
                 make_durable(store);
                 at = again;
             }
-            Step::Done => return Ok(()),
+            ReplayStep::Done => return Ok(()),
         }
     }
 }

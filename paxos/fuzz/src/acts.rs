@@ -3,11 +3,11 @@
 use paxos::{Action, Body, Entry, Envelope, Node, PeerId, Record, Slot, Snapshot};
 
 use crate::check::Check;
-use crate::disk::Write;
-use crate::machine::{Machine, Outcome, digest};
-use crate::peer::Peer;
+use crate::disk::PendingWrite;
+use crate::machine::{ToyMachine, WriteResult, digest};
+use crate::peer::SimulatedPeer;
 use crate::plan::MILLI;
-use crate::world::{Event, World};
+use crate::world::{GroupEvent, GroupWorld};
 
 /// A message in a line of a trace.
 pub(crate) fn brief(body: &Body) -> String {
@@ -18,7 +18,7 @@ pub(crate) fn brief(body: &Body) -> String {
     text
 }
 
-impl World {
+impl GroupWorld {
     pub(crate) fn carry_out(&mut self, id: PeerId) {
         loop {
             if self.finding.is_some() {
@@ -89,7 +89,7 @@ impl World {
         };
         let decided = &self.truth.decided;
         let kept = peer.write_keeps_promise(&records, |slot| decided.contains_key(&slot));
-        peer.disk.write(seq, Write::Records(records));
+        peer.disk.write(seq, PendingWrite::Records(records));
         if !kept {
             self.fail(
                 Check::PromiseKept,
@@ -102,7 +102,7 @@ impl World {
     fn save_snapshot(&mut self, id: PeerId, seq: u64, snapshot: Snapshot, records: Vec<Record>) {
         self.counts.snapshots += 1;
         self.trace(|_| format!("{id} saves a snapshot up to {}", snapshot.slot));
-        let machine = Machine::load(&snapshot);
+        let machine = ToyMachine::load(&snapshot);
         let truth = self.truth.decided.get(&snapshot.slot);
         let fits = machine.is_some_and(|machine| truth.is_some_and(|t| t.1 == machine.history));
         if !fits {
@@ -110,7 +110,8 @@ impl World {
             self.fail(Check::Agreement, detail);
         }
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disk.write(seq, Write::Snapshot(snapshot, records));
+            peer.disk
+                .write(seq, PendingWrite::Snapshot(snapshot, records));
         }
         self.start_sync(id);
     }
@@ -127,7 +128,7 @@ impl World {
         let slow = self.dice.chance(self.plan.sync_slow) || peer.slow_disk_until > self.now;
         let longest = if slow { 150 * MILLI } else { self.plan.sync };
         let delay = self.dice.between(0, longest);
-        self.after(delay, Event::Sync(id, life));
+        self.after(delay, GroupEvent::Sync(id, life));
     }
 
     pub(crate) fn sync(&mut self, id: PeerId, life: u32) {
@@ -150,7 +151,7 @@ impl World {
         }
         if let Some(seq) = synced {
             let delay = if self.dice.chance(100) { MILLI } else { 0 };
-            self.after(delay, Event::Synced(id, life, seq));
+            self.after(delay, GroupEvent::Synced(id, life, seq));
         }
         self.start_sync(id);
     }
@@ -164,14 +165,14 @@ impl World {
         }
         if peer.paused_until > self.now {
             let later = peer.paused_until - self.now;
-            return self.after(later, Event::Synced(id, life, seq));
+            return self.after(later, GroupEvent::Synced(id, life, seq));
         }
         self.input(id, |node, now| node.handle_persisted(now, seq));
     }
 
     fn restore(&mut self, id: PeerId, snapshot: &Snapshot) {
         let slot = snapshot.slot;
-        let Some(machine) = Machine::load(snapshot) else {
+        let Some(machine) = ToyMachine::load(snapshot) else {
             return self.fail(Check::Agreement, format!("snapshot {slot} is damaged"));
         };
         let truth = self.truth.decided.get(&slot);
@@ -251,27 +252,27 @@ impl World {
         &mut self,
         id: PeerId,
         token: Option<&u64>,
-        command: crate::machine::Command,
-        outcome: Outcome,
+        command: crate::machine::WriteAttempt,
+        outcome: WriteResult,
     ) {
         let known = self.clients[command.client as usize].known;
         match outcome {
-            Outcome::Again => {
+            WriteResult::Again => {
                 let detail = format!("{command:?} out of turn at peer {id}");
                 self.fail(Check::ExactlyOnce, detail);
             }
-            Outcome::Version(version) => {
+            WriteResult::Version(version) => {
                 let peer = self.peers.get_mut(&id);
                 let waits = token.and_then(|token| peer?.proposals.remove(token));
                 if let Some((client, sequence)) = waits {
                     self.answer(client, sequence, command.key, version);
                 }
             }
-            Outcome::Stale if command.sequence > known => {
+            WriteResult::Stale if command.sequence > known => {
                 let detail = format!("{command:?} is stale, its client knows of {known}");
                 self.fail(Check::ExactlyOnce, detail);
             }
-            Outcome::Stale => {}
+            WriteResult::Stale => {}
         }
     }
 
@@ -343,16 +344,16 @@ impl World {
         if !self.calm && self.dice.chance(self.plan.twice) {
             self.counts.doubled += 1;
             let delay = self.delay();
-            self.after(delay, Event::Deliver(Box::new(envelope.clone())));
+            self.after(delay, GroupEvent::Deliver(Box::new(envelope.clone())));
         }
         let delay = self.delay();
-        self.after(delay, Event::Deliver(Box::new(envelope)));
+        self.after(delay, GroupEvent::Deliver(Box::new(envelope)));
     }
 
     /// Whether who sends it knows where its receiver is.
     fn is_found(&self, envelope: &Envelope) -> bool {
         let sender = self.peers.get(&envelope.from);
-        let at = Peer::address(envelope.to);
+        let at = SimulatedPeer::address(envelope.to);
         let knows = |node: &Node| node.addresses_of(envelope.to).contains(&at.as_str());
         sender
             .and_then(|peer| peer.node.as_ref())

@@ -52,7 +52,7 @@ impl fmt::Display for Check {
 
 /// A check that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct FailedCheck {
     /// Which.
     pub check: Check,
     /// What was seen.
@@ -61,7 +61,7 @@ pub struct Finding {
     pub at: u64,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for FailedCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { check, detail, at } = self;
         write!(

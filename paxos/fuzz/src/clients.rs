@@ -4,12 +4,12 @@
 use paxos::{Node, PeerId, ProposeError};
 
 use crate::check::Check;
-use crate::machine::{Command, KEYS};
+use crate::machine::{KEYS, WriteAttempt};
 use crate::plan::MILLI;
-use crate::world::{Event, World};
+use crate::world::{GroupEvent, GroupWorld};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub(crate) struct Proposer {
     pub(crate) number: u32,
     /// The last sequence whose result it has.
     pub(crate) known: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Client {
     retry_at: u64,
 }
 
-impl Client {
+impl Proposer {
     pub(crate) fn new(number: u32) -> Self {
         Self {
             number,
@@ -39,7 +39,7 @@ impl Client {
     }
 }
 
-impl World {
+impl GroupWorld {
     pub(crate) fn client(&mut self, number: u32) {
         let at = number as usize;
         let (now, calm) = (self.now, self.calm);
@@ -65,7 +65,7 @@ impl World {
         };
         client.retry_at = now + patience;
         self.clients[at] = client;
-        self.after(patience, Event::Client(number));
+        self.after(patience, GroupEvent::Client(number));
     }
 
     pub(crate) fn up(&self) -> impl Iterator<Item = PeerId> {
@@ -74,10 +74,10 @@ impl World {
     }
 
     /// How long the client waits before it tries again.
-    fn propose(&mut self, client: &mut Client, id: PeerId) -> u64 {
+    fn propose(&mut self, client: &mut Proposer, id: PeerId) -> u64 {
         let now = self.now;
         self.attempts += 1;
-        let command = Command {
+        let command = WriteAttempt {
             client: client.number,
             key: client.key,
             sequence: client.known + 1,
@@ -122,7 +122,7 @@ impl World {
             return;
         }
         let delay = self.dice.between(0, 2 * MILLI);
-        self.after(delay, Event::Done(client, sequence, key, version));
+        self.after(delay, GroupEvent::Done(client, sequence, key, version));
     }
 
     pub(crate) fn done(&mut self, number: u32, sequence: u64, key: u32, version: u64) {
@@ -136,7 +136,7 @@ impl World {
         let completed = &mut self.completed[key as usize];
         *completed = version.max(*completed);
         let think = self.dice.between(0, self.plan.think * 2);
-        self.after(think, Event::Client(number));
+        self.after(think, GroupEvent::Client(number));
     }
 
     /// A proposal's fate is open: its client tries elsewhere, soon.
@@ -146,14 +146,14 @@ impl World {
         if client.waits && sequence == client.known + 1 {
             client.target = None;
             client.retry_at = now + soon;
-            self.after(soon, Event::Client(number));
+            self.after(soon, GroupEvent::Client(number));
         }
     }
 
     /// Reads at everybody who may: the state first, then the clock, perhaps much later.
     pub(crate) fn read(&mut self) {
         let every = self.dice.between(2 * MILLI, 20 * MILLI);
-        self.after(every, Event::Read);
+        self.after(every, GroupEvent::Read);
         let ids: Vec<PeerId> = self.up().collect();
         for id in ids {
             let Some(peer) = self.peers.get(&id) else {

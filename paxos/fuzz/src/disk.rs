@@ -14,14 +14,14 @@ use crate::machine::digest;
 
 /// What was handed out to be written.
 #[derive(Clone, Debug)]
-pub(crate) enum Write {
+pub(crate) enum PendingWrite {
     Records(Vec<Record>),
     Snapshot(Snapshot, Vec<Record>),
 }
 
 /// What the durable records say.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct DurableView {
     pub(crate) promised: Ballot,
     pub(crate) accepted: BTreeMap<Slot, (Ballot, u64)>,
     pub(crate) decided: Slot,
@@ -29,7 +29,7 @@ pub(crate) struct View {
     pub(crate) begun: bool,
 }
 
-impl View {
+impl DurableView {
     fn record(&mut self, record: &Record) {
         self.begun = true;
         match record {
@@ -69,16 +69,16 @@ impl View {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk {
+pub(crate) struct FaultyDisk {
     durable: Stored,
-    pub(crate) view: View,
-    queue: VecDeque<(u64, Write)>,
+    pub(crate) view: DurableView,
+    queue: VecDeque<(u64, PendingWrite)>,
     /// Votes that became durable and were not looked at yet: slot, ballot, digest of the entry.
     pub(crate) votes: Vec<(Slot, Ballot, u64)>,
 }
 
-impl Disk {
-    pub(crate) fn write(&mut self, seq: u64, write: Write) {
+impl FaultyDisk {
+    pub(crate) fn write(&mut self, seq: u64, write: PendingWrite) {
         self.queue.push_back((seq, write));
     }
 
@@ -99,16 +99,16 @@ impl Disk {
         last
     }
 
-    fn keep(&mut self, write: Write) {
+    fn keep(&mut self, write: PendingWrite) {
         match write {
-            Write::Records(records) => {
+            PendingWrite::Records(records) => {
                 for record in &records {
                     self.vote(record);
                     self.view.record(record);
                 }
                 self.durable.records.extend(records);
             }
-            Write::Snapshot(snapshot, records) => {
+            PendingWrite::Snapshot(snapshot, records) => {
                 for record in &records {
                     self.vote(record);
                 }
@@ -134,9 +134,9 @@ impl Disk {
     pub(crate) fn crash(&mut self, dice: &mut Dice) {
         let whole = dice.below(self.queue.len() + 1);
         self.sync(whole);
-        if let Some((_, Write::Records(mut records))) = self.queue.pop_front() {
+        if let Some((_, PendingWrite::Records(mut records))) = self.queue.pop_front() {
             records.truncate(dice.below(records.len() + 1));
-            self.keep(Write::Records(records));
+            self.keep(PendingWrite::Records(records));
         }
         self.queue.clear();
     }

@@ -6,21 +6,21 @@
 
 use paxos::{Group, Incarnation, Node, PeerId, ReplaceError};
 
-use crate::peer::Peer;
-use crate::plan::{Fault, MILLI};
-use crate::world::{Event, World};
+use crate::peer::SimulatedPeer;
+use crate::plan::{GroupFault, MILLI};
+use crate::world::{GroupEvent, GroupWorld};
 
 /// New peers come in at most so often.
 const MAX_PEERS: usize = 12;
 
-impl World {
+impl GroupWorld {
     pub(crate) fn fault(&mut self) {
         if self.calm {
             return;
         }
         let every = self.plan.fault_every;
         let next = self.dice.between(every / 4, every * 2);
-        self.after(next, Event::Fault);
+        self.after(next, GroupEvent::Fault);
         let faults = self.plan.faults.clone();
         let Some(fault) = self.dice.pick(&faults) else {
             return;
@@ -32,47 +32,47 @@ impl World {
         };
         let leader = self.leader().unwrap_or(any);
         match fault {
-            Fault::Crash => self.crash(any),
-            Fault::CrashLeader => self.crash(leader),
-            Fault::CrashMany => {
+            GroupFault::Crash => self.crash(any),
+            GroupFault::CrashLeader => self.crash(leader),
+            GroupFault::CrashMany => {
                 for id in ids {
                     if self.dice.chance(800) {
                         self.crash(id);
                     }
                 }
             }
-            Fault::CrashMidway => {
+            GroupFault::CrashMidway => {
                 let after = self.dice.below(30);
                 if let Some(peer) = self.peers.get_mut(&any) {
                     peer.dies_after = Some(after);
                 }
             }
-            Fault::Pause => self.pause(any),
-            Fault::PauseLeader => self.pause(leader),
-            Fault::Cut => self.cut(any),
-            Fault::CutLeader => self.cut(leader),
-            Fault::CutPair => {
+            GroupFault::Pause => self.pause(any),
+            GroupFault::PauseLeader => self.pause(leader),
+            GroupFault::Cut => self.cut(any),
+            GroupFault::CutLeader => self.cut(leader),
+            GroupFault::CutPair => {
                 self.counts.cuts += 1;
                 self.cuts.extend([(leader, any), (any, leader)]);
             }
-            Fault::CrashFollowers => {
+            GroupFault::CrashFollowers => {
                 // All who granted the lease begin anew at once, and don't hear the leader.
                 self.cut(leader);
                 for id in ids.into_iter().filter(|id| *id != leader) {
                     self.crash_for(id, 20 * MILLI);
                 }
             }
-            Fault::Heal => self.cuts.clear(),
-            Fault::Wipe => self.wipe(any),
-            Fault::Replace => self.begin_replacing(),
-            Fault::SlowDisk => {
+            GroupFault::Heal => self.cuts.clear(),
+            GroupFault::Wipe => self.wipe(any),
+            GroupFault::Replace => self.begin_replacing(),
+            GroupFault::SlowDisk => {
                 self.counts.slowdowns += 1;
                 let until = self.now + self.dice.between(100, 800) * MILLI;
                 if let Some(peer) = self.peers.get_mut(&any) {
                     peer.slow_disk_until = until;
                 }
             }
-            Fault::SlowNetwork => {
+            GroupFault::SlowNetwork => {
                 self.counts.slowdowns += 1;
                 self.slow_until = self.now + self.dice.between(50, 500) * MILLI;
             }
@@ -107,7 +107,7 @@ impl World {
         self.trace(|_| format!("{id} crashes"));
         if !gone {
             let away = self.dice.between(MILLI, longest);
-            self.after(away, Event::Start(id));
+            self.after(away, GroupEvent::Start(id));
         }
     }
 
@@ -117,7 +117,7 @@ impl World {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.paused_until = self.now + pause;
         }
-        self.after(pause, Event::Resume(id));
+        self.after(pause, GroupEvent::Resume(id));
     }
 
     fn cut(&mut self, id: PeerId) {
@@ -220,18 +220,21 @@ impl World {
             self.crash(out);
         }
         let by = PeerId(self.peers.keys().last().map_or(1, |id| id.0 + 1));
-        let named = members.iter().map(|id| (*id, Peer::address(*id))).collect();
-        let mut peer = Peer::new(by, named, &mut self.dice);
+        let named = members
+            .iter()
+            .map(|id| (*id, SimulatedPeer::address(*id)))
+            .collect();
+        let mut peer = SimulatedPeer::new(by, named, &mut self.dice);
         peer.replaces = Some(out);
         self.replacing_by = peer.incarnation;
         self.peers.insert(by, peer);
         self.replacing = Some((out, by));
-        self.after(0, Event::Start(by));
+        self.after(0, GroupEvent::Start(by));
     }
 
     /// Has members replaced, and takes away those that were.
     pub(crate) fn operate(&mut self) {
-        self.after(50 * MILLI, Event::Operate);
+        self.after(50 * MILLI, GroupEvent::Operate);
         let Some((out, by)) = self.replacing else {
             return;
         };
@@ -282,8 +285,8 @@ impl World {
             peer.slow_disk_until = 0;
         }
         for number in 0..self.plan.clients {
-            self.after(0, Event::Client(number));
+            self.after(0, GroupEvent::Client(number));
         }
-        self.after(300 * MILLI, Event::Judge);
+        self.after(300 * MILLI, GroupEvent::Judge);
     }
 }

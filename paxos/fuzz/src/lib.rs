@@ -55,36 +55,36 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use check::{Check, Counts, Finding};
+pub use check::{Check, Counts, FailedCheck};
 pub use model::{Bounds, Explored, explore};
 
 /// What came of one seed.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct SeedOutcome {
     /// What happened in it.
     pub counts: Counts,
     /// The first check that failed.
-    pub finding: Option<Finding>,
+    pub finding: Option<FailedCheck>,
 }
 
 /// Runs one seed. Prints what happens if `trace`.
 #[must_use]
-pub fn run(seed: u64, trace: bool) -> Outcome {
+pub fn run(seed: u64, trace: bool) -> SeedOutcome {
     run_without(&[], seed, trace)
 }
 
 /// As [`run`], without some checks.
-fn run_without(ignored: &'static [Check], seed: u64, trace: bool) -> Outcome {
-    let mut world = world::World::new(seed, trace);
+fn run_without(ignored: &'static [Check], seed: u64, trace: bool) -> SeedOutcome {
+    let mut world = world::GroupWorld::new(seed, trace);
     world.ignored = ignored;
     let ended = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let panicked = || Finding {
+    let panicked = || FailedCheck {
         check: Check::Panic,
         detail: "see above".to_owned(),
         at: world.now,
     };
     let finding = world.finding.clone();
-    Outcome {
+    SeedOutcome {
         counts: world.counts,
         finding: finding.or_else(|| ended.is_err().then(panicked)),
     }

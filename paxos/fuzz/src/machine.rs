@@ -14,7 +14,7 @@ pub(crate) const KEYS: usize = 3;
 
 /// One attempt of a client to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Command {
+pub(crate) struct WriteAttempt {
     pub(crate) client: u32,
     pub(crate) key: u32,
     pub(crate) sequence: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Command {
     pub(crate) attempt: u64,
 }
 
-impl Command {
+impl WriteAttempt {
     pub(crate) fn encode(&self, padding: usize) -> Bytes {
         let mut bytes = Vec::with_capacity(24 + padding);
         bytes.extend_from_slice(&self.client.to_le_bytes());
@@ -47,7 +47,7 @@ impl Command {
 
 /// What a command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum WriteResult {
     /// It ran, now or before, and this was its number among the writes of its register.
     Version(u64),
     /// Its client has the result.
@@ -58,7 +58,7 @@ pub(crate) enum Outcome {
 
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
+pub(crate) struct ToyMachine {
     /// The last slot applied.
     pub(crate) slot: u64,
     /// Of all entries applied, in order.
@@ -69,32 +69,34 @@ pub(crate) struct Machine {
     sessions: Sessions<u32, u64>,
 }
 
-impl Machine {
+impl ToyMachine {
     /// Applies a slot; what became of each of its commands.
     pub(crate) fn apply(
         &mut self,
         slot: u64,
         entry: &Entry,
         digest: u64,
-    ) -> Vec<(Command, Outcome)> {
+    ) -> Vec<(WriteAttempt, WriteResult)> {
         self.slot = slot;
         self.history = mix(self.history, digest);
         let Entry::Commands(commands) = entry else {
             return Vec::new();
         };
-        let commands = commands.iter().filter_map(|bytes| Command::decode(bytes));
+        let commands = commands
+            .iter()
+            .filter_map(|bytes| WriteAttempt::decode(bytes));
         commands
             .map(|command| (command, self.run(command)))
             .collect()
     }
 
-    fn run(&mut self, command: Command) -> Outcome {
-        let Command {
+    fn run(&mut self, command: WriteAttempt) -> WriteResult {
+        let WriteAttempt {
             client, sequence, ..
         } = command;
         match self.sessions.admit(client, sequence, sequence) {
-            Admission::Replay(version) => return Outcome::Version(version),
-            Admission::Stale | Admission::Full => return Outcome::Stale,
+            Admission::Replay(version) => return WriteResult::Version(version),
+            Admission::Stale | Admission::Full => return WriteResult::Stale,
             Admission::Run => {}
         }
         let at = client as usize;
@@ -102,14 +104,14 @@ impl Machine {
             self.last.resize(at + 1, 0);
         }
         if sequence != self.last[at] + 1 {
-            return Outcome::Again;
+            return WriteResult::Again;
         }
         self.last[at] = sequence;
         let version = &mut self.versions[command.key as usize % KEYS];
         *version += 1;
         let version = *version;
         self.sessions.finish(&client, sequence, version);
-        Outcome::Version(version)
+        WriteResult::Version(version)
     }
 
     pub(crate) fn save(&self, padding: usize) -> Bytes {

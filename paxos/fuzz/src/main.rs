@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use paxos_fuzz::{Bounds, Counts, Finding, explore, run};
+use paxos_fuzz::{Bounds, Counts, FailedCheck, explore, run};
 
-type Total = Mutex<(Counts, Vec<(u64, Finding)>)>;
+type Total = Mutex<(Counts, Vec<(u64, FailedCheck)>)>;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

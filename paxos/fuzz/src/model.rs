@@ -59,7 +59,7 @@ pub struct Explored {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Write {
+enum ModelWrite {
     Records(Vec<Record>),
     Snapshot(Snapshot, Vec<Record>),
 }
@@ -69,13 +69,13 @@ struct Process {
     node: Node,
     now: Time,
     durable: Vec<Record>,
-    queue: VecDeque<(u64, Write)>,
+    queue: VecDeque<(u64, ModelWrite)>,
     /// Digests of what this life has applied.
     applied: Vec<u64>,
 }
 
 #[derive(Clone)]
-struct State {
+struct ModelState {
     /// Shared between states, each with its hash.
     peers: Vec<(u64, Rc<Process>)>,
     /// Under way, by hash.
@@ -87,7 +87,7 @@ struct State {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum Transition {
     Deliver(u64, bool),
     Sync(usize),
     /// So many writes survive.
@@ -146,7 +146,7 @@ pub fn explore(bounds: Bounds, most: usize) -> Explored {
         deciding: 0,
         broken: None,
     };
-    let first = match State::first(bounds) {
+    let first = match ModelState::first(bounds) {
         Ok(first) => first,
         Err(what) => {
             explored.broken = Some((what, Vec::new()));
@@ -154,7 +154,7 @@ pub fn explore(bounds: Bounds, most: usize) -> Explored {
         }
     };
     let mut seen = HashSet::from([first.hash()]);
-    let mut path = vec![Frame::new(first, "begin".to_owned())];
+    let mut path = vec![SearchFrame::new(first, "begin".to_owned())];
     while let Some(frame) = path.last_mut() {
         let Some(step) = frame.steps.pop() else {
             path.pop();
@@ -172,7 +172,7 @@ pub fn explore(bounds: Bounds, most: usize) -> Explored {
             Ok(Some(next)) => {
                 if seen.insert(next.hash()) {
                     explored.deciding += u64::from(!next.decided.is_empty());
-                    path.push(Frame::new(next, name));
+                    path.push(SearchFrame::new(next, name));
                     explored.depth = explored.depth.max(path.len());
                 }
             }
@@ -188,20 +188,20 @@ pub fn explore(bounds: Bounds, most: usize) -> Explored {
     explored
 }
 
-struct Frame {
-    state: State,
-    steps: Vec<Step>,
+struct SearchFrame {
+    state: ModelState,
+    steps: Vec<Transition>,
     name: String,
 }
 
-impl Frame {
-    fn new(state: State, name: String) -> Self {
+impl SearchFrame {
+    fn new(state: ModelState, name: String) -> Self {
         let steps = state.steps();
         Self { state, steps, name }
     }
 }
 
-impl State {
+impl ModelState {
     fn first(left: Bounds) -> Result<Self, String> {
         let mut state = Self {
             peers: Vec::new(),
@@ -242,36 +242,36 @@ impl State {
         Rc::make_mut(&mut self.peers[at].1)
     }
 
-    fn steps(&self) -> Vec<Step> {
+    fn steps(&self) -> Vec<Transition> {
         let mut steps = Vec::new();
         for (at, (_, peer)) in self.peers.iter().enumerate() {
             if self.left.timeouts[at] > 0 {
-                steps.push(Step::Timeout(at));
+                steps.push(Transition::Timeout(at));
             }
             if self.left.crashes > 0 {
-                steps.extend((0..=peer.queue.len()).map(|kept| Step::Crash(at, kept)));
+                steps.extend((0..=peer.queue.len()).map(|kept| Transition::Crash(at, kept)));
             }
             if self.left.commands > 0 && peer.node.leads().is_some() {
-                steps.push(Step::Propose(at));
+                steps.push(Transition::Propose(at));
             }
             if !peer.queue.is_empty() {
-                steps.push(Step::Sync(at));
+                steps.push(Transition::Sync(at));
             }
         }
         for message in self.messages.keys() {
             if self.left.doubles > 0 {
-                steps.push(Step::Deliver(*message, true));
+                steps.push(Transition::Deliver(*message, true));
             }
-            steps.push(Step::Deliver(*message, false));
+            steps.push(Transition::Deliver(*message, false));
         }
         steps
     }
 
     /// The state after a step; none when it changes nothing that counts.
-    fn step(&self, step: &Step) -> Result<Option<Self>, String> {
+    fn step(&self, step: &Transition) -> Result<Option<Self>, String> {
         let mut next = self.clone();
         match *step {
-            Step::Deliver(message, again) => {
+            Transition::Deliver(message, again) => {
                 let Some(envelope) = self.messages.get(&message).cloned() else {
                     return Ok(None);
                 };
@@ -295,14 +295,14 @@ impl State {
                     return Ok(None);
                 }
             }
-            Step::Sync(at) => {
+            Transition::Sync(at) => {
                 let seq = next.sync(at);
                 let peer = next.peer(at);
                 let now = peer.now;
                 peer.node.handle_persisted(now, seq);
                 next.carry_out(at)?;
             }
-            Step::Crash(at, kept) => {
+            Transition::Crash(at, kept) => {
                 next.left.crashes -= 1;
                 for _ in 0..kept {
                     next.sync(at);
@@ -317,7 +317,7 @@ impl State {
                 }
                 next.carry_out(at)?;
             }
-            Step::Timeout(at) => {
+            Transition::Timeout(at) => {
                 next.left.timeouts[at] -= 1;
                 let peer = next.peer(at);
                 let due = peer.node.next_timeout().unwrap_or(peer.now);
@@ -326,7 +326,7 @@ impl State {
                 peer.node.handle_timeout(now);
                 next.carry_out(at)?;
             }
-            Step::Propose(at) => {
+            Transition::Propose(at) => {
                 next.left.commands -= 1;
                 let command = vec![next.left.commands; 24].into();
                 let peer = next.peer(at);
@@ -344,7 +344,7 @@ impl State {
         let Some((seq, write)) = self.peer(at).queue.pop_front() else {
             return 0;
         };
-        let (Write::Records(records) | Write::Snapshot(_, records)) = write;
+        let (ModelWrite::Records(records) | ModelWrite::Snapshot(_, records)) = write;
         for record in &records {
             if let Record::Accepted {
                 slot,
@@ -367,7 +367,7 @@ impl State {
                     self.messages.insert(hash(&envelope), Rc::new(envelope));
                 }
                 Action::Persist { seq, records } => {
-                    let write = Write::Records(records);
+                    let write = ModelWrite::Records(records);
                     self.peer(at).queue.push_back((seq, write));
                     if !self.left.slow_disks {
                         let seq = self.sync(at);
@@ -380,7 +380,7 @@ impl State {
                     snapshot,
                     records,
                 } => {
-                    let write = Write::Snapshot(snapshot, records);
+                    let write = ModelWrite::Snapshot(snapshot, records);
                     self.peer(at).queue.push_back((seq, write));
                 }
                 Action::Apply { slot, entry, .. } => self.apply(at, slot, digest(&entry))?,

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use paxos::{Incarnation, Node, PeerId, Record, Slot, Time};
 
 use crate::dice::Dice;
-use crate::disk::Disk;
-use crate::machine::Machine;
+use crate::disk::FaultyDisk;
+use crate::machine::ToyMachine;
 use crate::plan::Micros;
 
 /// Fastest clock beside a true one, parts in a million: two differ by less than one part in 100.
 pub(crate) const FASTEST: u64 = 9_900;
 
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct SimulatedPeer {
     pub(crate) id: PeerId,
     pub(crate) incarnation: Incarnation,
     pub(crate) named: Vec<(PeerId, String)>,
     pub(crate) life: u32,
     pub(crate) node: Option<Node>,
-    pub(crate) disk: Disk,
-    pub(crate) machine: Machine,
+    pub(crate) disk: FaultyDisk,
+    pub(crate) machine: ToyMachine,
     /// Digest of every entry applied in this life.
     pub(crate) snapshot_at: u64,
     rate: u64,
@@ -41,7 +41,7 @@ pub(crate) struct Peer {
     pub(crate) written: paxos::Ballot,
 }
 
-impl Peer {
+impl SimulatedPeer {
     pub(crate) fn new(id: PeerId, named: Vec<(PeerId, String)>, dice: &mut Dice) -> Self {
         Self {
             id,
@@ -49,8 +49,8 @@ impl Peer {
             named,
             life: 0,
             node: None,
-            disk: Disk::default(),
-            machine: Machine::default(),
+            disk: FaultyDisk::default(),
+            machine: ToyMachine::default(),
             snapshot_at: 0,
             rate: 1_000_000 + dice.between(0, FASTEST),
             offset: 0,

@@ -13,7 +13,7 @@ pub(crate) const SECOND: Micros = 1_000_000;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum GroupFault {
     Crash,
     CrashMany,
     CrashLeader,
@@ -33,7 +33,7 @@ pub(crate) enum Fault {
 
 /// All choices of a seed.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct SeedPlan {
     pub(crate) peers: u32,
     pub(crate) clients: u32,
     pub(crate) timing: Timing,
@@ -53,33 +53,33 @@ pub(crate) struct Plan {
     pub(crate) snapshot_padding: usize,
     /// Between two faults, on average.
     pub(crate) fault_every: Micros,
-    pub(crate) faults: Vec<Fault>,
+    pub(crate) faults: Vec<GroupFault>,
     /// When faults end.
     pub(crate) calm_at: Micros,
     /// A run has converged this long after, or never will.
     pub(crate) patience: Micros,
 }
 
-impl Plan {
+impl SeedPlan {
     pub(crate) fn new(dice: &mut Dice) -> Self {
         let peers = [1, 3, 3, 3, 3, 5, 5][dice.below(7)];
-        let mut faults = vec![Fault::Heal];
+        let mut faults = vec![GroupFault::Heal];
         // Each run has its own mixture: one that does everything does nothing for long.
         for (fault, weight) in [
-            (Fault::Crash, 3),
-            (Fault::CrashMany, 1),
-            (Fault::CrashLeader, 3),
-            (Fault::CrashMidway, 3),
-            (Fault::Pause, 2),
-            (Fault::PauseLeader, 2),
-            (Fault::Cut, 3),
-            (Fault::CutLeader, 3),
-            (Fault::CutPair, 3),
-            (Fault::CrashFollowers, 2),
-            (Fault::Wipe, 3),
-            (Fault::Replace, 2),
-            (Fault::SlowDisk, 1),
-            (Fault::SlowNetwork, 1),
+            (GroupFault::Crash, 3),
+            (GroupFault::CrashMany, 1),
+            (GroupFault::CrashLeader, 3),
+            (GroupFault::CrashMidway, 3),
+            (GroupFault::Pause, 2),
+            (GroupFault::PauseLeader, 2),
+            (GroupFault::Cut, 3),
+            (GroupFault::CutLeader, 3),
+            (GroupFault::CutPair, 3),
+            (GroupFault::CrashFollowers, 2),
+            (GroupFault::Wipe, 3),
+            (GroupFault::Replace, 2),
+            (GroupFault::SlowDisk, 1),
+            (GroupFault::SlowNetwork, 1),
         ] {
             if dice.chance(600) {
                 faults.extend(std::iter::repeat_n(fault, weight));

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use paxos::{Envelope, Incarnation, Node, PeerId, Setup};
 
-use crate::check::{Check, Counts, Finding, Truth};
-use crate::clients::Client;
+use crate::check::{Check, Counts, FailedCheck, Truth};
+use crate::clients::Proposer;
 use crate::dice::Dice;
-use crate::machine::{KEYS, Machine};
-use crate::peer::Peer;
-use crate::plan::{MILLI, Micros, Plan};
+use crate::machine::{KEYS, ToyMachine};
+use crate::peer::SimulatedPeer;
+use crate::plan::{MILLI, Micros, SeedPlan};
 
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum GroupEvent {
     Deliver(Box<Envelope>),
     Tick(PeerId, u32),
     Sync(PeerId, u32),
@@ -36,7 +36,7 @@ pub(crate) enum Event {
     Judge,
 }
 
-struct Queued(Micros, u64, Event);
+struct Queued(Micros, u64, GroupEvent);
 
 impl PartialEq for Queued {
     fn eq(&self, other: &Self) -> bool {
@@ -55,15 +55,15 @@ impl Ord for Queued {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct GroupWorld {
     pub(crate) now: Micros,
     pub(crate) dice: Dice,
-    pub(crate) plan: Plan,
-    pub(crate) peers: BTreeMap<PeerId, Peer>,
-    pub(crate) clients: Vec<Client>,
+    pub(crate) plan: SeedPlan,
+    pub(crate) peers: BTreeMap<PeerId, SimulatedPeer>,
+    pub(crate) clients: Vec<Proposer>,
     pub(crate) truth: Truth,
     pub(crate) counts: Counts,
-    pub(crate) finding: Option<Finding>,
+    pub(crate) finding: Option<FailedCheck>,
     /// Messages from one to the other don't arrive.
     pub(crate) cuts: BTreeSet<(PeerId, PeerId)>,
     pub(crate) slow_until: Micros,
@@ -85,14 +85,14 @@ pub(crate) struct World {
     order: u64,
 }
 
-impl World {
+impl GroupWorld {
     pub(crate) fn new(seed: u64, trace: bool) -> Self {
         let mut dice = Dice::new(seed);
-        let plan = Plan::new(&mut dice);
+        let plan = SeedPlan::new(&mut dice);
         Self::with_plan(plan, dice, trace)
     }
 
-    pub(crate) fn with_plan(plan: Plan, dice: Dice, trace: bool) -> Self {
+    pub(crate) fn with_plan(plan: SeedPlan, dice: Dice, trace: bool) -> Self {
         let mut world = Self {
             now: 0,
             dice,
@@ -123,22 +123,22 @@ impl World {
 
     fn begin(&mut self) {
         let ids = (1..=self.plan.peers).map(PeerId);
-        let named: Vec<_> = ids.map(|id| (id, Peer::address(id))).collect();
+        let named: Vec<_> = ids.map(|id| (id, SimulatedPeer::address(id))).collect();
         for (id, _) in &named {
-            let peer = Peer::new(*id, named.clone(), &mut self.dice);
+            let peer = SimulatedPeer::new(*id, named.clone(), &mut self.dice);
             self.peers.insert(*id, peer);
             let at = self.dice.between(0, 50 * MILLI);
-            self.after(at, Event::Start(*id));
+            self.after(at, GroupEvent::Start(*id));
         }
         for number in 0..self.plan.clients {
-            self.clients.push(Client::new(number));
+            self.clients.push(Proposer::new(number));
             let at = self.dice.between(0, 300 * MILLI);
-            self.after(at, Event::Client(number));
+            self.after(at, GroupEvent::Client(number));
         }
-        self.after(100 * MILLI, Event::Read);
-        self.after(200 * MILLI, Event::Fault);
-        self.after(300 * MILLI, Event::Operate);
-        self.after(self.plan.calm_at, Event::Calm);
+        self.after(100 * MILLI, GroupEvent::Read);
+        self.after(200 * MILLI, GroupEvent::Fault);
+        self.after(300 * MILLI, GroupEvent::Operate);
+        self.after(self.plan.calm_at, GroupEvent::Calm);
     }
 
     /// Runs to the end, or to the first finding.
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    pub(crate) fn after(&mut self, delay: Micros, event: Event) {
+    pub(crate) fn after(&mut self, delay: Micros, event: GroupEvent) {
         self.order += 1;
         let queued = Queued(self.now + delay, self.order, event);
         self.queue.push(Reverse(queued));
@@ -169,18 +169,18 @@ impl World {
     pub(crate) fn fail(&mut self, check: Check, detail: String) {
         if self.finding.is_none() && !self.ignored.contains(&check) {
             let at = self.now;
-            self.finding = Some(Finding { check, detail, at });
+            self.finding = Some(FailedCheck { check, detail, at });
         }
     }
 
-    fn event(&mut self, event: Event) {
+    fn event(&mut self, event: GroupEvent) {
         match event {
-            Event::Deliver(envelope) => self.deliver(*envelope),
-            Event::Tick(id, life) => self.tick(id, life),
-            Event::Sync(id, life) => self.sync(id, life),
-            Event::Synced(id, life, seq) => self.synced(id, life, seq),
-            Event::Start(id) => self.start(id),
-            Event::Resume(id) => {
+            GroupEvent::Deliver(envelope) => self.deliver(*envelope),
+            GroupEvent::Tick(id, life) => self.tick(id, life),
+            GroupEvent::Sync(id, life) => self.sync(id, life),
+            GroupEvent::Synced(id, life, seq) => self.synced(id, life, seq),
+            GroupEvent::Start(id) => self.start(id),
+            GroupEvent::Resume(id) => {
                 if self
                     .peers
                     .get(&id)
@@ -189,15 +189,15 @@ impl World {
                     self.input(id, |node, now| node.handle_timeout(now));
                 }
             }
-            Event::Client(client) => self.client(client),
-            Event::Done(client, sequence, key, version) => {
+            GroupEvent::Client(client) => self.client(client),
+            GroupEvent::Done(client, sequence, key, version) => {
                 self.done(client, sequence, key, version);
             }
-            Event::Read => self.read(),
-            Event::Fault => self.fault(),
-            Event::Operate => self.operate(),
-            Event::Calm => self.calm_down(),
-            Event::Judge => self.judge(),
+            GroupEvent::Read => self.read(),
+            GroupEvent::Fault => self.fault(),
+            GroupEvent::Operate => self.operate(),
+            GroupEvent::Calm => self.calm_down(),
+            GroupEvent::Judge => self.judge(),
         }
     }
 
@@ -239,7 +239,7 @@ impl World {
             }
             Err(Some(later)) => {
                 let jitter = self.dice.between(0, 500);
-                self.after(later + jitter, Event::Deliver(Box::new(envelope)));
+                self.after(later + jitter, GroupEvent::Deliver(Box::new(envelope)));
             }
             Err(None) => self.counts.lost += 1,
         }
@@ -279,7 +279,7 @@ impl World {
         if peer.tick_at.is_none_or(|known| at < known) {
             peer.tick_at = Some(at);
             let life = peer.life;
-            self.after(at - now, Event::Tick(id, life));
+            self.after(at - now, GroupEvent::Tick(id, life));
         }
     }
 
@@ -293,7 +293,7 @@ impl World {
         }
         peer.life += 1;
         peer.new_clock(&mut self.dice);
-        peer.machine = Machine::default();
+        peer.machine = ToyMachine::default();
         peer.snapshot_at = 0;
         (peer.tick_at, peer.disk_busy, peer.dies_after) = (None, false, None);
         peer.paused_until = 0;
@@ -302,7 +302,7 @@ impl World {
         let setup = Setup {
             me: id,
             incarnation: peer.incarnation,
-            address: Peer::address(id),
+            address: SimulatedPeer::address(id),
             peers: peer.named.clone(),
             timing: self.plan.timing,
             founds: true,
@@ -355,7 +355,7 @@ impl World {
             Some(why) if self.now > self.plan.calm_at + self.plan.patience => {
                 self.fail(Check::Progress, why);
             }
-            Some(_) => self.after(100 * MILLI, Event::Judge),
+            Some(_) => self.after(100 * MILLI, GroupEvent::Judge),
         }
     }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::disk::Deferred;
-use super::{Grant, Node, Role};
+use super::{Grant, Node, NodeRole};
 use crate::message::{Body, Reported};
 use crate::mutants::{self, Mutant};
 use crate::record::Record;
@@ -119,7 +119,7 @@ impl Node {
             self.send(from, Body::Nack { ballot, promised });
             return false;
         }
-        if let Role::Leading(leader) = &self.role
+        if let NodeRole::Leading(leader) = &self.role
             && leader.ballot >= ballot
         {
             return false;

@@ -23,7 +23,7 @@ pub(super) enum Deferred {
 
 /// What was written and what is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Disk {
+pub(super) struct Persistence {
     /// Sequence of the last `Persist` or `SaveSnapshot`.
     written: u64,
     /// Up to which they are durable.

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::disk::Deferred;
-use super::leader::{Leader, Report, quorum};
-use super::{Action, Node, Role};
+use super::leader::{Leader, PromiseProgress, quorum};
+use super::{Action, Node, NodeRole};
 use crate::limits::MAX_JUMP;
 use crate::message::{Body, Reported};
 use crate::mutants::{self, Mutant};
@@ -46,7 +46,7 @@ impl Node {
     fn oversleeps(&mut self) -> bool {
         let heartbeat = self.setup.timing.heartbeat;
         let late = (self.election_due).is_some_and(|due| self.now.since(due) > heartbeat);
-        let follows = matches!(self.role, Role::Follower) && self.leader.is_some();
+        let follows = matches!(self.role, NodeRole::Follower) && self.leader.is_some();
         if !late || !follows || self.overslept {
             return false;
         }
@@ -67,7 +67,7 @@ impl Node {
 
     /// Becomes, or stays, one who follows.
     pub(super) fn follow(&mut self, leader: Option<PeerId>) {
-        if let Role::Leading(old) = &mut self.role {
+        if let NodeRole::Leading(old) = &mut self.role {
             let led = old.leads;
             let lost = old.lost();
             if led {
@@ -79,7 +79,7 @@ impl Node {
             });
             self.actions.extend(lost);
         }
-        self.role = Role::Follower;
+        self.role = NodeRole::Follower;
         self.leader = leader;
         self.rest_before_election();
     }
@@ -88,9 +88,9 @@ impl Node {
         if self.election_due.is_none_or(|due| self.now < due) {
             return;
         }
-        if !self.may_lead() || matches!(self.role, Role::Leading(_)) {
+        if !self.may_lead() || matches!(self.role, NodeRole::Leading(_)) {
             self.election_due = None;
-            if self.is_member() && matches!(self.role, Role::Follower) && !self.removed {
+            if self.is_member() && matches!(self.role, NodeRole::Follower) && !self.removed {
                 // It may lead once it has learned who the others are.
                 self.rest_before_election();
             }
@@ -139,14 +139,14 @@ impl Node {
             .group
             .as_ref()
             .is_some_and(|group| group.generation > 0);
-        if changed && matches!(self.role, Role::Asking(_)) {
+        if changed && matches!(self.role, NodeRole::Asking(_)) {
             // Nobody has answered: they may know an older group, with another address of this peer.
             self.others()
                 .into_iter()
                 .for_each(|peer| self.tell_group(peer));
         }
         self.leader = None;
-        self.role = Role::Asking(Poll {
+        self.role = NodeRole::Asking(Poll {
             ballot,
             yes: BTreeSet::from([self.setup.me]),
             ahead: (self.learning.decided, self.setup.me),
@@ -178,7 +178,7 @@ impl Node {
     }
 
     pub(super) fn pre_voted(&mut self, from: PeerId, ballot: Ballot, yes: bool, decided: Slot) {
-        let Role::Asking(poll) = &mut self.role else {
+        let NodeRole::Asking(poll) = &mut self.role else {
             return;
         };
         if poll.ballot != ballot || !yes {
@@ -190,7 +190,7 @@ impl Node {
     }
 
     fn count_poll(&mut self) {
-        let (Role::Asking(poll), Some(group)) = (&self.role, &self.group) else {
+        let (NodeRole::Asking(poll), Some(group)) = (&self.role, &self.group) else {
             return;
         };
         if !quorum(group, |id| poll.yes.contains(&id)) {
@@ -198,7 +198,7 @@ impl Node {
         }
         let (ahead, peer) = poll.ahead;
         if ahead.0 > self.learning.decided.0 + self.sizes.catch_up_first {
-            self.role = Role::Follower;
+            self.role = NodeRole::Follower;
             self.fetch_from(peer, ahead);
             self.rest_before_election();
         } else {
@@ -212,7 +212,7 @@ impl Node {
         let ballot = self.next_ballot();
         self.promise_ballot(ballot);
         let leader = Leader::new(ballot, self.now, self.learning.decided.next());
-        self.role = Role::Leading(Box::new(leader));
+        self.role = NodeRole::Leading(Box::new(leader));
         self.election_due = None;
         self.after_disk(Deferred::Ballot(ballot));
     }
@@ -220,11 +220,11 @@ impl Node {
     pub(super) fn ballot_durable(&mut self, ballot: Ballot) {
         let me = self.setup.me;
         let report = self.own_report();
-        if let Role::Leading(leader) = &mut self.role
+        if let NodeRole::Leading(leader) = &mut self.role
             && leader.ballot == ballot
         {
             leader.usable = true;
-            leader.reports.insert(me, Report::Whole);
+            leader.reports.insert(me, PromiseProgress::Whole);
             leader.merge(report);
             leader.retry_due = self.now + self.setup.timing.retry;
             self.ask_promises();
@@ -245,15 +245,15 @@ impl Node {
     pub(super) fn ask_promises(&mut self) {
         let from = self.learning.decided.next();
         let others = self.others();
-        let Role::Leading(leader) = &self.role else {
+        let NodeRole::Leading(leader) = &self.role else {
             return;
         };
         let ballot = leader.ballot;
         let asked = others.into_iter().filter_map(|peer| {
             let from = match leader.reports.get(&peer) {
                 None => from,
-                Some(Report::Next(slot)) => *slot,
-                Some(Report::Whole) => return None,
+                Some(PromiseProgress::Next(slot)) => *slot,
+                Some(PromiseProgress::Whole) => return None,
             };
             Some((peer, Body::Prepare { ballot, from }))
         });
@@ -271,13 +271,13 @@ impl Node {
         (next, trimmed): (Option<Slot>, Slot),
     ) {
         let decided = self.learning.decided;
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
         let expected = match leader.reports.get(&from) {
             None => first <= decided.next(),
-            Some(Report::Next(slot)) => *slot == first,
-            Some(Report::Whole) => false,
+            Some(PromiseProgress::Next(slot)) => *slot == first,
+            Some(PromiseProgress::Whole) => false,
         };
         if leader.ballot != ballot || !expected {
             return;
@@ -288,7 +288,7 @@ impl Node {
             return self.fetch_from(from, trimmed);
         }
         leader.merge(accepted);
-        let report = next.map_or(Report::Whole, Report::Next);
+        let report = next.map_or(PromiseProgress::Whole, PromiseProgress::Next);
         leader.reports.insert(from, report);
         self.open_early();
         if let Some(from_slot) = next {
@@ -304,12 +304,12 @@ impl Node {
         self.highest = self.highest.max(promised);
         match &self.role {
             _ if promised < ballot => {}
-            Role::Asking(poll) if poll.ballot == ballot => self.ask_to_lead(),
+            NodeRole::Asking(poll) if poll.ballot == ballot => self.ask_to_lead(),
             // Who promised more takes part again under a still higher ballot.
-            Role::Leading(leader) if leader.ballot == ballot && self.leads_with_quorum() => {
+            NodeRole::Leading(leader) if leader.ballot == ballot && self.leads_with_quorum() => {
                 self.stand();
             }
-            Role::Leading(leader) if leader.ballot == ballot => {
+            NodeRole::Leading(leader) if leader.ballot == ballot => {
                 self.follow(None);
                 self.hasten_election();
             }

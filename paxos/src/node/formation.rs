@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::disk::Deferred;
-use super::{Action, Node, Role};
+use super::{Action, Node, NodeRole};
 use crate::message::Body;
 use crate::record::Record;
 use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot, Time};
@@ -200,7 +200,7 @@ impl Node {
     pub(super) fn leave(&mut self) {
         if !self.removed {
             self.removed = true;
-            if matches!(self.role, Role::Leading(_)) {
+            if matches!(self.role, NodeRole::Leading(_)) {
                 // Nobody else knows yet, and nobody may ask this peer once it is stopped.
                 for peer in self.others() {
                     self.learn(peer, self.learning.decided, None);

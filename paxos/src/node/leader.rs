@@ -21,7 +21,7 @@ pub(super) struct InFlight {
 
 /// How far the report of a peer that promised has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Report {
+pub(super) enum PromiseProgress {
     /// The next page begins here.
     Next(Slot),
     /// All is reported.
@@ -30,7 +30,7 @@ pub(super) enum Report {
 
 /// What a leader knows of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Progress {
+pub(super) struct MemberProgress {
     /// When what it granted last was sent; `None` before it granted anything under this ballot.
     pub(super) granted: Option<Time>,
     /// When it was last heard.
@@ -47,7 +47,7 @@ pub(super) struct Leader {
     pub(super) since: Time,
     /// Whether the ballot is on the disk, so that it may be used.
     pub(super) usable: bool,
-    pub(super) reports: BTreeMap<PeerId, Report>,
+    pub(super) reports: BTreeMap<PeerId, PromiseProgress>,
     /// Of each slot not proposed yet, what was reported under the highest ballot.
     pub(super) reported: BTreeMap<Slot, Reported>,
     /// The next slot to propose.
@@ -63,7 +63,7 @@ pub(super) struct Leader {
     waiting_bytes: usize,
     /// A member that is to be replaced, and by whom.
     pub(super) change: Option<(PeerId, Member)>,
-    pub(super) progress: BTreeMap<PeerId, Progress>,
+    pub(super) progress: BTreeMap<PeerId, MemberProgress>,
     pub(super) heartbeat_due: Time,
     pub(super) retry_due: Time,
 }
@@ -92,7 +92,7 @@ impl Leader {
 
     /// Whether a quorum of this group promised, and reported all.
     pub(super) fn prepared(&self, group: &Group) -> bool {
-        let whole = |id| self.reports.get(&id) == Some(&Report::Whole);
+        let whole = |id| self.reports.get(&id) == Some(&PromiseProgress::Whole);
         quorum(group, whole)
     }
 

@@ -3,7 +3,7 @@
 use super::acceptor::Accepted;
 use super::disk::Deferred;
 use super::leader::InFlight;
-use super::{Action, Node, Role, Token};
+use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;
 use crate::mutants::{self, Mutant};
@@ -38,14 +38,14 @@ impl Node {
 
     fn own_ballot(&self) -> Option<Ballot> {
         match &self.role {
-            Role::Leading(leader) => Some(leader.ballot),
+            NodeRole::Leading(leader) => Some(leader.ballot),
             _ => None,
         }
     }
 
     fn next_proposal(&mut self) -> Option<(Slot, Entry, Vec<Token>)> {
         let group = self.group.as_ref()?;
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return None;
         };
         let blocked = leader.barrier.is_some() && !mutants::active(Mutant::SkipBarrier);
@@ -86,7 +86,7 @@ impl Node {
 
     /// Accepts an entry of its own. The vote counts when the disk has it.
     fn vote_for(&mut self, slot: Slot, entry: &Entry, tokens: Vec<Token>) {
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
         let ballot = leader.ballot;
@@ -109,7 +109,7 @@ impl Node {
 
     /// A member has accepted these slots.
     pub(super) fn accepted(&mut self, from: PeerId, ballot: Ballot, first: Slot, last: Slot) {
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
         if leader.ballot != ballot || first > last {
@@ -124,7 +124,7 @@ impl Node {
     fn decide(&mut self) {
         loop {
             let next = self.learning.decided.next();
-            let (Role::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
+            let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
                 return;
             };
             let chosen = if mutants::active(Mutant::ApplyOutOfOrder) {
@@ -146,7 +146,7 @@ impl Node {
     /// The leader's first own slot is decided: whatever was decided before is known.
     fn opened(&mut self, slot: Slot) {
         let me = self.setup.me;
-        if let Role::Leading(leader) = &mut self.role
+        if let NodeRole::Leading(leader) = &mut self.role
             && !leader.leads
             && leader.opening.is_some_and(|opening| opening <= slot)
         {
@@ -159,7 +159,7 @@ impl Node {
 
     /// The planted fault: leads on promises alone.
     pub(super) fn open_early(&mut self) {
-        let (Role::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
             return;
         };
         if mutants::active(Mutant::SkipOpening) && !leader.leads && leader.prepared(group) {
@@ -173,7 +173,7 @@ impl Node {
     /// A member grants the lease, as of when what it answers was sent.
     pub(super) fn granted(&mut self, from: PeerId, ballot: Ballot, stamp: Time, decided: Slot) {
         let now = self.now;
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
         if leader.ballot != ballot || stamp > now {
@@ -192,7 +192,7 @@ impl Node {
 
     pub(super) fn leading_due(&self) -> Option<Time> {
         match &self.role {
-            Role::Leading(leader) => Some(leader.heartbeat_due.min(leader.retry_due)),
+            NodeRole::Leading(leader) => Some(leader.heartbeat_due.min(leader.retry_due)),
             _ => None,
         }
     }
@@ -200,7 +200,7 @@ impl Node {
     pub(super) fn leading_timeout(&mut self) {
         let (now, timing) = (self.now, self.setup.timing);
         self.note_sleep();
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
         let beat = now >= leader.heartbeat_due;
@@ -237,7 +237,7 @@ impl Node {
 
     /// Whether this leader has heard nothing of a member for as long as a leader may be silent.
     pub(super) fn is_silent(&self, member: PeerId) -> bool {
-        let Role::Leading(leader) = &self.role else {
+        let NodeRole::Leading(leader) = &self.role else {
             return false;
         };
         let progress = leader.progress.get(&member);
@@ -248,7 +248,7 @@ impl Node {
     /// While it did not run it could hear nobody: that is no silence of the others. Its lease runs
     /// out all the same.
     fn note_sleep(&mut self) {
-        let (Role::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
             return;
         };
         let timing = &self.setup.timing;
@@ -261,7 +261,7 @@ impl Node {
 
     /// Whether no quorum has been heard for so long that another may lead.
     fn is_alone(&self) -> bool {
-        let (Role::Leading(leader), Some(group)) = (&self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
             return false;
         };
         let timing = &self.setup.timing;
@@ -271,7 +271,7 @@ impl Node {
     }
 
     fn beat(&mut self) {
-        let Role::Leading(leader) = &self.role else {
+        let NodeRole::Leading(leader) = &self.role else {
             return;
         };
         let usable = self
@@ -295,7 +295,7 @@ impl Node {
     /// Sends again what was not answered.
     fn ask_again(&mut self) {
         let others = self.others();
-        let (Role::Leading(leader), Some(group)) = (&self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
             return;
         };
         if !leader.usable {

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::acceptor::Accepted;
-use super::{Action, Node, Role, Token};
+use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
 use crate::mutants::{self, Mutant};
 use crate::record::{Record, Snapshot};
@@ -125,7 +125,7 @@ impl Node {
             return;
         }
         let behind = self.learning.decided < self.learning.known;
-        if !behind || matches!(self.role, Role::Leading(_)) {
+        if !behind || matches!(self.role, NodeRole::Leading(_)) {
             self.learning.fetch_due = None;
             return;
         }
@@ -200,7 +200,7 @@ impl Node {
     }
 
     pub(super) fn page(&mut self, from: PeerId, body: Body) {
-        if matches!(self.role, Role::Leading(_)) {
+        if matches!(self.role, NodeRole::Leading(_)) {
             return;
         }
         let before = (self.learning.decided, self.partial_len());
@@ -316,7 +316,7 @@ impl Node {
     }
 
     fn install(&mut self, snapshot: &Snapshot) {
-        if matches!(self.role, Role::Leading(_)) {
+        if matches!(self.role, NodeRole::Leading(_)) {
             self.follow(None);
         }
         let slot = snapshot.slot;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::leader::quorum;
-use super::{Node, Role};
+use super::{Node, NodeRole};
 use crate::limits::{MAX_ADDRESS, MAX_LEARNERS};
 use crate::message::Body;
 use crate::mutants::{self, Mutant};
@@ -116,7 +116,7 @@ impl Node {
     }
 
     pub(super) fn begin_change(&mut self, out: PeerId, by: Member) -> Result<(), ReplaceError> {
-        let Role::Leading(leader) = &mut self.role else {
+        let NodeRole::Leading(leader) = &mut self.role else {
             return Err(ReplaceError::NotLeader(self.leader));
         };
         let wanted = Some((out, by));
@@ -235,7 +235,7 @@ impl Node {
             self.forget_lost_disks(&group);
             self.group = Some(group);
         }
-        if let Role::Leading(leader) = &mut self.role {
+        if let NodeRole::Leading(leader) = &mut self.role {
             // It was meant for the group before.
             leader.change = None;
         }
@@ -245,7 +245,7 @@ impl Node {
             self.rest_before_election();
         }
         // Promises of the new members are missing perhaps.
-        if matches!(&self.role, Role::Leading(leader) if leader.usable) {
+        if matches!(&self.role, NodeRole::Leading(leader) if leader.usable) {
             self.ask_promises();
         }
     }
@@ -255,7 +255,7 @@ impl Node {
         if mutants::active(Mutant::SkipPrepareOfNewGroup) {
             return;
         }
-        let (Role::Leading(leader), Some(old)) = (&mut self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(old)) = (&mut self.role, &self.group) else {
             return;
         };
         for member in old.members.iter() {
@@ -278,7 +278,7 @@ impl Node {
     /// decide its replacement once more.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let (Role::Leading(leader), Some(group)) = (&self.role, &self.group) else {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
             return false;
         };
         let Some((slot, _)) = self.groups.last_key_value() else {
@@ -301,7 +301,7 @@ impl Node {
 
     fn member_status(&self, member: &Member) -> MemberStatus {
         let progress = match &self.role {
-            Role::Leading(leader) => leader.progress.get(&member.id),
+            NodeRole::Leading(leader) => leader.progress.get(&member.id),
             _ => None,
         };
         let own = member.id == self.setup.me;

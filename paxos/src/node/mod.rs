@@ -30,7 +30,7 @@ use crate::rng::SplitMix;
 use crate::types::{Ballot, Entry, Group, Incarnation, PeerId, Slot, Time};
 
 use acceptor::Acceptor;
-use disk::Disk;
+use disk::Persistence;
 use election::Poll;
 use formation::Formation;
 use leader::Leader;
@@ -156,7 +156,7 @@ struct Grant {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Role {
+enum NodeRole {
     /// Follows whoever leads.
     Follower,
     /// Asks whether it would be promised a ballot.
@@ -176,11 +176,11 @@ pub struct Node {
     group: Option<Group>,
     /// The groups after slots since the last snapshot.
     groups: BTreeMap<Slot, Group>,
-    disk: Disk,
+    disk: Persistence,
     acceptor: Acceptor,
     learning: Learning,
     formation: Formation,
-    role: Role,
+    role: NodeRole,
     /// Highest ballot seen anywhere.
     highest: Ballot,
     grant: Option<Grant>,
@@ -233,7 +233,7 @@ impl Node {
     /// lease.
     pub fn handle_peer_gone(&mut self, now: Time, peer: PeerId) {
         self.now = self.now.max(now);
-        if self.leader == Some(peer) && matches!(self.role, Role::Follower) {
+        if self.leader == Some(peer) && matches!(self.role, NodeRole::Follower) {
             self.hasten_election();
         }
         self.settle();
@@ -264,7 +264,7 @@ impl Node {
         self.now = self.now.max(now);
         let known = self.leader;
         let outcome = match &mut self.role {
-            Role::Leading(leader) if leader.leads => leader.enqueue(command, token),
+            NodeRole::Leading(leader) if leader.leads => leader.enqueue(command, token),
             _ => Err(ProposeError::NotLeader(
                 known.filter(|id| *id != self.setup.me),
             )),
@@ -293,7 +293,7 @@ impl Node {
     /// To be compared with a clock read after the state was.
     #[must_use]
     pub fn lease_until(&self) -> Option<Time> {
-        let Role::Leading(leader) = &self.role else {
+        let NodeRole::Leading(leader) = &self.role else {
             return None;
         };
         let group = self.group.as_ref()?;
@@ -318,7 +318,7 @@ impl Node {
     #[must_use]
     pub fn leads(&self) -> Option<Ballot> {
         match &self.role {
-            Role::Leading(leader) if leader.leads => Some(leader.ballot),
+            NodeRole::Leading(leader) if leader.leads => Some(leader.ballot),
             _ => None,
         }
     }

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::acceptor::{Accepted, Acceptor};
-use super::disk::Disk;
+use super::disk::Persistence;
 use super::formation::Formation;
 use super::learning::Learning;
-use super::{Action, Grant, Node, Role, Setup, Stats};
+use super::{Action, Grant, Node, NodeRole, Setup, Stats};
 use crate::limits::Sizes;
 use crate::mutants::{self, Mutant};
 use crate::record::{Record, Stored};
@@ -69,11 +69,11 @@ impl Node {
             now,
             group: None,
             groups: BTreeMap::new(),
-            disk: Disk::default(),
+            disk: Persistence::default(),
             acceptor: Acceptor::default(),
             learning: Learning::default(),
             formation: Formation::default(),
-            role: Role::Follower,
+            role: NodeRole::Follower,
             highest: Ballot::default(),
             grant: None,
             leader: None,

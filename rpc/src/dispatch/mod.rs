@@ -56,11 +56,11 @@ impl Outbox for Vec<u8> {
 /// The sessions of a connection.
 pub struct Dispatch {
     router: Arc<Router>,
-    sessions: Sessions,
+    sessions: ServiceSessions,
     left: bool,
 }
 
-struct Sessions {
+struct ServiceSessions {
     peer: Peer,
     /// By kind, which of them is offered what this peer sends.
     table: [u8; KIND_CODES],
@@ -87,7 +87,7 @@ impl Dispatch {
         let table = router.table_for(peer.proved.role(peer.party));
         Self {
             router,
-            sessions: Sessions {
+            sessions: ServiceSessions {
                 table,
                 peer,
                 wake,
@@ -176,7 +176,7 @@ impl Dispatch {
     }
 }
 
-impl Sessions {
+impl ServiceSessions {
     fn offer<'a>(
         &'a mut self,
         router: &Router,

@@ -22,7 +22,7 @@ use ramkeep_wire::{ClusterId, Party, Role, postcards};
 
 pub use self::refusing::{HelloError, refusal_envelope};
 use self::refusing::{append, refuse};
-use self::states::{AwaitHello, AwaitWelcome, Next, State};
+use self::states::{AwaitHello, AwaitWelcome, HandshakeState, HandshakeStep};
 use crate::identity::Identity;
 use crate::proved::Proved;
 use crate::receive::refusal_of;
@@ -59,7 +59,7 @@ pub struct Handshake {
     identity: Identity,
     proved: Proved,
     received: Vec<u8>,
-    state: State,
+    state: HandshakeState,
 }
 
 impl Handshake {
@@ -81,21 +81,21 @@ impl Handshake {
         };
         append(out, Kind::Hello, hello.from, to, &hello);
         let key = identity.key().cloned();
-        let state = State::AwaitWelcome(AwaitWelcome { key, hello });
+        let state = HandshakeState::AwaitWelcome(AwaitWelcome { key, hello });
         Self::new(identity, proved, state)
     }
 
     /// The side that accepts. `proved` and `nonce` as for [`Self::connect`].
     #[must_use]
     pub fn accept(identity: &Identity, proved: Proved, nonce: [u8; 16]) -> Self {
-        let state = State::AwaitHello(AwaitHello {
+        let state = HandshakeState::AwaitHello(AwaitHello {
             identity: identity.clone(),
             nonce,
         });
         Self::new(identity, proved, state)
     }
 
-    fn new(identity: &Identity, proved: Proved, state: State) -> Self {
+    fn new(identity: &Identity, proved: Proved, state: HandshakeState) -> Self {
         Self {
             identity: identity.clone(),
             proved,
@@ -123,8 +123,8 @@ impl Handshake {
                     assert!(self.received.len() < MAX_HELLO, "an endless hello is kept");
                     return Ok(None);
                 }
-                Ok(Some(Next::Await(state))) => self.state = state,
-                Ok(Some(Next::Open {
+                Ok(Some(HandshakeStep::Await(state))) => self.state = state,
+                Ok(Some(HandshakeStep::Open {
                     peer,
                     local,
                     cluster,
@@ -147,8 +147,8 @@ impl Handshake {
 
     /// Handles the first envelope received, if it is whole. The handshake has ended unless this
     /// says otherwise.
-    fn advance(&mut self, out: &mut Vec<u8>) -> Result<Option<Next>, HelloError> {
-        let state = std::mem::replace(&mut self.state, State::Ended);
+    fn advance(&mut self, out: &mut Vec<u8>) -> Result<Option<HandshakeStep>, HelloError> {
+        let state = std::mem::replace(&mut self.state, HandshakeState::Ended);
         let expected = state.expects();
         let Some((header, len)) = whole(&self.received)? else {
             self.state = state;
@@ -163,18 +163,18 @@ impl Handshake {
             return refuse(Refusal::Malformed(text));
         }
         let next = match state {
-            State::AwaitHello(state) => {
+            HandshakeState::AwaitHello(state) => {
                 let hello: Hello = decode(payload)?;
                 self.check(hello.from, true)?;
                 state.handle(&header, hello, out)?
             }
-            State::AwaitWelcome(state) => {
+            HandshakeState::AwaitWelcome(state) => {
                 let welcome: Welcome = decode(payload)?;
                 self.check(welcome.party, false)?;
                 state.handle(&welcome, out)?
             }
-            State::AwaitProof(state) => state.handle(&decode(payload)?)?,
-            State::Ended => unreachable!("a state that has ended expects nothing"),
+            HandshakeState::AwaitProof(state) => state.handle(&decode(payload)?)?,
+            HandshakeState::Ended => unreachable!("a state that has ended expects nothing"),
         };
         self.received.drain(..len);
         Ok(Some(next))

@@ -7,11 +7,11 @@ use ramkeep_wire::{ClusterId, Party};
 use subtle::ConstantTimeEq;
 
 use super::refusing::{HelloError, append, refuse};
-use crate::identity::{Apart, Identity, Side as One, is_for, may_meet};
+use crate::identity::{Apart, Identity, PartyInCluster as One, is_for, may_meet};
 
 /// Where a handshake is.
 #[derive(Debug)]
-pub(super) enum State {
+pub(super) enum HandshakeState {
     AwaitHello(AwaitHello),
     AwaitWelcome(AwaitWelcome),
     AwaitProof(AwaitProof),
@@ -20,8 +20,8 @@ pub(super) enum State {
 }
 
 /// What follows from an envelope.
-pub(super) enum Next {
-    Await(State),
+pub(super) enum HandshakeStep {
+    Await(HandshakeState),
     Open {
         peer: Party,
         local: Party,
@@ -29,7 +29,7 @@ pub(super) enum Next {
     },
 }
 
-impl State {
+impl HandshakeState {
     /// The kind of envelope that comes next.
     pub(super) fn expects(&self) -> Kind {
         match self {
@@ -54,7 +54,7 @@ impl AwaitHello {
         header: &Header,
         hello: Hello,
         out: &mut Vec<u8>,
-    ) -> Result<Next, HelloError> {
+    ) -> Result<HandshakeStep, HelloError> {
         // Read once: the process may enlist between two reads.
         let (local, cluster) = (self.identity.party(), self.identity.cluster());
         if header.from != hello.from || header.to != hello.to {
@@ -86,7 +86,7 @@ impl AwaitHello {
             hello,
             welcome,
         };
-        Ok(Next::Await(State::AwaitProof(state)))
+        Ok(HandshakeStep::Await(HandshakeState::AwaitProof(state)))
     }
 }
 
@@ -98,7 +98,11 @@ pub(super) struct AwaitWelcome {
 }
 
 impl AwaitWelcome {
-    pub(super) fn handle(self, welcome: &Welcome, out: &mut Vec<u8>) -> Result<Next, HelloError> {
+    pub(super) fn handle(
+        self,
+        welcome: &Welcome,
+        out: &mut Vec<u8>,
+    ) -> Result<HandshakeStep, HelloError> {
         let Self { key, hello } = self;
         let expected = |side| mac(key.as_ref(), side, &hello, welcome);
         if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
@@ -118,7 +122,7 @@ impl AwaitWelcome {
             mac: expected(Side::Connecting),
         };
         append(out, Kind::Proof, hello.from, hello.to, &proof);
-        Ok(Next::Open {
+        Ok(HandshakeStep::Open {
             peer: welcome.party,
             local: hello.from,
             cluster: welcome.cluster,
@@ -135,7 +139,7 @@ pub(super) struct AwaitProof {
 }
 
 impl AwaitProof {
-    pub(super) fn handle(self, proof: &Proof) -> Result<Next, HelloError> {
+    pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
         let Self {
             key,
             hello,
@@ -145,7 +149,7 @@ impl AwaitProof {
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }
-        Ok(Next::Open {
+        Ok(HandshakeStep::Open {
             peer: hello.from,
             local: welcome.party,
             cluster: hello.cluster,

@@ -99,14 +99,14 @@ async fn connect_once(
     let connecting = tokio::time::timeout(CONNECT_DEADLINE, open(address, identity));
     let opened = connecting.await.unwrap_or_else(|_| {
         let late = io::Error::new(io::ErrorKind::TimedOut, "no answer");
-        Err(Failure::Io(late))
+        Err(DialFailure::Io(late))
     });
     let socket = opened.map_err(|failure| match failure {
-        Failure::Io(error) => ConnectError::Io {
+        DialFailure::Io(error) => ConnectError::Io {
             address: address.clone(),
             error,
         },
-        Failure::Handshake(error) => handshake(error),
+        DialFailure::Handshake(error) => handshake(error),
     })?;
     let may_be_plain = may_be_plain
         && socket.stream().peer_is_local().unwrap_or(false)
@@ -118,18 +118,18 @@ async fn connect_once(
     Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
 }
 
-enum Failure {
+enum DialFailure {
     Io(io::Error),
     Handshake(HandshakeError),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for DialFailure {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-async fn open(address: &Address, identity: &Identity) -> Result<Socket, Failure> {
+async fn open(address: &Address, identity: &Identity) -> Result<Socket, DialFailure> {
     let stream = match address {
         Address::Tcp { host, port } => {
             let resolved: Vec<SocketAddr> = match address.as_ip() {
@@ -146,12 +146,12 @@ async fn open(address: &Address, identity: &Identity) -> Result<Socket, Failure>
 }
 
 /// The first of the addresses that answers and may be talked to.
-async fn open_tcp(addresses: &[SocketAddr], identity: &Identity) -> Result<TcpStream, Failure> {
-    let mut last = Failure::Io(io::ErrorKind::NotFound.into());
+async fn open_tcp(addresses: &[SocketAddr], identity: &Identity) -> Result<TcpStream, DialFailure> {
+    let mut last = DialFailure::Io(io::ErrorKind::NotFound.into());
     for address in addresses {
         let local = address.ip().to_canonical().is_loopback();
         if !local && !identity.talks_to_others() {
-            last = Failure::Handshake(HandshakeError::NoCredentials);
+            last = DialFailure::Handshake(HandshakeError::NoCredentials);
             continue;
         }
         match TcpStream::connect(address).await {

@@ -28,7 +28,7 @@ use crate::hello::{Opened, refusal_envelope};
 use crate::polling::{Pace, PollMode};
 use crate::receive::{Batch, Expect};
 use crate::send::SendQueue;
-use crate::socket::{Moved, Socket};
+use crate::socket::{Socket, Transferred};
 
 /// Why nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,18 +43,18 @@ pub enum SendError {
 
 /// An authenticated connection to a process. Clones are the same link; dropping the last closes it.
 #[derive(Clone)]
-pub struct Link(Arc<Owner>);
+pub struct Link(Arc<LinkGuard>);
 
 /// Closes the link when no user is left, whatever tasks of its own still hold it.
-struct Owner(Arc<Inner>);
+struct LinkGuard(Arc<SharedLink>);
 
-impl Drop for Owner {
+impl Drop for LinkGuard {
     fn drop(&mut self) {
         self.0.close(Closed::Here);
     }
 }
 
-pub(super) struct Inner {
+pub(super) struct SharedLink {
     pub(super) socket: Socket,
     /// Where the socket is watched, and where flushing tasks run.
     runtime: Handle,
@@ -84,7 +84,7 @@ impl std::fmt::Debug for Link {
 
 impl Link {
     pub(super) fn new(socket: Socket, opened: &Opened, mode: PollMode) -> Self {
-        Self(Arc::new(Owner(Arc::new(Inner {
+        Self(Arc::new(LinkGuard(Arc::new(SharedLink {
             socket,
             runtime: Handle::current(),
             expect: Expect::made(opened.local, opened.peer).proved(&opened.proved),
@@ -100,7 +100,7 @@ impl Link {
         }))))
     }
 
-    pub(super) fn inner(&self) -> &Arc<Inner> {
+    pub(super) fn inner(&self) -> &Arc<SharedLink> {
         &(self.0).0
     }
 
@@ -199,13 +199,13 @@ impl Link {
         let mut count = 0;
         loop {
             let outcome = received.fill(&inner.socket);
-            if matches!(outcome, Ok(Moved::Blocked)) {
+            if matches!(outcome, Ok(Transferred::Blocked)) {
                 return count;
             }
             // Bytes may have come with the handshake, so also look when the stream has ended.
             count += inner.dispatch(&mut received, dispatch);
             match outcome {
-                Ok(Moved::Bytes(0)) => {
+                Ok(Transferred::Bytes(0)) => {
                     inner.close(inner.broken.get().cloned().unwrap_or(Closed::ByPeer));
                 }
                 Ok(_) => {}
@@ -227,15 +227,15 @@ impl Link {
                 Err(error) => Err(error),
             };
             match looked {
-                Ok(Moved::Bytes(_)) => return,
-                Ok(Moved::Blocked) => {}
+                Ok(Transferred::Bytes(_)) => return,
+                Ok(Transferred::Blocked) => {}
                 Err(error) => inner.close(Closed::Broken(error.to_string())),
             }
         }
     }
 }
 
-impl Inner {
+impl SharedLink {
     fn dispatch(
         &self,
         received: &mut ReceiveBuffer,
@@ -286,7 +286,7 @@ impl Inner {
                 Err(error) => Err(error),
             };
             match flushed {
-                Ok(Moved::Bytes(0)) => return,
+                Ok(Transferred::Bytes(0)) => return,
                 Ok(_) => {}
                 Err(error) => {
                     self.break_off(&error);
@@ -296,15 +296,15 @@ impl Inner {
     }
 
     /// Bytes still unsent after a write; zero hands the queue back to the senders.
-    fn flush_some(&self, socket: &Socket) -> io::Result<Moved> {
+    fn flush_some(&self, socket: &Socket) -> io::Result<Transferred> {
         let mut queue = self.send.lock();
         let moved = queue.flush(socket)?;
         let unsent = queue.unsent();
         if unsent == 0 {
             self.flushing.store(false, Ordering::Relaxed);
         } else if moved == 0 {
-            return Ok(Moved::Blocked);
+            return Ok(Transferred::Blocked);
         }
-        Ok(Moved::Bytes(unsent))
+        Ok(Transferred::Bytes(unsent))
     }
 }

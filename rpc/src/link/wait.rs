@@ -105,7 +105,7 @@ impl Drop for Lead<'_> {
 }
 
 /// What a leader does next.
-enum Step<T> {
+enum WaitStep<T> {
     Done(Result<T, WaitError>),
     Yield,
     Sleep,
@@ -130,14 +130,14 @@ impl<'a> Lead<'a> {
     ) -> Result<T, WaitError> {
         loop {
             match poll_fn(|cx| Poll::Ready(self.spin(cx, dispatch, check))).await {
-                Step::Done(outcome) => return outcome,
-                Step::Yield => {
+                WaitStep::Done(outcome) => return outcome,
+                WaitStep::Yield => {
                     tokio::task::yield_now().await;
                     if deadline.is_some_and(|deadline| clock::now() >= deadline) {
                         return self.last_look(WaitError::Deadline, check).await;
                     }
                 }
-                Step::Sleep => {
+                WaitStep::Sleep => {
                     if let Some(outcome) = self.sleep(deadline, check).await {
                         return outcome;
                     }
@@ -152,31 +152,31 @@ impl<'a> Lead<'a> {
         cx: &mut Context<'_>,
         dispatch: &mut impl FnMut(Envelope<'_>),
         check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Step<T> {
+    ) -> WaitStep<T> {
         if let Poll::Ready(found) = check(cx) {
-            return Step::Done(Ok(found));
+            return WaitStep::Done(Ok(found));
         }
         for _ in 0..SPINS_PER_YIELD {
             if self.link.try_receive(dispatch) > 0 {
                 self.pace.traffic(clock::now());
                 return match check(cx) {
-                    Poll::Ready(found) => Step::Done(Ok(found)),
+                    Poll::Ready(found) => WaitStep::Done(Ok(found)),
                     // Those that were woken run before the next look.
-                    Poll::Pending => Step::Yield,
+                    Poll::Pending => WaitStep::Yield,
                 };
             }
             if let Some(reason) = self.link.inner().closed.get() {
-                return Step::Done(match check(cx) {
+                return WaitStep::Done(match check(cx) {
                     Poll::Ready(found) => Ok(found),
                     Poll::Pending => Err(reason.clone().into()),
                 });
             }
             if !self.pace.keeps_on(clock::now) {
-                return Step::Sleep;
+                return WaitStep::Sleep;
             }
             std::thread::yield_now();
         }
-        Step::Yield
+        WaitStep::Yield
     }
 
     /// Sleeps until the socket has something (`None`), `check` is ready or it is too late.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Role};
 
-use super::shared::{Place, Shared, Unread};
+use super::shared::{ConnectionPermit, ListenerState, Unread};
 use super::worker::{SpinSlot, Worker};
 use crate::buffer::ReceiveBuffer;
 use crate::clock;
@@ -31,7 +31,7 @@ use crate::hello::{Opened, refusal_envelope};
 use crate::polling::Pace;
 use crate::send::SendQueue;
 use crate::service::Peer;
-use crate::socket::{Moved, Socket, Unwatched};
+use crate::socket::{Socket, Transferred, Unwatched};
 
 /// Between two looks at a connection that is about to end.
 const ENDING_TICK: Duration = Duration::from_millis(1);
@@ -40,9 +40,9 @@ const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct Connection {
     socket: Socket,
-    shared: Arc<Shared>,
+    shared: Arc<ListenerState>,
     worker: Arc<Worker>,
-    place: Place,
+    place: ConnectionPermit,
     received: ReceiveBuffer,
     /// Bytes were received that no session has seen.
     unseen: bool,
@@ -59,7 +59,7 @@ pub(super) struct Connection {
 }
 
 /// Why a connection ends.
-enum End {
+enum CloseReason {
     /// The peer sends nothing more: it closed, or ended its side and waits for replies.
     Silent,
     /// It broke.
@@ -72,13 +72,13 @@ enum End {
     Stalled(usize),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
         Self::Gone(error)
     }
 }
 
-impl From<Parting> for End {
+impl From<Parting> for CloseReason {
     fn from(parting: Parting) -> Self {
         match parting {
             Parting::Told(refusal) => Self::Told(refusal),
@@ -92,9 +92,9 @@ impl Connection {
     pub(super) async fn serve(
         socket: Unwatched,
         number: u64,
-        shared: Arc<Shared>,
+        shared: Arc<ListenerState>,
         worker: Arc<Worker>,
-        place: Place,
+        place: ConnectionPermit,
     ) {
         let socket = match socket.watch() {
             Ok(stream) => Socket::from(stream),
@@ -124,8 +124,8 @@ impl Connection {
     /// The handshake. None if nothing came of it, and the peer had time to read why.
     async fn open(
         socket: &Socket,
-        shared: &Shared,
-        place: &Place,
+        shared: &ListenerState,
+        place: &ConnectionPermit,
         address: &str,
     ) -> Option<Opened> {
         match handshake::accept(socket, &shared.identity).await {
@@ -149,9 +149,9 @@ impl Connection {
 
     fn new(
         socket: Socket,
-        shared: Arc<Shared>,
+        shared: Arc<ListenerState>,
         worker: Arc<Worker>,
-        place: Place,
+        place: ConnectionPermit,
         peer: Peer,
         first: &[u8],
     ) -> Self {
@@ -179,19 +179,19 @@ impl Connection {
         let end = loop {
             if self.shared.stopping.load(Ordering::Acquire) {
                 self.finish_held(self.shared.stop_by()).await;
-                break End::Refuse(Refusal::Stopping);
+                break CloseReason::Refuse(Refusal::Stopping);
             }
             // Who does not read what it is sent is not waited for.
             if self.place.leaves() && (!self.dispatch.holds() || !self.may_read()) {
                 break match self.out.unsent() {
-                    0 => End::Refuse(Refusal::Busy),
-                    unread => End::Stalled(unread),
+                    0 => CloseReason::Refuse(Refusal::Busy),
+                    unread => CloseReason::Stalled(unread),
                 };
             }
             match self.turn() {
-                Err(End::Silent) => {
+                Err(CloseReason::Silent) => {
                     self.finish_held(clock::now() + HALF_CLOSED_GRACE).await;
-                    break End::Silent;
+                    break CloseReason::Silent;
                 }
                 Err(end) => break end,
                 Ok(Some(now)) => {
@@ -229,12 +229,12 @@ impl Connection {
 
     /// Its peer may have been blocked since it connected.
     #[inline]
-    fn admit(&mut self) -> Result<(), End> {
+    fn admit(&mut self) -> Result<(), CloseReason> {
         let identity = &self.shared.identity;
         let blockings = identity.blockings();
         if self.admitted != blockings {
             let admitted = identity.admit(&self.dispatch.peer().proved);
-            admitted.map_err(End::Refuse)?;
+            admitted.map_err(CloseReason::Refuse)?;
             self.admitted = blockings;
         }
         Ok(())
@@ -242,7 +242,7 @@ impl Connection {
 
     /// One look at everything, without waiting. The time, if something moved.
     #[inline]
-    fn turn(&mut self) -> Result<Option<Micros>, End> {
+    fn turn(&mut self) -> Result<Option<Micros>, CloseReason> {
         self.admit()?;
         let mut moved = None;
         if self.out.unsent() > 0 && self.out.flush(&self.socket)? > 0 {
@@ -257,9 +257,9 @@ impl Connection {
         }
         if self.may_read() && !self.unseen && !self.dispatch.left() {
             match self.received.fill(&self.socket)? {
-                Moved::Bytes(0) => return Err(End::Silent),
-                Moved::Bytes(_) => self.unseen = true,
-                Moved::Blocked => {}
+                Transferred::Bytes(0) => return Err(CloseReason::Silent),
+                Transferred::Bytes(_) => self.unseen = true,
+                Transferred::Blocked => {}
             }
         }
         if self.may_read() && (self.unseen || self.dispatch.left()) {
@@ -290,7 +290,7 @@ impl Connection {
     }
 
     /// Gives what was received to the sessions. False: they left it all, for later.
-    fn handle(&mut self, now: Micros) -> Result<bool, End> {
+    fn handle(&mut self, now: Micros) -> Result<bool, CloseReason> {
         self.unseen = false;
         let local = self.shared.identity.party();
         let pending = self.received.pending();
@@ -326,7 +326,7 @@ impl Connection {
         loop {
             ready!(self.socket.poll_readable(cx))?;
             // An ended stream is found by the next turn, which reads again.
-            if let Moved::Bytes(count) = self.socket.try_read(|s| self.received.fill(s))? {
+            if let Transferred::Bytes(count) = self.socket.try_read(|s| self.received.fill(s))? {
                 self.unseen = count > 0;
                 return Poll::Ready(Ok(()));
             }
@@ -338,10 +338,10 @@ impl Connection {
         loop {
             ready!(self.socket.poll_writable(cx))?;
             let flushed = self.socket.try_write(|s| match self.out.flush(s)? {
-                0 => Ok(Moved::Blocked),
-                count => Ok(Moved::Bytes(count)),
+                0 => Ok(Transferred::Blocked),
+                count => Ok(Transferred::Bytes(count)),
             });
-            if flushed? != Moved::Blocked {
+            if flushed? != Transferred::Blocked {
                 // It reads, however slowly.
                 self.place.use_at(clock::now());
                 return Poll::Ready(Ok(()));
@@ -367,16 +367,16 @@ impl Connection {
         }
     }
 
-    async fn end(mut self, end: End) {
+    async fn end(mut self, end: CloseReason) {
         let Peer { address, party, .. } = self.dispatch.peer();
         match end {
-            End::Silent => tracing::debug!(%address, "the peer closed"),
-            End::Gone(error) => tracing::debug!(%address, %error, "the connection broke"),
-            End::Told(refusal) => tracing::info!(%address, %refusal, "the peer refused"),
-            End::Stalled(unread) => {
+            CloseReason::Silent => tracing::debug!(%address, "the peer closed"),
+            CloseReason::Gone(error) => tracing::debug!(%address, %error, "the connection broke"),
+            CloseReason::Told(refusal) => tracing::info!(%address, %refusal, "the peer refused"),
+            CloseReason::Stalled(unread) => {
                 tracing::warn!(%address, unread, "closed: the peer does not read what it asked for");
             }
-            End::Refuse(refusal) => {
+            CloseReason::Refuse(refusal) => {
                 tracing::info!(%address, %refusal, "refused the peer");
                 let from = self.shared.identity.party();
                 let bytes = refusal_envelope(&refusal, from, *party);

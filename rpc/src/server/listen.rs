@@ -22,7 +22,7 @@ use socket2::{Domain, Protocol, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::connection::Connection;
-use super::shared::{Place, Shared};
+use super::shared::{ConnectionPermit, ListenerState};
 use super::worker::{WorkerHandle, WorkerPool};
 use crate::address::Address;
 use crate::clock;
@@ -154,7 +154,7 @@ fn bind_unix(path: &Path) -> io::Result<UnixListener> {
 /// A listening socket being served. Dropping it changes nothing; see [`Serving::stop`].
 pub struct Serving {
     address: Address,
-    shared: Arc<Shared>,
+    shared: Arc<ListenerState>,
     accepting: tokio::task::JoinHandle<()>,
 }
 
@@ -175,7 +175,7 @@ impl WorkerPool {
         if identity.is_insecure() {
             tracing::warn!(address = %bound, "INSECURE: whoever reaches this process may read, change and remove everything");
         }
-        let shared = Shared::new(identity, router);
+        let shared = ListenerState::new(identity, router);
         let unlink = match &bound {
             Address::Unix(path) => Some(path.clone()),
             Address::Tcp { .. } => None,
@@ -207,7 +207,7 @@ impl Drop for Unlink {
 
 struct Accept {
     listener: Listener,
-    shared: Arc<Shared>,
+    shared: Arc<ListenerState>,
     workers: Vec<WorkerHandle>,
     turn: Arc<AtomicUsize>,
     _unlink: Option<Unlink>,
@@ -255,13 +255,14 @@ impl Accept {
     }
 
     /// A place for it, if there is one.
-    fn place(&self, socket: &Unwatched, source: Source) -> Option<Place> {
+    fn place(&self, socket: &Unwatched, source: Source) -> Option<ConnectionPermit> {
         let most = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let kept = FILES_KEPT.min(most / 8);
         // The system gives each file the lowest number that is free.
         let left = most.saturating_sub(socket.as_fd().as_raw_fd().unsigned_abs().into());
         let are_scarce = left <= 2 * kept;
-        (left > kept).then(|| Shared::place(&self.shared, clock::now(), source, are_scarce))?
+        (left > kept)
+            .then(|| ListenerState::place(&self.shared, clock::now(), source, are_scarce))?
     }
 }
 

@@ -50,13 +50,13 @@ enum Standing {
     Leaving,
 }
 
-struct Entry {
+struct Occupant {
     standing: Standing,
     used: Arc<Use>,
     wake: Wake,
 }
 
-impl Entry {
+impl Occupant {
     fn idle(&self, now: Micros) -> Duration {
         now.since(Micros(self.used.at.load(Ordering::Relaxed)))
     }
@@ -69,7 +69,7 @@ impl Entry {
 /// The places of one listener.
 #[derive(Default)]
 pub(super) struct Places {
-    taken: BTreeMap<PlaceId, Entry>,
+    taken: BTreeMap<PlaceId, Occupant>,
     unproved: BTreeMap<Source, BTreeSet<PlaceId>>,
     clients: usize,
     /// Of those taken the ones that are about to be given back.
@@ -103,7 +103,7 @@ impl Places {
         self.last += 1;
         let id = PlaceId(self.last);
         let used = Arc::new(Use::default());
-        let entry = Entry {
+        let entry = Occupant {
             standing: Standing::Unproved(source),
             used: used.clone(),
             wake: wake.clone(),
@@ -120,7 +120,7 @@ impl Places {
         if is_short && !self.send_away_idle(now) && is_client {
             return false;
         }
-        let waits = |entry: &Entry| matches!(entry.standing, Standing::Unproved(_));
+        let waits = |entry: &Occupant| matches!(entry.standing, Standing::Unproved(_));
         if !self.taken.get(&id).is_some_and(waits) {
             return false;
         }
@@ -152,7 +152,7 @@ impl Places {
 
     /// Sends away who has left most unread of those that have read nothing for so long.
     pub(super) fn send_away_stalled(&mut self, now: Micros, patience: Duration) -> bool {
-        let stalls = |entry: &Entry| {
+        let stalls = |entry: &Occupant| {
             let stays = entry.standing != Standing::Leaving;
             stays && entry.unread() > 0 && entry.idle(now) >= patience
         };
@@ -171,7 +171,7 @@ impl Places {
         true
     }
 
-    fn change(&mut self, id: PlaceId, to: Standing) -> &Entry {
+    fn change(&mut self, id: PlaceId, to: Standing) -> &Occupant {
         match to {
             Standing::Client => self.clients += 1,
             Standing::Leaving => self.leaving += 1,

@@ -24,7 +24,7 @@ const STALLED: Duration = Duration::from_secs(2);
 /// The same once it is twice as much. Who reads goes on within this, also on a busy machine.
 const STALLED_AT_WORST: Duration = Duration::from_millis(100);
 
-pub(super) struct Shared {
+pub(super) struct ListenerState {
     pub(super) identity: Identity,
     pub(super) router: Arc<Router>,
     pub(super) stopping: AtomicBool,
@@ -37,21 +37,21 @@ pub(super) struct Shared {
 }
 
 /// A connection's place among those open, given back when dropped.
-pub(super) struct Place {
-    shared: Arc<Shared>,
+pub(super) struct ConnectionPermit {
+    shared: Arc<ListenerState>,
     id: PlaceId,
     used: Arc<Use>,
     pub(super) wake: Wake,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.shared.places.lock().give_back(self.id);
         self.shared.changed.notify_waiters();
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     /// The peer has proved to be this. False: there is no place for it.
     pub(super) fn prove(&self, now: Micros, role: Role) -> bool {
         self.use_at(now);
@@ -83,14 +83,14 @@ impl Place {
 
 /// What one client has not read, as a part of what all have not.
 pub(super) struct Unread {
-    shared: Arc<Shared>,
+    shared: Arc<ListenerState>,
     used: Arc<Use>,
     bytes: usize,
 }
 
 impl Unread {
     /// Of a new client.
-    pub(super) fn new(place: &Place) -> Self {
+    pub(super) fn new(place: &ConnectionPermit) -> Self {
         Self {
             shared: place.shared.clone(),
             used: place.used.clone(),
@@ -132,7 +132,7 @@ impl Drop for Unread {
     }
 }
 
-impl Shared {
+impl ListenerState {
     pub(super) fn new(identity: &Identity, router: Router) -> Arc<Self> {
         Arc::new(Self {
             identity: identity.clone(),
@@ -151,11 +151,11 @@ impl Shared {
         now: Micros,
         source: Source,
         are_scarce: bool,
-    ) -> Option<Place> {
+    ) -> Option<ConnectionPermit> {
         let wake = Wake::new();
         let mut places = shared.places.lock();
         let (id, used) = places.take(now, source, &wake, are_scarce)?;
-        Some(Place {
+        Some(ConnectionPermit {
             shared: shared.clone(),
             id,
             used,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rustls::{Connection, pki_types::CertificateDer};
 
-use crate::stream::{Moved, Stream};
+use crate::stream::{Stream, Transferred};
 
 /// Bytes that are encrypted in one go, and sent by as few system calls as can be.
 const SEALED_AT_ONCE: usize = 64 << 10;
@@ -66,7 +66,7 @@ impl Channel {
     }
 
     /// Takes in what the peer has to say for that.
-    pub(super) fn listen(&self, stream: &Stream) -> io::Result<Moved> {
+    pub(super) fn listen(&self, stream: &Stream) -> io::Result<Transferred> {
         let mut incoming = self.incoming.lock();
         let moved = incoming.fill(stream)?;
         let mut connection = self.connection.lock();
@@ -105,32 +105,32 @@ impl Channel {
     }
 
     /// Reads what the peer has sent, decrypted.
-    pub(crate) fn receive(&self, stream: &Stream, into: &mut [u8]) -> io::Result<Moved> {
+    pub(crate) fn receive(&self, stream: &Stream, into: &mut [u8]) -> io::Result<Transferred> {
         let mut incoming = self.incoming.lock();
         let mut empty = 0;
         loop {
             let decrypted = incoming.decrypt(&self.connection, into);
-            let is_full = matches!(decrypted, Ok(Moved::Bytes(count)) if count == into.len());
+            let is_full = matches!(decrypted, Ok(Transferred::Bytes(count)) if count == into.len());
             let has_left = is_full || incoming.failed.is_some();
             self.left.store(has_left, Ordering::Release);
-            if !matches!(decrypted, Ok(Moved::Blocked)) {
+            if !matches!(decrypted, Ok(Transferred::Blocked)) {
                 return decrypted;
             }
             match incoming.fill(stream)? {
                 // A peer that keeps the connection busy with nothing would have all of this thread.
-                Moved::Bytes(_) if empty > MAX_EMPTY => {
+                Transferred::Bytes(_) if empty > MAX_EMPTY => {
                     return Err(io::Error::other(
                         "records without data, one after the other",
                     ));
                 }
-                Moved::Bytes(count) if count > 0 => empty += count,
+                Transferred::Bytes(count) if count > 0 => empty += count,
                 ended_or_blocked => return Ok(ended_or_blocked),
             }
         }
     }
 
     /// Sends `bytes`, or the first of them. `Blocked`: the same are to be offered again.
-    pub(crate) fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<Moved> {
+    pub(crate) fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<Transferred> {
         let mut outgoing = self.outgoing.lock();
         if outgoing.of == 0 {
             let mut connection = self.connection.lock();
@@ -146,23 +146,27 @@ impl Channel {
         }
         while outgoing.sent < outgoing.bytes.len() {
             match stream.send(&outgoing.bytes[outgoing.sent..])? {
-                Moved::Bytes(count) => outgoing.sent += count,
-                Moved::Blocked => return Ok(Moved::Blocked),
+                Transferred::Bytes(count) => outgoing.sent += count,
+                Transferred::Blocked => return Ok(Transferred::Blocked),
             }
         }
         let Outgoing { of, .. } = std::mem::take(&mut *outgoing);
-        Ok(Moved::Bytes(of))
+        Ok(Transferred::Bytes(of))
     }
 }
 
 impl Incoming {
     /// Decrypts as much as `into` has room for. No bytes: the peer has said that nothing more comes.
-    fn decrypt(&mut self, connection: &Mutex<Connection>, into: &mut [u8]) -> io::Result<Moved> {
+    fn decrypt(
+        &mut self,
+        connection: &Mutex<Connection>,
+        into: &mut [u8],
+    ) -> io::Result<Transferred> {
         let mut connection = connection.lock();
         let mut filled = 0;
         while filled < into.len() {
             match connection.reader().read(&mut into[filled..]) {
-                Ok(0) if filled == 0 => return Ok(Moved::Bytes(0)),
+                Ok(0) if filled == 0 => return Ok(Transferred::Bytes(0)),
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
@@ -176,8 +180,8 @@ impl Incoming {
         }
         match self.failed.take_if(|_| filled == 0) {
             Some(error) => Err(error),
-            None if filled == 0 => Ok(Moved::Blocked),
-            None => Ok(Moved::Bytes(filled)),
+            None if filled == 0 => Ok(Transferred::Blocked),
+            None => Ok(Transferred::Bytes(filled)),
         }
     }
 
@@ -193,7 +197,7 @@ impl Incoming {
     }
 
     /// Receives once, all that came before being decrypted.
-    fn fill(&mut self, stream: &Stream) -> io::Result<Moved> {
+    fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
         self.taken = 0;
         self.bytes.clear();
         self.bytes.reserve(RECEIVED_AT_ONCE);

@@ -61,7 +61,7 @@ pub enum CredentialsError {
 /// A certificate with its key, and the authorities by which others are believed.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    current: Arc<Mutex<Current>>,
+    current: Arc<Mutex<LoadedConfigs>>,
     /// Where they come from, if that may change.
     directory: Option<PathBuf>,
     everywhere: bool,
@@ -71,7 +71,7 @@ pub struct Credentials {
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Current {
+struct LoadedConfigs {
     configs: Configs,
     /// When the files were looked at last, and when they had been written then.
     looked: Instant,
@@ -124,7 +124,7 @@ impl Credentials {
 
     fn new(configs: Configs, written: Written, directory: Option<PathBuf>) -> Self {
         let looked = Instant::now();
-        let current = Current {
+        let current = LoadedConfigs {
             configs,
             looked,
             is_looking: false,

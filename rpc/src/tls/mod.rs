@@ -15,7 +15,7 @@ pub use self::credentials::{
 };
 pub use self::names::names;
 use crate::proved::Proved;
-use crate::socket::{Moved, Socket};
+use crate::socket::{Socket, Transferred};
 
 /// The first byte that a side sends which begins with TLS (RFC 8446, section 5.1: a handshake record).
 pub(crate) const FIRST_BYTE: u8 = 22;
@@ -51,7 +51,7 @@ async fn shake(
                 // The peer is told why, if it still listens.
                 let _ = socket.send(&[]);
             }
-            if heard? == Moved::Bytes(0) {
+            if heard? == Transferred::Bytes(0) {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -63,7 +63,7 @@ async fn shake(
 
 /// Sends what the connection itself has to say.
 async fn say_all(socket: &Socket) -> io::Result<()> {
-    while socket.try_write(|socket| socket.send(&[]))? == Moved::Blocked {
+    while socket.try_write(|socket| socket.send(&[]))? == Transferred::Blocked {
         socket.writable().await?;
     }
     Ok(())

@@ -62,7 +62,7 @@ pub struct EndedCalls<K, T> {
 }
 
 #[derive(Debug)]
-struct Call<K, T> {
+struct WireCall<K, T> {
     key: K,
     kind: Kind,
     until: Micros,
@@ -75,7 +75,7 @@ pub struct Calls<K, T> {
     wires: Wires<K>,
     rules: CallRules,
     /// By correlation, which only grows.
-    under_way: BTreeMap<u64, Call<K, T>>,
+    under_way: BTreeMap<u64, WireCall<K, T>>,
     last: u64,
 }
 
@@ -130,7 +130,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         }
         self.last += 1;
         self.wires.send(key, kind, self.last, payload);
-        let call = Call {
+        let call = WireCall {
             key: key.clone(),
             kind,
             until: now + self.rules.patience,

@@ -21,7 +21,7 @@ pub struct WireRules {
 #[derive(Debug)]
 enum WireState {
     /// Being made, with what waits for it.
-    Connecting(WireId, VecDeque<Waiting>),
+    Connecting(WireId, VecDeque<QueuedEnvelope>),
     /// Of use.
     Up {
         wire: WireId,
@@ -34,14 +34,14 @@ enum WireState {
 
 /// An envelope that waits: who sends it is known when the connection is up.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedEnvelope {
     kind: Kind,
     correlation: u64,
     payload: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct WireEntry {
     addresses: Vec<String>,
     state: WireState,
 }
@@ -51,7 +51,7 @@ struct Entry {
 pub struct Wires<K> {
     room: u8,
     rules: WireRules,
-    entries: BTreeMap<K, Entry>,
+    entries: BTreeMap<K, WireEntry>,
     keys: BTreeMap<WireId, K>,
     last: u64,
     outputs: VecDeque<WireOutput>,
@@ -88,7 +88,7 @@ impl<K: Ord + Clone> Wires<K> {
             room: self.room,
             number: self.last,
         };
-        let entry = Entry {
+        let entry = WireEntry {
             addresses: addresses.to_vec(),
             state: WireState::Connecting(wire, VecDeque::new()),
         };
@@ -117,7 +117,8 @@ impl<K: Ord + Clone> Wires<K> {
         self.forget(key);
         if let Some(addresses) = addresses {
             let state = WireState::Resting(now + self.rules.rest);
-            self.entries.insert(key.clone(), Entry { addresses, state });
+            self.entries
+                .insert(key.clone(), WireEntry { addresses, state });
         }
     }
 
@@ -170,7 +171,7 @@ impl<K: Ord + Clone> Wires<K> {
                     waiting.pop_front();
                 }
                 let payload = payload.to_vec();
-                waiting.push_back(Waiting {
+                waiting.push_back(QueuedEnvelope {
                     kind,
                     correlation,
                     payload,
@@ -187,7 +188,7 @@ impl<K: Ord + Clone> Wires<K> {
         let state = WireState::Up { wire, local, peer };
         let before = std::mem::replace(&mut self.entries.get_mut(&key)?.state, state);
         if let WireState::Connecting(_, waiting) = before {
-            for Waiting {
+            for QueuedEnvelope {
                 kind,
                 correlation,
                 payload,

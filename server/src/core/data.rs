@@ -121,7 +121,7 @@ impl<C: LinkCarrier> DataLine<C> {
 }
 
 /// What came of a run of data envelopes.
-struct Run {
+struct DataTurn {
     /// Something was changed.
     mutated: bool,
     /// See [`Writer::owes_help`](ramkeep_master::store::Writer::owes_help).
@@ -137,7 +137,7 @@ fn run(
     batch: &mut Batch<'_>,
     out: &mut Vec<u8>,
     clock: &impl Fn() -> Micros,
-) -> Result<Run, Refusal> {
+) -> Result<DataTurn, Refusal> {
     let mut session = data.begin(master.store(), out);
     let mut outcome = Ok(());
     while outcome.is_ok() && !session.full() && batch.peek() == Some(Kind::DataRequest) {
@@ -152,7 +152,7 @@ fn run(
         ended = clock();
         master.lease(ended)
     });
-    outcome.map(|()| Run {
+    outcome.map(|()| DataTurn {
         mutated: owes.is_some(),
         owes: owes.unwrap_or(0),
         ended,

@@ -13,14 +13,14 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command, Order};
+use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
 
 use super::fetching::Fetches;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::probes::Probes;
-use super::words::{Asker, Outlet, Room, ServerConfig, ServerOutput, SharedBackup};
+use super::words::{Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose};
 
 /// How often time is let pass.
 const TICK: Duration = Duration::from_millis(10);
@@ -86,9 +86,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             refused: None,
             next_tick: now,
             pumped: now,
-            links: Wires::new(Room::Links as u8, links),
-            probes: Probes::new(Room::Probes as u8, me, config.seed),
-            fetches: Fetches::new(Room::Fetches as u8, me, config.scrub_every),
+            links: Wires::new(WirePurpose::Links as u8, links),
+            probes: Probes::new(WirePurpose::Probes as u8, me, config.seed),
+            fetches: Fetches::new(WirePurpose::Fetches as u8, me, config.scrub_every),
             is_crashed: false,
         }
     }
@@ -97,7 +97,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList) {
         self.take_list(list);
         if let Some(plane) = &self.plane {
-            let command = Command::UpdateServers(list.clone());
+            let command = OrderCommand::UpdateServers(list.clone());
             plane.master().handle_order(Order { ballot, command });
         }
     }
@@ -147,7 +147,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             for request in self.probes.handle_tick(now) {
                 let until = Some(now + TELL_PATIENCE);
                 // Too much is asked already: the symptom comes again.
-                let _ = outlet.asking.ask(now, Asker::Suspicion, request, until);
+                let _ = outlet
+                    .asking
+                    .ask(now, RequestPurpose::Suspicion, request, until);
             }
         }
         self.report(now, outlet, resident);
@@ -209,7 +211,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.next_report = now + self.report_every;
         let request = Request::Heartbeat(self.heartbeat(resident));
         let until = Some(now + ASK_PATIENCE);
-        let asked = outlet.asking.ask(now, Asker::Report, request, until);
+        let asked = outlet
+            .asking
+            .ask(now, RequestPurpose::Report, request, until);
         self.is_reporting = asked.is_ok();
     }
 
@@ -235,7 +239,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         {
             let until = Some(now + ASK_PATIENCE);
             // There is room.
-            let _ = outlet.asking.ask(now, Asker::Master, request, until);
+            let _ = outlet
+                .asking
+                .ask(now, RequestPurpose::Master, request, until);
         }
     }
 
@@ -243,7 +249,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        answered: &Answered<Asker>,
+        answered: &Answered<RequestPurpose>,
     ) {
         let response = answered.outcome.as_ref().ok();
         match response.map(|response| &response.answer) {
@@ -256,9 +262,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             None => tracing::debug!(asked = ?answered.owner, "no coordinator answers"),
         }
         match answered.owner {
-            Asker::Suspicion | Asker::Enlistment => return,
-            Asker::Report => self.is_reporting = false,
-            Asker::Master => {}
+            RequestPurpose::Suspicion | RequestPurpose::Enlistment => return,
+            RequestPurpose::Report => self.is_reporting = false,
+            RequestPurpose::Master => {}
         }
         if let Some(plane) = &self.plane {
             let (sent, asked) = (answered.sent, &answered.request);
@@ -268,8 +274,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Says so, once for each reason.
-    fn refused(&mut self, asker: Asker, refused: &Refused) {
-        if asker == Asker::Report && self.refused.as_ref() != Some(refused) {
+    fn refused(&mut self, asker: RequestPurpose, refused: &Refused) {
+        if asker == RequestPurpose::Report && self.refused.as_ref() != Some(refused) {
             tracing::warn!(%refused, "the coordinator refuses this server's reports");
             self.refused = Some(refused.clone());
         }
@@ -294,16 +300,16 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn handle_up(
         &mut self,
         outlet: &mut Outlet,
-        room: Room,
+        room: WirePurpose,
         wire: WireId,
         (local, peer): (Party, Party),
         carrier: impl FnOnce() -> Option<C>,
     ) {
         match room {
-            Room::Control => {}
-            Room::Probes => drop(self.probes.calls().handle_up(wire, local, peer)),
-            Room::Fetches => drop(self.fetches.calls().handle_up(wire, local, peer)),
-            Room::Links => {
+            WirePurpose::Control => {}
+            WirePurpose::Probes => drop(self.probes.calls().handle_up(wire, local, peer)),
+            WirePurpose::Fetches => drop(self.fetches.calls().handle_up(wire, local, peer)),
+            WirePurpose::Links => {
                 let up = self.links.handle_up(wire, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
                     && let Some(carrier) = carrier()
@@ -320,14 +326,14 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: Room,
+        room: WirePurpose,
         wire: WireId,
         envelope: &Envelope<'_>,
     ) {
         match room {
-            Room::Control | Room::Links => {}
-            Room::Probes => self.probes.handle_received(wire, envelope),
-            Room::Fetches => {
+            WirePurpose::Control | WirePurpose::Links => {}
+            WirePurpose::Probes => self.probes.handle_received(wire, envelope),
+            WirePurpose::Fetches => {
                 let Some(plane) = self.plane.clone() else {
                     return;
                 };
@@ -345,14 +351,14 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: Room,
+        room: WirePurpose,
         wire: WireId,
         end: &WireEnd,
     ) {
         match room {
-            Room::Control => {}
-            Room::Probes => self.probes.handle_down(now, wire, end),
-            Room::Fetches => {
+            WirePurpose::Control => {}
+            WirePurpose::Probes => self.probes.handle_down(now, wire, end),
+            WirePurpose::Fetches => {
                 let Some(plane) = self.plane.clone() else {
                     return;
                 };
@@ -362,7 +368,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 }
                 self.recover(now, master, outlet);
             }
-            Room::Links => self.backup_lost(outlet, now, wire, end),
+            WirePurpose::Links => self.backup_lost(outlet, now, wire, end),
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_master::core::{Master, ScrubAsk};
 use ramkeep_master::recovery::gather::MAX_ASKS;
-use ramkeep_master::recovery::{Ask, AskId, MAX_RECOVERIES, RecoveryId};
+use ramkeep_master::recovery::{AskId, FetchRequest, MAX_RECOVERIES, RecoveryId};
 use ramkeep_rpc::wires::{CallRules, Calls, WireEnd, WireId, WireRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
@@ -141,7 +141,7 @@ impl Fetches {
     fn poll_asks(&mut self, now: Micros, master: &Master) {
         loop {
             let ask = master.recoveries().poll_ask(now);
-            let Some(Ask { to, id, request }) = ask else {
+            let Some(FetchRequest { to, id, request }) = ask else {
                 return;
             };
             self.ask(now, master, to, FetchFor::Recovery(id), request);

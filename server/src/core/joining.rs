@@ -11,7 +11,7 @@ use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, Response};
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
-use super::words::{Asker, Outlet, ServerConfig, ServerEnd, SharedBackup};
+use super::words::{Outlet, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
 
 /// How often it is looked why there is no answer.
 const LOOK: Duration = Duration::from_millis(100);
@@ -59,7 +59,9 @@ impl Joining {
         if let Some(request) = self.request.take() {
             let request = Request::Enlist(*request);
             // The first that is asked for: there is room.
-            let _ = outlet.asking.ask(now, Asker::Enlistment, request, None);
+            let _ = outlet
+                .asking
+                .ask(now, RequestPurpose::Enlistment, request, None);
             self.next_look = now + ELECTION;
         }
         if now < self.next_look {

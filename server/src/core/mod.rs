@@ -33,6 +33,6 @@ pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;
 pub use words::{
-    CONTROL_KINDS, DATA_KINDS, RECONNECT, Room, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
-    serves,
+    CONTROL_KINDS, DATA_KINDS, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
+    WirePurpose, serves,
 };

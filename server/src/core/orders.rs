@@ -6,7 +6,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
 use ramkeep_wire::mutants::{self, Mutant};
-use ramkeep_wire::order::{Command, Order, OrderReply, ServerStatus};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::{Ballot, Micros, Party, postcards};
 
 use super::enlisted::Enlisted;
@@ -75,7 +75,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn check_order(&self, heard: Ballot, order: &Order) -> Result<(), Refusal> {
         let known = self.ballot.max(heard).round;
         let is_list_in_reach = match &order.command {
-            Command::UpdateServers(list) => is_in_reach(self.list.version.0, list.version.0),
+            OrderCommand::UpdateServers(list) => is_in_reach(self.list.version.0, list.version.0),
             _ => true,
         };
         if is_in_reach(known, order.ballot.round) && is_list_in_reach {
@@ -92,7 +92,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return OrderReply::StaleBallot(self.ballot);
         }
         self.ballot = self.ballot.max(order.ballot);
-        if let Command::UpdateServers(list) = &order.command {
+        if let OrderCommand::UpdateServers(list) = &order.command {
             self.take_list(list);
         }
         match &self.plane {
@@ -116,10 +116,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 }
 
-fn without_a_master(command: &Command) -> OrderReply {
+fn without_a_master(command: &OrderCommand) -> OrderReply {
     match command {
-        Command::Probe | Command::DropTables(_) | Command::UpdateServers(_) => OrderReply::Done,
-        Command::TakeTablets(_) | Command::TakeRecovered(_) => OrderReply::NotReady,
-        Command::Recover(_) => OrderReply::CannotRecover("there is no master here".into()),
+        OrderCommand::Probe | OrderCommand::DropTables(_) | OrderCommand::UpdateServers(_) => {
+            OrderReply::Done
+        }
+        OrderCommand::TakeTablets(_) | OrderCommand::TakeRecovered(_) => OrderReply::NotReady,
+        OrderCommand::Recover(_) => OrderReply::CannotRecover("there is no master here".into()),
     }
 }

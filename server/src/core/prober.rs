@@ -46,12 +46,12 @@ pub struct Prober {
     ticked: Option<Micros>,
     next: Micros,
     last: u64,
-    asked: Option<Asked>,
+    asked: Option<OpenProbe>,
     steps: VecDeque<ProbeStep>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct OpenProbe {
     number: u64,
     server: ServerId,
     since: Micros,
@@ -125,7 +125,7 @@ impl Prober {
         let (server, addresses) = self.peers[at].clone();
         self.last += 1;
         let number = self.last;
-        self.asked = Some(Asked {
+        self.asked = Some(OpenProbe {
             number,
             server,
             since: now,

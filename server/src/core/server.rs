@@ -18,7 +18,9 @@ use super::enlisted::Enlisted;
 use super::joining::{self, Joining};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
-use super::words::{Asker, Outlet, Room, ServerConfig, ServerEnd, ServerOutput, SharedBackup};
+use super::words::{
+    Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup, WirePurpose,
+};
 
 /// How far a server is.
 #[derive(Debug)]
@@ -57,7 +59,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         if let Some(cluster) = backup.as_ref().and_then(of_frames) {
             identity.join(cluster);
         }
-        let (control, coordinators) = (Room::Control as u8, config.coordinators.clone());
+        let (control, coordinators) = (WirePurpose::Control as u8, config.coordinators.clone());
         let asking = Asking::new(control, identity.clone(), coordinators, Sequencing::AsGiven);
         Self {
             outlet: Outlet {
@@ -98,8 +100,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         cluster: ClusterId,
         carrier: impl FnOnce() -> Option<C>,
     ) {
-        match (Room::of(wire), &mut self.life) {
-            (Some(Room::Control), _) => {
+        match (WirePurpose::of(wire), &mut self.life) {
+            (Some(WirePurpose::Control), _) => {
                 let asking = &mut self.outlet.asking;
                 asking.handle_up(now, wire, (local, peer), cluster);
             }
@@ -111,10 +113,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.settle(now);
     }
 
-    /// An envelope came on a wire that is not in [`Room::Links`].
+    /// An envelope came on a wire that is not in [`WirePurpose::Links`].
     pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
-        match (Room::of(wire), &mut self.life) {
-            (Some(Room::Control), _) => {
+        match (WirePurpose::of(wire), &mut self.life) {
+            (Some(WirePurpose::Control), _) => {
                 self.outlet.asking.handle_received(now, wire, envelope);
             }
             (Some(room), Life::Enlisted(enlisted)) => {
@@ -127,8 +129,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 
     /// A wire has ended, or could not be made.
     pub fn handle_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) {
-        match (Room::of(wire), &mut self.life) {
-            (Some(Room::Control), _) => {
+        match (WirePurpose::of(wire), &mut self.life) {
+            (Some(WirePurpose::Control), _) => {
                 self.outlet.asking.handle_down(now, wire, end);
             }
             (Some(room), Life::Enlisted(enlisted)) => {
@@ -247,7 +249,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Whether it has asked for a new set of backups to be recorded, and was not answered.
     #[must_use]
     pub fn asks_for_a_record(&self) -> bool {
-        self.outlet.asking.conversation().is_sent(&Asker::Master)
+        self.outlet
+            .asking
+            .conversation()
+            .is_sent(&RequestPurpose::Master)
     }
 
     fn enlisted(&self) -> Option<&Enlisted<S, C>> {
@@ -286,7 +291,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    fn take_answer(&mut self, now: Micros, answered: &Answered<Asker>) {
+    fn take_answer(&mut self, now: Micros, answered: &Answered<RequestPurpose>) {
         match &mut self.life {
             Life::Joining(_) => self.take_identity(now, answered),
             Life::Enlisted(enlisted) => enlisted.handle_answered(&mut self.outlet, now, answered),
@@ -295,7 +300,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     }
 
     /// It has an identity, or is not to have one.
-    fn take_identity(&mut self, now: Micros, answered: &Answered<Asker>) {
+    fn take_identity(&mut self, now: Micros, answered: &Answered<RequestPurpose>) {
         let Ok(response) = &answered.outcome else {
             return;
         };

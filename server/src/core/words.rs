@@ -47,7 +47,7 @@ pub fn serves(roles: Roles) -> &'static [Kind] {
 /// What the wires of a server are for: their rooms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Room {
+pub enum WirePurpose {
     /// To coordinators.
     Control,
     /// To backups of this server's master: what comes on these goes to [`BackupLinks`](super::BackupLinks).
@@ -58,7 +58,7 @@ pub enum Room {
     Fetches,
 }
 
-impl Room {
+impl WirePurpose {
     const ALL: [Self; 4] = [Self::Control, Self::Links, Self::Probes, Self::Fetches];
 
     /// That of a wire of this core.
@@ -92,7 +92,7 @@ pub struct ServerConfig {
 /// What is to be done.
 #[derive(Debug)]
 pub enum ServerOutput {
-    /// This, with a wire. Those in [`Room::Links`] are never sent on: their carriers are.
+    /// This, with a wire. Those in [`WirePurpose::Links`] are never sent on: their carriers are.
     Wire(WireOutput),
     /// Where this server's coordinators were, another cluster's are: it waits for its own, and whoever runs it
     /// is to be told, once.
@@ -137,7 +137,7 @@ pub enum ServerEnd {
 
 /// For whom the coordinators are asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum RequestPurpose {
     Enlistment,
     Report,
     Master,
@@ -150,7 +150,7 @@ pub(super) type SharedBackup<S> = Arc<Mutex<Backup<S>>>;
 /// What leaves the core, but for wires that have owners of their own.
 #[derive(Debug)]
 pub(super) struct Outlet {
-    pub(super) asking: Asking<Asker>,
+    pub(super) asking: Asking<RequestPurpose>,
     pub(super) outputs: VecDeque<ServerOutput>,
 }
 

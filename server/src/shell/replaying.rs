@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ramkeep_master::recovery::{Driven, Outcome, RecoveryId, Replayer};
+use ramkeep_master::recovery::{Driven, RecoveryId, Replayer, ReplayerOutcome};
 use ramkeep_rpc::{Link, clock};
 use ramkeep_wire::LogPosition;
 
@@ -39,7 +39,7 @@ impl ServerShell {
             .name("replay".into())
             .spawn(work);
         if let Err(error) = spawned {
-            let failed = Outcome::Failed(format!("no thread to replay on: {error}"));
+            let failed = ReplayerOutcome::Failed(format!("no thread to replay on: {error}"));
             plane.master().recoveries().handle_outcome(id, failed);
         }
     }
@@ -48,7 +48,7 @@ impl ServerShell {
 fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut replayer: Replayer) {
     let (master, store) = (plane.master(), plane.master().store());
     let mut sent = LogPosition::ZERO;
-    let mut spent = Spent::new();
+    let mut spent = ReplayTimes::new();
     while !master.is_fenced() {
         send_if_enough(plane, &mut sent, &mut spent);
         let driven = replayer.drive(id, store, || master.recoveries());
@@ -80,7 +80,7 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
 }
 
 /// Sends what was appended if it is enough for a message.
-fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition, spent: &mut Spent) {
+fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition, spent: &mut ReplayTimes) {
     let appended = plane.master().store().writer().log().appended_position();
     if appended.bytes_since(*sent) >= SEND_AFTER {
         *sent = appended;
@@ -99,7 +99,7 @@ fn wait_for_backups(shell: &ServerShell, plane: &DataPlane<Link>) {
 
 /// What a replaying thread spent its time on.
 #[derive(Clone, Copy, Debug)]
-struct Spent {
+struct ReplayTimes {
     since: Instant,
     begun: Instant,
     /// Proving and replaying.
@@ -112,7 +112,7 @@ struct Spent {
     fetching: Duration,
 }
 
-impl Spent {
+impl ReplayTimes {
     fn new() -> Self {
         let now = Instant::now();
         Self {

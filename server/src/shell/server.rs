@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 use super::threads::Threads;
 use super::{cleaning, memory};
 use crate::core::{
-    DataLine, DataPlane, LinkCarrier, RECONNECT, Room, SCRUB_EVERY, ServerConfig, ServerCore,
-    ServerEnd, ServerOutput,
+    DataLine, DataPlane, LinkCarrier, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
+    ServerOutput, WirePurpose,
 };
 
 /// How often it is looked how much memory the process has.
@@ -287,7 +287,7 @@ impl WireHandler for ServerShell {
     }
 
     fn received(&self, wire: WireId, envelope: &Envelope<'_>) {
-        if Room::of(wire) != Some(Room::Links) {
+        if WirePurpose::of(wire) != Some(WirePurpose::Links) {
             return self.with_core(|core, now| core.handle_received(now, wire, envelope));
         }
         if let Some(plane) = self.plane.get()

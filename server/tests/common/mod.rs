@@ -16,7 +16,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{
     Ballot, ClusterId, EndedClients, ListVersion, Micros, Party, PeerId, Secrets, ServerId,
     postcards,
@@ -206,7 +206,7 @@ impl Running {
     }
 
     /// What the master says to an order.
-    pub(crate) fn order(&self, command: Command) -> OrderReply {
+    pub(crate) fn order(&self, command: OrderCommand) -> OrderReply {
         let ballot = Ballot::default();
         let master = self.shell.plane().unwrap().master();
         master.handle_order(Order { ballot, command })

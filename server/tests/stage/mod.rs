@@ -12,8 +12,8 @@ use ramkeep_rpc::Batch;
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
 use ramkeep_server::core::{
-    BackupLink, LinkCarrier, RECONNECT, Room, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
-    ServerOutput,
+    BackupLink, LinkCarrier, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
+    ServerOutput, WirePurpose,
 };
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
@@ -22,7 +22,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{
     Ballot, BootId, ClusterId, EndedClients, ListVersion, Micros, Party, PeerId, Secrets, ServerId,
     postcards,
@@ -67,7 +67,7 @@ impl LinkCarrier for Notes {
 /// A connection that the server asked for.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
-    pub(crate) room: Room,
+    pub(crate) room: WirePurpose,
     pub(crate) wire: WireId,
     pub(crate) to: Party,
 }
@@ -225,10 +225,10 @@ impl Stage {
     fn handle_wire(&mut self, output: WireOutput) {
         match output {
             WireOutput::Connect { wire, to, .. } => {
-                let room = Room::of(wire).unwrap();
+                let room = WirePurpose::of(wire).unwrap();
                 self.connects.push(Asked { room, wire, to });
                 match self.strangers {
-                    _ if room != Room::Control => {}
+                    _ if room != WirePurpose::Control => {}
                     None => self.up(wire, LEADER),
                     Some(cluster) => {
                         let end = WireEnd::Refused(Refusal::Cluster(cluster));
@@ -238,7 +238,7 @@ impl Stage {
             }
             WireOutput::Close { wire } => self.closed.push(wire),
             WireOutput::Send { wire, bytes } => {
-                assert_ne!(Room::of(wire), Some(Room::Links));
+                assert_ne!(WirePurpose::of(wire), Some(WirePurpose::Links));
                 let mut rest = &bytes[..];
                 while let Some((envelope, len)) = envelope::parse(rest).unwrap() {
                     let (header, payload) = (envelope.header, envelope.payload.to_vec());
@@ -337,7 +337,7 @@ impl Stage {
     }
 
     /// Gives an order under the ballot of this round.
-    pub(crate) fn order(&mut self, round: u64, command: Command) -> OrderReply {
+    pub(crate) fn order(&mut self, round: u64, command: OrderCommand) -> OrderReply {
         let order = Order {
             ballot: ballot(round),
             command,
@@ -347,7 +347,7 @@ impl Stage {
     }
 
     /// The connections of a room that were asked for since this was looked at last.
-    pub(crate) fn take_connects(&mut self, room: Room) -> Vec<Asked> {
+    pub(crate) fn take_connects(&mut self, room: WirePurpose) -> Vec<Asked> {
         let (taken, left) = std::mem::take(&mut self.connects)
             .into_iter()
             .partition(|asked| asked.room == room);

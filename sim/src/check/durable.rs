@@ -12,28 +12,28 @@ use ramkeep_wire::entry::Entry;
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{LogPosition, Version};
 
-use super::zones::State;
-use crate::history::{Action, Operation, Outcome, Place};
+use super::zones::KeyState;
+use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 
 /// What a log replays to.
 #[derive(Clone, Debug, Default)]
 pub struct Replayed {
     /// The last state of each key, with the value if there is an object.
-    pub keys: BTreeMap<Place, (State, Vec<u8>)>,
+    pub keys: BTreeMap<TableKey, (KeyState, Vec<u8>)>,
     /// Versions that two different objects of one key bear.
-    pub reused: Vec<(Place, State)>,
+    pub reused: Vec<(TableKey, KeyState)>,
     /// The highest safe version: what was removed below it need not be told of any more.
     pub safe: Version,
     /// Objects by key and version.
-    objects: BTreeMap<(Place, State), Vec<u8>>,
+    objects: BTreeMap<(TableKey, KeyState), Vec<u8>>,
 }
 
 /// Whether what a log says of a key at a position counts.
-pub type Counts<'a> = dyn Fn(&Place, LogPosition) -> bool + 'a;
+pub type EntryFilter<'a> = dyn Fn(&TableKey, LogPosition) -> bool + 'a;
 
 /// Replays a log.
 #[must_use]
-pub fn replay(segments: &[VerifiedSegment<'_>], counts: &Counts<'_>) -> Replayed {
+pub fn replay(segments: &[VerifiedSegment<'_>], counts: &EntryFilter<'_>) -> Replayed {
     let mut replayed = Replayed::default();
     for segment in segments {
         let id = segment.claim().segment;
@@ -47,16 +47,16 @@ pub fn replay(segments: &[VerifiedSegment<'_>], counts: &Counts<'_>) -> Replayed
 }
 
 impl Replayed {
-    fn take(&mut self, entry: &Entry<'_>, counts: impl Fn(&Place) -> bool) {
+    fn take(&mut self, entry: &Entry<'_>, counts: impl Fn(&TableKey) -> bool) {
         let (place, state, value) = match entry {
             Entry::Object(o) => (
                 (o.table, o.key.to_vec()),
-                State::present(o.version),
+                KeyState::present(o.version),
                 o.value.to_vec(),
             ),
             Entry::Tombstone(t) => (
                 (t.table, t.key.to_vec()),
-                State::removed(t.version),
+                KeyState::removed(t.version),
                 Vec::new(),
             ),
             Entry::SafeVersion(version) => {
@@ -81,7 +81,7 @@ impl Replayed {
         let last = self
             .keys
             .entry(place)
-            .or_insert((State::INITIAL, Vec::new()));
+            .or_insert((KeyState::INITIAL, Vec::new()));
         if state > last.0 {
             *last = (state, value);
         }
@@ -90,7 +90,7 @@ impl Replayed {
     /// Whether the log lacks a state that was told of. That of a removal may be gone with what it
     /// removed, once versions below the safe one are never used again.
     #[must_use]
-    fn lacks(&self, told: State, place: &Place) -> bool {
+    fn lacks(&self, told: KeyState, place: &TableKey) -> bool {
         let state = self.state(place);
         let gone = |version| state.version().is_none() && version < self.safe;
         told > state && !told.removal_of().is_some_and(gone)
@@ -98,10 +98,10 @@ impl Replayed {
 
     /// The last state of a key.
     #[must_use]
-    pub fn state(&self, place: &Place) -> State {
+    pub fn state(&self, place: &TableKey) -> KeyState {
         self.keys
             .get(place)
-            .map_or(State::INITIAL, |(state, _)| *state)
+            .map_or(KeyState::INITIAL, |(state, _)| *state)
     }
 }
 
@@ -109,14 +109,14 @@ impl Replayed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     /// The highest state that an answer named.
-    pub state: State,
+    pub state: KeyState,
     /// The answer.
-    pub operation: Operation,
+    pub operation: RecordedOp,
 }
 
 /// What the answers to the operations on a key say must be durable.
 #[must_use]
-pub fn told(operations: &[Operation]) -> Option<Told> {
+pub fn told(operations: &[RecordedOp]) -> Option<Told> {
     operations
         .iter()
         .filter_map(|operation| {
@@ -130,76 +130,80 @@ pub fn told(operations: &[Operation]) -> Option<Told> {
 
 /// The state that an answer proves to have been reached.
 #[must_use]
-pub fn named_state(operation: &Operation) -> Option<State> {
+pub fn named_state(operation: &RecordedOp) -> Option<KeyState> {
     match &operation.outcome {
-        Outcome::Found { version, .. } | Outcome::Written { version } => {
-            Some(State::present(*version))
+        Observed::Found { version, .. } | Observed::Written { version } => {
+            Some(KeyState::present(*version))
         }
-        Outcome::Removed {
+        Observed::Removed {
             version: Some(version),
-        } => Some(State::removed(*version)),
-        Outcome::Rejected {
+        } => Some(KeyState::removed(*version)),
+        Observed::Rejected {
             version: Some(version),
-        } => Some(State::present(*version)),
+        } => Some(KeyState::present(*version)),
         _ => None,
     }
 }
 
 /// What a replayed log lacks of what a client was told, or has that nobody asked for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Loss {
+pub enum Discrepancy {
     /// An answer named a state that the log does not reach.
     #[error("{place:?}: the log ends at {replayed:?}, but a client was told of {told:?}")]
     Lost {
         /// Of which key.
-        place: Place,
+        place: TableKey,
         /// What the log has.
-        replayed: State,
+        replayed: KeyState,
         /// What a client was told.
-        told: State,
+        told: KeyState,
     },
     /// The log has the state, with another value.
     #[error("{place:?}: the log has another value at {state:?} than its write had")]
     WrongValue {
         /// Of which key.
-        place: Place,
+        place: TableKey,
         /// At which state.
-        state: State,
+        state: KeyState,
     },
     /// The log has a value that nobody wrote.
     #[error("{place:?}: the log has a value at {state:?} that nobody wrote")]
     Invented {
         /// Of which key.
-        place: Place,
+        place: TableKey,
         /// At which state.
-        state: State,
+        state: KeyState,
     },
     /// The key was seen absent after the state in which the log leaves it.
     #[error("{place:?}: a client was told that it is absent, the log has it back at {state:?}")]
     CameBack {
         /// Of which key.
-        place: Place,
+        place: TableKey,
         /// At which state.
-        state: State,
+        state: KeyState,
     },
     /// One version for two objects.
     #[error("{place:?}: two objects bear the version of {state:?}")]
     VersionReused {
         /// Of which key.
-        place: Place,
+        place: TableKey,
         /// At which state.
-        state: State,
+        state: KeyState,
     },
 }
 
 /// Compares the replayed state of one key with what clients were told of it.
-pub fn check_key(place: &Place, operations: &[Operation], replayed: &Replayed) -> Result<(), Loss> {
+pub fn check_key(
+    place: &TableKey,
+    operations: &[RecordedOp],
+    replayed: &Replayed,
+) -> Result<(), Discrepancy> {
     let state = replayed.state(place);
     if let Some(told) = told(operations)
         && replayed.lacks(told.state, place)
         && !may_be_removed(operations, told.state, replayed)
     {
-        return Err(Loss::Lost {
+        return Err(Discrepancy::Lost {
             place: place.clone(),
             replayed: state,
             told: told.state,
@@ -212,12 +216,12 @@ pub fn check_key(place: &Place, operations: &[Operation], replayed: &Replayed) -
     let mut explained = false;
     for operation in operations {
         let known = match (&operation.action, &operation.outcome) {
-            (Action::Write { value, .. }, Outcome::Written { version: made }) => {
+            (Invocation::Write { value, .. }, Observed::Written { version: made }) => {
                 (*made == version).then_some(value == &replayed.keys[place].1)
             }
             (
                 _,
-                Outcome::Found {
+                Observed::Found {
                     version: seen,
                     value,
                 },
@@ -227,7 +231,7 @@ pub fn check_key(place: &Place, operations: &[Operation], replayed: &Replayed) -
         match known {
             Some(true) => explained = true,
             Some(false) => {
-                return Err(Loss::WrongValue {
+                return Err(Discrepancy::WrongValue {
                     place: place.clone(),
                     state,
                 });
@@ -238,7 +242,7 @@ pub fn check_key(place: &Place, operations: &[Operation], replayed: &Replayed) -
     if explained {
         check_absences(place, operations, state)
     } else {
-        Err(Loss::Invented {
+        Err(Discrepancy::Invented {
             place: place.clone(),
             state,
         })
@@ -247,9 +251,9 @@ pub fn check_key(place: &Place, operations: &[Operation], replayed: &Replayed) -
 
 /// Whether a removal without an answer may have taken what a client was told of, and be gone with it
 /// from a log that was replayed since.
-fn may_be_removed(operations: &[Operation], told: State, replayed: &Replayed) -> bool {
-    let removes = |operation: &Operation| {
-        operation.is_open() && matches!(operation.action, Action::Remove { .. })
+fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed) -> bool {
+    let removes = |operation: &RecordedOp| {
+        operation.is_open() && matches!(operation.action, Invocation::Remove { .. })
     };
     let unused = told
         .version()
@@ -257,18 +261,22 @@ fn may_be_removed(operations: &[Operation], told: State, replayed: &Replayed) ->
     unused && operations.iter().any(removes)
 }
 
-fn may_have_made(operation: &Operation, value: &[u8]) -> bool {
+fn may_have_made(operation: &RecordedOp, value: &[u8]) -> bool {
     operation.is_open()
         && match &operation.action {
-            Action::Write { value: written, .. } => written == value,
-            Action::Increment { .. } => value.len() == 8,
+            Invocation::Write { value: written, .. } => written == value,
+            Invocation::Increment { .. } => value.len() == 8,
             _ => false,
         }
 }
 
 /// An object that the log ends with must not have been seen absent after it was seen there, nor
 /// after its write had returned.
-fn check_absences(place: &Place, operations: &[Operation], state: State) -> Result<(), Loss> {
+fn check_absences(
+    place: &TableKey,
+    operations: &[RecordedOp],
+    state: KeyState,
+) -> Result<(), Discrepancy> {
     let seen = operations
         .iter()
         .filter(|o| named_state(o) == Some(state))
@@ -278,14 +286,14 @@ fn check_absences(place: &Place, operations: &[Operation], state: State) -> Resu
     let absent_later = operations.iter().any(|operation| {
         let absent = matches!(
             operation.outcome,
-            Outcome::Absent
-                | Outcome::Removed { version: None }
-                | Outcome::Rejected { version: None }
+            Observed::Absent
+                | Observed::Removed { version: None }
+                | Observed::Rejected { version: None }
         );
         absent && operation.invoked > seen
     });
     if absent_later {
-        return Err(Loss::CameBack {
+        return Err(Discrepancy::CameBack {
             place: place.clone(),
             state,
         });

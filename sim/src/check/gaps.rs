@@ -4,16 +4,16 @@
 //! what those come to. Where no choice of the open increments comes to that, no order of them does.
 
 use super::sums::Sums;
-use super::wgl::{Held, Known, Model};
-use super::zones::State;
-use crate::history::{Action, Outcome};
+use super::wgl::{Fingerprint, KeyModel, SearchOp};
+use super::zones::KeyState;
+use crate::history::{Invocation, Observed};
 
 /// A state that answers name.
 #[derive(Debug)]
-struct Named {
-    state: State,
+struct NamedState {
+    state: KeyState,
     /// The key in that state, with its value if an answer has it.
-    model: Model,
+    model: KeyModel,
     /// The version before the answered change that made it; its own if an open one did.
     version: u64,
     /// The number that is left to open increments, if it is known.
@@ -40,16 +40,16 @@ struct Open {
 /// The states of a key that answers name, and the open operations that lie between them.
 #[derive(Debug)]
 pub(super) struct Gaps {
-    named: Vec<Named>,
+    named: Vec<NamedState>,
     /// In the order in which they were asked for. None: what they do is not told by sums.
     open: Vec<Open>,
-    /// As [`Named::told`], after the last state.
+    /// As [`NamedState::told`], after the last state.
     told_last: bool,
 }
 
 impl Gaps {
     /// `by_state`: the operations that name a state, by that.
-    pub(super) fn new(operations: &[Known<'_>], by_state: &[(State, usize)]) -> Self {
+    pub(super) fn new(operations: &[SearchOp<'_>], by_state: &[(KeyState, usize)]) -> Self {
         let mut gaps = Self {
             named: Vec::new(),
             open: open(operations).unwrap_or_default(),
@@ -61,10 +61,10 @@ impl Gaps {
         }
         let depends = |since: u64, until: u64| {
             let mut overflows = (operations.iter().map(|known| known.operation))
-                .filter(|operation| operation.outcome == Outcome::Overflow);
+                .filter(|operation| operation.outcome == Observed::Overflow);
             overflows.any(|one| one.invoked <= until && one.returned >= since)
         };
-        let (mut model, mut since) = (Model::default(), 0);
+        let (mut model, mut since) = (KeyModel::default(), 0);
         let states = by_state.chunk_by(|(one, _), (other, _)| one == other);
         let mut at = 0;
         for of_state in states {
@@ -73,7 +73,7 @@ impl Gaps {
             let until = until.unwrap_or(u64::MAX);
             at += of_state.len();
             let those = of_state.iter().map(|(_, index)| &operations[*index]);
-            let mut named = Named::new(of_state[0].0, those.clone(), until);
+            let mut named = NamedState::new(of_state[0].0, those.clone(), until);
             named.told = depends(since, until);
             named.follows =
                 named.fewest(&model, &Sums::of_none(std::iter::empty()), false) == Some(0);
@@ -90,7 +90,7 @@ impl Gaps {
     /// Whether the open operations that are left can fill what lies ahead, each gap by itself and all of them
     /// by their number. An object that was changed since the last named state, and is removed before the
     /// next, need not have been changed: that is no order to look for.
-    pub(super) fn can_be_filled(&self, model: &Model, is_done: impl Fn(usize) -> bool) -> bool {
+    pub(super) fn can_be_filled(&self, model: &KeyModel, is_done: impl Fn(usize) -> bool) -> bool {
         if self.open.is_empty() {
             return true;
         }
@@ -124,18 +124,20 @@ impl Gaps {
     }
 }
 
-impl Named {
+impl NamedState {
     fn new<'a>(
-        state: State,
-        those: impl Iterator<Item = &'a Known<'a>> + Clone,
+        state: KeyState,
+        those: impl Iterator<Item = &'a SearchOp<'a>> + Clone,
         until: u64,
     ) -> Self {
         let version = state.0 / 2;
         let mut named = Self {
             state,
-            model: Model {
+            model: KeyModel {
                 low: version,
-                object: state.version().map(|_| (Some(version), Held::Unseen)),
+                object: state
+                    .version()
+                    .map(|_| (Some(version), Fingerprint::Unseen)),
             },
             version,
             number: None,
@@ -157,18 +159,18 @@ impl Named {
         }
         let by = match made.map(|known| &known.operation.action) {
             None => Some(0),
-            Some(Action::Increment { by }) => Some(i128::from(*by)),
+            Some(Invocation::Increment { by }) => Some(i128::from(*by)),
             Some(_) => None,
         };
         named.version -= u64::from(made.is_some());
-        if let (Some(Held::Counter(number)), Some(by)) = (held, by) {
+        if let (Some(Fingerprint::Counter(number)), Some(by)) = (held, by) {
             named.number = Some(i128::from(number) - by);
         }
         named
     }
 
     /// The fewest open increments that lead here, if any do. `anew`: an open operation may remove the object.
-    fn fewest(&self, from: &Model, sums: &Sums, anew: bool) -> Option<usize> {
+    fn fewest(&self, from: &KeyModel, sums: &Sums, anew: bool) -> Option<usize> {
         if !self.agreed {
             return None;
         }
@@ -179,12 +181,12 @@ impl Named {
         };
         let on = match from.object {
             None => return from_nothing(),
-            Some((version, Held::Counter(old))) => {
+            Some((version, Fingerprint::Counter(old))) => {
                 let least = version.map_or(0, |_| most);
                 let number = self.number.map(|number| number - i128::from(old));
                 sums.fewest(least..=most, number)
             }
-            Some((_, Held::Bytes(_) | Held::Unseen)) => return Some(0),
+            Some((_, Fingerprint::Bytes(_) | Fingerprint::Unseen)) => return Some(0),
         };
         let anew = anew.then(from_nothing).flatten();
         on.into_iter().chain(anew).min()
@@ -192,22 +194,22 @@ impl Named {
 }
 
 /// Whether it made the version that its answer names.
-fn is_change(known: &Known<'_>) -> bool {
+fn is_change(known: &SearchOp<'_>) -> bool {
     match known.operation.outcome {
-        Outcome::Written { .. } => true,
-        Outcome::Found { .. } => known.operation.action.mutates(),
+        Observed::Written { .. } => true,
+        Observed::Found { .. } => known.operation.action.mutates(),
         _ => false,
     }
 }
 
 /// The open operations, if all of them add or remove whatever is there.
-fn open(operations: &[Known<'_>]) -> Option<Vec<Open>> {
+fn open(operations: &[SearchOp<'_>]) -> Option<Vec<Open>> {
     let open = operations.iter().enumerate();
     let open = open.filter(|(_, known)| known.operation.is_open());
     let told = open.map(|(index, known)| {
         let by = match &known.operation.action {
-            Action::Increment { by } => Some(*by),
-            Action::Remove { rules } if rules.unless_version.is_none() => None,
+            Invocation::Increment { by } => Some(*by),
+            Invocation::Remove { rules } if rules.unless_version.is_none() => None,
             _ => return None,
         };
         let invoked = known.operation.invoked;

@@ -1,16 +1,16 @@
 //! The verdict on a history: version order first, search where open operations leave it undecided.
 
-use super::wgl::{Search, search};
+use super::wgl::{SearchResult, search};
 use super::zones::{self, Violation};
-use crate::history::{History, Operation, Outcome, Place};
+use crate::history::{History, Observed, RecordedOp, TableKey};
 
 /// Configurations that the search may visit for one key.
 pub const SEARCH_BUDGET: usize = 1_000_000;
 
 /// Checks every key of a history: those whose answers contradict each other.
 #[must_use]
-pub fn check_history(history: &History) -> Vec<(Place, Violation)> {
-    let wrong = |(place, operations): (&Place, &[Operation])| {
+pub fn check_history(history: &History) -> Vec<(TableKey, Violation)> {
+    let wrong = |(place, operations): (&TableKey, &[RecordedOp])| {
         let violation = check_key(operations).err()?;
         Some((place.clone(), violation))
     };
@@ -18,17 +18,17 @@ pub fn check_history(history: &History) -> Vec<(Place, Violation)> {
 }
 
 /// Checks one key.
-pub fn check_key(operations: &[Operation]) -> Result<(), Violation> {
+pub fn check_key(operations: &[RecordedOp]) -> Result<(), Violation> {
     zones::check(operations)?;
     let exact = operations
         .iter()
-        .all(|o| !o.is_open() && !matches!(o.outcome, Outcome::NotACounter | Outcome::Overflow));
+        .all(|o| !o.is_open() && !matches!(o.outcome, Observed::NotACounter | Observed::Overflow));
     if exact {
         return Ok(());
     }
     match search(operations, SEARCH_BUDGET) {
-        Search::Linearizable => Ok(()),
-        Search::NotLinearizable => Err(Violation::NoOrder),
-        Search::GaveUp => Err(Violation::Undecided),
+        SearchResult::Linearizable => Ok(()),
+        SearchResult::NotLinearizable => Err(Violation::NoOrder),
+        SearchResult::GaveUp => Err(Violation::Undecided),
     }
 }

@@ -36,7 +36,7 @@ pub struct MasterRecord {
 
 /// Which replica of the last head is the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum EndChoice {
     /// The one that loses most.
     Shortest,
     /// The one that loses least, open or closed.
@@ -45,7 +45,7 @@ pub enum Choice {
 
 /// A replica as found on a backup.
 #[derive(Clone, Copy, Debug)]
-pub struct Found<'a> {
+pub struct FoundReplica<'a> {
     /// On which.
     pub backup: ServerId,
     /// What the backup says of it.
@@ -58,7 +58,7 @@ pub struct Found<'a> {
 
 /// The log cannot be had from these replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum Unrecoverable {
     /// No open head counts.
     #[error("no replica of a head was found that counts")]
     NoHead,
@@ -79,7 +79,7 @@ pub enum Refusal {
 
 /// The log up to its end, oldest segment first; the last is the head.
 #[derive(Clone, Debug)]
-pub struct Log<'a> {
+pub struct ProvedLog<'a> {
     /// Its segments.
     pub segments: Vec<VerifiedSegment<'a>>,
     /// The replicas that a certificate, header or entry proved wrong.
@@ -95,9 +95,9 @@ struct Head<'a> {
 /// Finds the log's end and collects the segments that its digest names.
 pub fn log_end<'a>(
     record: &MasterRecord,
-    found: &[Found<'a>],
-    choice: Choice,
-) -> Result<Log<'a>, Refusal> {
+    found: &[FoundReplica<'a>],
+    choice: EndChoice,
+) -> Result<ProvedLog<'a>, Unrecoverable> {
     let mut bad = Vec::new();
     let mut heads: BTreeMap<SegmentId, Head<'a>> = BTreeMap::new();
     for replica in found.iter().filter(|f| counts_as_head(record, f)) {
@@ -113,8 +113,8 @@ pub fn log_end<'a>(
         .find(|(_, head)| head.active)
         .or_else(|| heads.iter().next())
         .map(|(id, _)| *id)
-        .ok_or(Refusal::NoHead)?;
-    if choice == Choice::Longest {
+        .ok_or(Unrecoverable::NoHead)?;
+    if choice == EndChoice::Longest {
         for replica in found.iter().filter(|f| is_closed(record, f, end)) {
             match verified(record, replica) {
                 Some(segment) => keep(&mut heads, segment, choice),
@@ -122,17 +122,17 @@ pub fn log_end<'a>(
             }
         }
     }
-    let head = heads.remove(&end).ok_or(Refusal::NoHead)?;
-    let digest = head.digest.ok_or(Refusal::NoDigest(end))?;
+    let head = heads.remove(&end).ok_or(Unrecoverable::NoHead)?;
+    let digest = head.digest.ok_or(Unrecoverable::NoDigest(end))?;
     let mut segments = Vec::new();
     for item in digest.iter().filter(|item| item.segment != end) {
         segments.push(closed_segment(record, found, end, item, &mut bad)?);
     }
     segments.push(head.segment);
-    Ok(Log { segments, bad })
+    Ok(ProvedLog { segments, bad })
 }
 
-fn counts_as_head(record: &MasterRecord, replica: &Found<'_>) -> bool {
+fn counts_as_head(record: &MasterRecord, replica: &FoundReplica<'_>) -> bool {
     let info = &replica.info;
     let recorded = record.epochs.get(&info.segment).copied();
     info.master == record.master
@@ -145,7 +145,7 @@ fn counts_as_head(record: &MasterRecord, replica: &Found<'_>) -> bool {
             .is_none_or(|floor| (info.segment, info.epoch) >= floor)
 }
 
-fn verified<'a>(record: &MasterRecord, replica: &Found<'a>) -> Option<VerifiedSegment<'a>> {
+fn verified<'a>(record: &MasterRecord, replica: &FoundReplica<'a>) -> Option<VerifiedSegment<'a>> {
     let info = &replica.info;
     let claim = if info.closed {
         Claim::closed(
@@ -172,7 +172,7 @@ fn verified<'a>(record: &MasterRecord, replica: &Found<'a>) -> Option<VerifiedSe
         .ok()
 }
 
-fn is_closed(record: &MasterRecord, replica: &Found<'_>, segment: SegmentId) -> bool {
+fn is_closed(record: &MasterRecord, replica: &FoundReplica<'_>, segment: SegmentId) -> bool {
     let info = &replica.info;
     info.master == record.master
         && info.segment == segment
@@ -185,15 +185,15 @@ fn is_closed(record: &MasterRecord, replica: &Found<'_>, segment: SegmentId) -> 
 fn keep<'a>(
     heads: &mut BTreeMap<SegmentId, Head<'a>>,
     segment: VerifiedSegment<'a>,
-    choice: Choice,
+    choice: EndChoice,
 ) {
     let new = read_head(segment);
     let id = segment.claim().segment;
     let rank = |head: &Head<'_>| {
         let length = head.segment.claim().length;
         let rank = match choice {
-            Choice::Shortest => u32::MAX - length,
-            Choice::Longest => length,
+            EndChoice::Shortest => u32::MAX - length,
+            EndChoice::Longest => length,
         };
         (head.active, rank)
     };
@@ -221,11 +221,11 @@ fn read_head(segment: VerifiedSegment<'_>) -> Head<'_> {
 
 fn closed_segment<'a>(
     record: &MasterRecord,
-    found: &[Found<'a>],
+    found: &[FoundReplica<'a>],
     head: SegmentId,
     item: &DigestItem,
     bad: &mut Vec<(ServerId, SegmentId)>,
-) -> Result<VerifiedSegment<'a>, Refusal> {
+) -> Result<VerifiedSegment<'a>, Unrecoverable> {
     for replica in found {
         let info = &replica.info;
         let fits = info.master == record.master
@@ -241,7 +241,7 @@ fn closed_segment<'a>(
             None => bad.push((replica.backup, info.segment)),
         }
     }
-    Err(Refusal::Missing {
+    Err(Unrecoverable::Missing {
         head,
         segment: item.segment,
         length: item.length,

@@ -19,12 +19,12 @@ use ramkeep_wire::Version;
 use ramkeep_wire::data::RejectRules;
 
 use super::gaps::Gaps;
-use super::zones::{State, counter};
-use crate::history::{Action, Operation, Outcome};
+use super::zones::{KeyState, counter};
+use crate::history::{Invocation, Observed, RecordedOp};
 
 /// What the search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Search {
+pub enum SearchResult {
     /// An order explains all answers.
     Linearizable,
     /// None does.
@@ -35,7 +35,7 @@ pub enum Search {
 
 /// A value, told from others in little memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Held {
+pub(super) enum Fingerprint {
     Counter(i64),
     /// By its place among all values that are no counters and were seen.
     Bytes(usize),
@@ -46,94 +46,96 @@ pub(super) enum Held {
 /// A key as the search sees it. `low` is the least that the highest version used can be; a
 /// version of `None` is not known yet (its write is open) and at least `low`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Model {
+pub(super) struct KeyModel {
     pub(super) low: u64,
-    pub(super) object: Option<(Option<u64>, Held)>,
+    pub(super) object: Option<(Option<u64>, Fingerprint)>,
 }
 
 /// An operation with its values as the search has them.
-pub(super) struct Known<'a> {
-    pub(super) operation: &'a Operation,
-    pub(super) writes: Option<Held>,
-    pub(super) found: Option<Held>,
+pub(super) struct SearchOp<'a> {
+    pub(super) operation: &'a RecordedOp,
+    pub(super) writes: Option<Fingerprint>,
+    pub(super) found: Option<Fingerprint>,
     /// The version that an open write made, if its value was seen, and is nobody else's.
     made: Option<Version>,
     /// The open operation before it that does the same.
     twin: Option<usize>,
 }
 
-impl Known<'_> {
+impl SearchOp<'_> {
     /// The state that the answer names, in the order in which a key passes through them.
-    fn state(&self) -> Option<State> {
+    fn state(&self) -> Option<KeyState> {
         match &self.operation.outcome {
-            Outcome::Found { version, .. }
-            | Outcome::Written { version }
-            | Outcome::Rejected {
+            Observed::Found { version, .. }
+            | Observed::Written { version }
+            | Observed::Rejected {
                 version: Some(version),
-            } => Some(State::present(*version)),
-            Outcome::Removed {
+            } => Some(KeyState::present(*version)),
+            Observed::Removed {
                 version: Some(version),
-            } => Some(State::removed(*version)),
-            _ => self.made.map(State::present),
+            } => Some(KeyState::removed(*version)),
+            _ => self.made.map(KeyState::present),
         }
     }
 }
 
-impl Model {
+impl KeyModel {
     /// The first state that may still be ahead, or be the present one.
-    pub(super) fn state(&self) -> State {
+    pub(super) fn state(&self) -> KeyState {
         match self.object {
-            Some(_) => State::present(Version(self.low)),
-            None => State::removed(Version(self.low)),
+            Some(_) => KeyState::present(Version(self.low)),
+            None => KeyState::removed(Version(self.low)),
         }
     }
 }
 
 /// The operations that count, in order of their invocations.
-fn known(operations: &[Operation]) -> Vec<Known<'_>> {
-    let mut sorted: Vec<&Operation> = operations
+fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
+    let mut sorted: Vec<&RecordedOp> = operations
         .iter()
-        .filter(|o| o.outcome != Outcome::Failed)
-        .filter(|o| o.is_open() || o.outcome != Outcome::Unknown)
+        .filter(|o| o.outcome != Observed::Failed)
+        .filter(|o| o.is_open() || o.outcome != Observed::Unknown)
         .collect();
     sorted.sort_by_key(|operation| operation.invoked);
     let seen = sorted
         .iter()
         .filter_map(|operation| match &operation.outcome {
-            Outcome::Found { value, version } => Some((value, *version)),
+            Observed::Found { value, version } => Some((value, *version)),
             _ => None,
         });
     let seen: BTreeMap<&Vec<u8>, Version> = seen.collect();
     let mut writers: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
     for operation in &sorted {
-        if let Action::Write { value, .. } = &operation.action {
+        if let Invocation::Write { value, .. } = &operation.action {
             *writers.entry(value).or_default() += 1;
         }
     }
     let mut places = BTreeMap::new();
     let mut held = |value: &Vec<u8>| match counter(value) {
-        Some(number) => Held::Counter(number),
-        None if !seen.contains_key(value) => Held::Unseen,
+        Some(number) => Fingerprint::Counter(number),
+        None if !seen.contains_key(value) => Fingerprint::Unseen,
         None => {
             let next = places.len();
-            Held::Bytes(*places.entry(value.clone()).or_insert(next))
+            Fingerprint::Bytes(*places.entry(value.clone()).or_insert(next))
         }
     };
-    let mut all: Vec<Known<'_>> = Vec::with_capacity(sorted.len());
+    let mut all: Vec<SearchOp<'_>> = Vec::with_capacity(sorted.len());
     for operation in sorted {
-        all.push(Known {
+        all.push(SearchOp {
             twin: None,
             operation,
             writes: match &operation.action {
-                Action::Write { value, .. } => Some(held(value)),
+                Invocation::Write { value, .. } => Some(held(value)),
                 _ => None,
             },
             found: match &operation.outcome {
-                Outcome::Found { value, .. } => Some(held(value)),
+                Observed::Found { value, .. } => Some(held(value)),
                 _ => None,
             },
             made: match &operation.action {
-                Action::Write { value, .. } if operation.is_open() && counter(value).is_none() => {
+                Invocation::Write { value, .. }
+                    if operation.is_open() && counter(value).is_none() =>
+                {
                     let is_alone = writers[value] == 1;
                     seen.get(value).copied().filter(|_| is_alone)
                 }
@@ -148,11 +150,13 @@ fn known(operations: &[Operation]) -> Vec<Known<'_>> {
 }
 
 /// The last open operation before this one that does the same, if this one is open.
-fn twin(all: &[Known<'_>], index: usize) -> Option<usize> {
+fn twin(all: &[SearchOp<'_>], index: usize) -> Option<usize> {
     let known = &all[index];
-    let same = |other: &Known<'_>| {
+    let same = |other: &SearchOp<'_>| {
         let actions = match (&known.operation.action, &other.operation.action) {
-            (Action::Write { rules, .. }, Action::Write { rules: others, .. }) => rules == others,
+            (Invocation::Write { rules, .. }, Invocation::Write { rules: others, .. }) => {
+                rules == others
+            }
             (one, other) => one == other,
         };
         actions && known.writes == other.writes
@@ -165,19 +169,19 @@ fn twin(all: &[Known<'_>], index: usize) -> Option<usize> {
 /// Looks for an order of the operations on one key that explains all answers, through at most
 /// `budget` configurations.
 #[must_use]
-pub fn search(operations: &[Operation], budget: usize) -> Search {
+pub fn search(operations: &[RecordedOp], budget: usize) -> SearchResult {
     let mut searcher = Searcher::new(known(operations), budget);
     let count = searcher.operations.len();
     let mut stack = vec![Configuration {
         done: vec![0; count.div_ceil(64).max(1)],
-        model: Model::default(),
+        model: KeyModel::default(),
     }];
     while let Some(configuration) = stack.pop() {
         if searcher.explained(&configuration) {
-            return Search::Linearizable;
+            return SearchResult::Linearizable;
         }
         if searcher.seen.len() > searcher.budget {
-            return Search::GaveUp;
+            return SearchResult::GaveUp;
         }
         let is_done = |index| configuration.has(index);
         if !(searcher.gaps).can_be_filled(&configuration.model, is_done) {
@@ -189,13 +193,13 @@ pub fn search(operations: &[Operation], budget: usize) -> Search {
             }
         }
     }
-    Search::NotLinearizable
+    SearchResult::NotLinearizable
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Configuration {
     done: Vec<u64>,
-    model: Model,
+    model: KeyModel,
 }
 
 impl Configuration {
@@ -205,16 +209,16 @@ impl Configuration {
 }
 
 struct Searcher<'a> {
-    operations: Vec<Known<'a>>,
+    operations: Vec<SearchOp<'a>>,
     /// Operations that name a state, by that.
-    by_state: Vec<(State, usize)>,
+    by_state: Vec<(KeyState, usize)>,
     gaps: Gaps,
     seen: HashSet<Configuration, FixedState>,
     budget: usize,
 }
 
 impl<'a> Searcher<'a> {
-    fn new(operations: Vec<Known<'a>>, budget: usize) -> Self {
+    fn new(operations: Vec<SearchOp<'a>>, budget: usize) -> Self {
         let named = operations.iter().enumerate();
         let named = named.filter_map(|(index, known)| Some((known.state()?, index)));
         let mut by_state: Vec<_> = named.collect();
@@ -291,54 +295,56 @@ impl<'a> Searcher<'a> {
     }
 }
 
-fn apply(known: &Known<'_>, model: &Model) -> Option<Model> {
+fn apply(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
     let operation = known.operation;
     match &operation.outcome {
-        Outcome::Unknown => apply_open(known, model),
-        Outcome::Failed => Some(*model),
-        Outcome::Found { version, .. } => match &operation.action {
-            Action::Increment { by } => increment(model, *by, *version, known.found?),
+        Observed::Unknown => apply_open(known, model),
+        Observed::Failed => Some(*model),
+        Observed::Found { version, .. } => match &operation.action {
+            Invocation::Increment { by } => increment(model, *by, *version, known.found?),
             _ => at_version(model, *version)
                 .filter(|m| m.object.map(|(_, held)| held) == known.found),
         },
-        Outcome::Absent | Outcome::Removed { version: None } => {
+        Observed::Absent | Observed::Removed { version: None } => {
             model.object.is_none().then_some(*model)
         }
-        Outcome::Written { version } => {
-            let Action::Write { rules, .. } = &operation.action else {
+        Observed::Written { version } => {
+            let Invocation::Write { rules, .. } = &operation.action else {
                 return None;
             };
             let model = allowed(model, rules)?;
             write(&model, *version, known.writes?)
         }
-        Outcome::Removed {
+        Observed::Removed {
             version: Some(version),
         } => {
-            let Action::Remove { rules } = &operation.action else {
+            let Invocation::Remove { rules } = &operation.action else {
                 return None;
             };
             let model = at_version(model, *version)?;
-            (!rules.reject(Some(*version))).then_some(Model {
+            (!rules.reject(Some(*version))).then_some(KeyModel {
                 low: model.low,
                 object: None,
             })
         }
-        Outcome::Rejected { version } => rejected(&operation.action, model, *version),
-        Outcome::Overflow => {
-            let Action::Increment { by } = &operation.action else {
+        Observed::Rejected { version } => rejected(&operation.action, model, *version),
+        Observed::Overflow => {
+            let Invocation::Increment { by } = &operation.action else {
                 return None;
             };
             number(model)?.checked_add(*by).is_none().then_some(*model)
         }
-        Outcome::NotACounter => {
-            matches!(model.object, Some((_, Held::Bytes(_) | Held::Unseen))).then_some(*model)
-        }
+        Observed::NotACounter => matches!(
+            model.object,
+            Some((_, Fingerprint::Bytes(_) | Fingerprint::Unseen))
+        )
+        .then_some(*model),
     }
 }
 
-fn rejected(action: &Action, model: &Model, version: Option<Version>) -> Option<Model> {
+fn rejected(action: &Invocation, model: &KeyModel, version: Option<Version>) -> Option<KeyModel> {
     let rules = match action {
-        Action::Write { rules, .. } | Action::Remove { rules } => rules,
+        Invocation::Write { rules, .. } | Invocation::Remove { rules } => rules,
         _ => return None,
     };
     if !rules.reject(version) {
@@ -351,20 +357,20 @@ fn rejected(action: &Action, model: &Model, version: Option<Version>) -> Option<
 }
 
 /// The object exists at `version`; an unknown version becomes known.
-fn at_version(model: &Model, version: Version) -> Option<Model> {
+fn at_version(model: &KeyModel, version: Version) -> Option<KeyModel> {
     let (known, held) = model.object?;
     let fits = match known {
         Some(known) => known == version.0,
         None => version.0 >= model.low,
     };
-    fits.then(|| Model {
+    fits.then(|| KeyModel {
         low: model.low.max(version.0),
         object: Some((Some(version.0), held)),
     })
 }
 
 /// The rules let the operation through; a version they ask for becomes known.
-fn allowed(model: &Model, rules: &RejectRules) -> Option<Model> {
+fn allowed(model: &KeyModel, rules: &RejectRules) -> Option<KeyModel> {
     if (rules.exists && model.object.is_some()) || (rules.absent && model.object.is_none()) {
         return None;
     }
@@ -375,59 +381,59 @@ fn allowed(model: &Model, rules: &RejectRules) -> Option<Model> {
 }
 
 /// An overwrite takes the next version, another write any that was never used.
-fn write(model: &Model, version: Version, held: Held) -> Option<Model> {
+fn write(model: &KeyModel, version: Version, held: Fingerprint) -> Option<KeyModel> {
     let fits = match model.object {
         Some((Some(known), _)) => version.0 == known + 1,
         _ => version.0 > model.low,
     };
-    fits.then_some(Model {
+    fits.then_some(KeyModel {
         low: version.0,
         object: Some((Some(version.0), held)),
     })
 }
 
 /// The number that an increment adds to.
-fn number(model: &Model) -> Option<i64> {
+fn number(model: &KeyModel) -> Option<i64> {
     match model.object {
         None => Some(0),
-        Some((_, Held::Counter(number))) => Some(number),
-        Some((_, Held::Bytes(_) | Held::Unseen)) => None,
+        Some((_, Fingerprint::Counter(number))) => Some(number),
+        Some((_, Fingerprint::Bytes(_) | Fingerprint::Unseen)) => None,
     }
 }
 
-fn increment(model: &Model, by: i64, version: Version, held: Held) -> Option<Model> {
-    let sum = Held::Counter(number(model)?.checked_add(by)?);
+fn increment(model: &KeyModel, by: i64, version: Version, held: Fingerprint) -> Option<KeyModel> {
+    let sum = Fingerprint::Counter(number(model)?.checked_add(by)?);
     (held == sum).then_some(())?;
     write(model, version, held)
 }
 
-fn apply_open(known: &Known<'_>, model: &Model) -> Option<Model> {
-    let written = |held, model: Model| {
+fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
+    let written = |held, model: KeyModel| {
         let known = model.object.and_then(|(known, _)| known);
-        Model {
+        KeyModel {
             low: model.low + 1,
             object: Some((known.map(|known| known + 1), held)),
         }
     };
     match &known.operation.action {
-        Action::Read => None,
-        Action::Write { rules, .. } => {
+        Invocation::Read => None,
+        Invocation::Write { rules, .. } => {
             let (model, held) = (allowed(model, rules)?, known.writes?);
             match known.made {
                 Some(version) => write(&model, version, held),
                 None => Some(written(held, model)),
             }
         }
-        Action::Remove { rules } => {
+        Invocation::Remove { rules } => {
             let model = allowed(model, rules)?;
-            model.object.is_some().then_some(Model {
+            model.object.is_some().then_some(KeyModel {
                 low: model.low,
                 object: None,
             })
         }
-        Action::Increment { by } => {
+        Invocation::Increment { by } => {
             let sum = number(model)?.checked_add(*by)?;
-            Some(written(Held::Counter(sum), *model))
+            Some(written(Fingerprint::Counter(sum), *model))
         }
     }
 }

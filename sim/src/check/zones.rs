@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::Version;
 
-use crate::history::{Action, Operation, Outcome};
+use crate::history::{Invocation, Observed, RecordedOp};
 
 /// A state of a key, in the order in which a key passes through them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct State(pub u64);
+pub struct KeyState(pub u64);
 
-impl State {
+impl KeyState {
     /// Before any write.
     pub const INITIAL: Self = Self(0);
 
@@ -83,9 +83,9 @@ pub enum Violation {
     )]
     BackInTime {
         /// The state that came first.
-        earlier: State,
+        earlier: KeyState,
         /// The one that was seen to be over it.
-        later: State,
+        later: KeyState,
     },
     /// An answer of "absent" with no moment at which the key was absent.
     #[error("an absent object was seen at a time when it was there all along")]
@@ -123,22 +123,22 @@ impl Default for Zone {
 }
 
 /// States with the stamps from which, or up to which, they count.
-type Steps = Vec<(u64, State)>;
+type StateStamps = Vec<(u64, KeyState)>;
 
 /// What is known of the states of one key.
 #[derive(Debug, Default)]
 struct States<'a> {
-    zones: BTreeMap<State, Zone>,
+    zones: BTreeMap<KeyState, Zone>,
     /// Changes with what they made.
-    changes: BTreeMap<State, &'a Operation>,
+    changes: BTreeMap<KeyState, &'a RecordedOp>,
     values: BTreeMap<Version, Vec<u8>>,
-    absent: Vec<&'a Operation>,
+    absent: Vec<&'a RecordedOp>,
 }
 
 /// Checks the operations of one key. Open operations are left out of account, except that with any
 /// of them only what they can't explain is reported.
-pub fn check(operations: &[Operation]) -> Result<(), Violation> {
-    let open = operations.iter().any(Operation::is_open);
+pub fn check(operations: &[RecordedOp]) -> Result<(), Violation> {
+    let open = operations.iter().any(RecordedOp::is_open);
     let mut states = States::default();
     for operation in operations {
         states.add(operation)?;
@@ -155,28 +155,30 @@ pub fn check(operations: &[Operation]) -> Result<(), Violation> {
 }
 
 impl<'a> States<'a> {
-    fn add(&mut self, operation: &'a Operation) -> Result<(), Violation> {
+    fn add(&mut self, operation: &'a RecordedOp) -> Result<(), Violation> {
         match &operation.outcome {
-            Outcome::Unknown | Outcome::Failed | Outcome::NotACounter | Outcome::Overflow => Ok(()),
-            Outcome::Written { version } => {
-                if let Action::Write { value, .. } = &operation.action {
+            Observed::Unknown | Observed::Failed | Observed::NotACounter | Observed::Overflow => {
+                Ok(())
+            }
+            Observed::Written { version } => {
+                if let Invocation::Write { value, .. } = &operation.action {
                     self.values.insert(*version, value.clone());
                 }
-                self.change(State::present(*version), operation)
+                self.change(KeyState::present(*version), operation)
             }
-            Outcome::Found { version, value } => {
-                if operation.action == Action::Read {
-                    self.see(State::present(*version), operation);
+            Observed::Found { version, value } => {
+                if operation.action == Invocation::Read {
+                    self.see(KeyState::present(*version), operation);
                     return Ok(());
                 }
                 self.values.insert(*version, value.clone());
-                self.change(State::present(*version), operation)
+                self.change(KeyState::present(*version), operation)
             }
-            Outcome::Removed {
+            Observed::Removed {
                 version: Some(version),
-            } => self.change(State::removed(*version), operation),
-            Outcome::Rejected { version } => self.add_rejected(operation, *version),
-            Outcome::Absent | Outcome::Removed { version: None } => {
+            } => self.change(KeyState::removed(*version), operation),
+            Observed::Rejected { version } => self.add_rejected(operation, *version),
+            Observed::Absent | Observed::Removed { version: None } => {
                 self.absent.push(operation);
                 Ok(())
             }
@@ -185,28 +187,28 @@ impl<'a> States<'a> {
 
     fn add_rejected(
         &mut self,
-        operation: &'a Operation,
+        operation: &'a RecordedOp,
         version: Option<Version>,
     ) -> Result<(), Violation> {
         let rejects = match &operation.action {
-            Action::Write { rules, .. } | Action::Remove { rules } => rules.reject(version),
-            Action::Read | Action::Increment { .. } => false,
+            Invocation::Write { rules, .. } | Invocation::Remove { rules } => rules.reject(version),
+            Invocation::Read | Invocation::Increment { .. } => false,
         };
         match version {
             _ if !rejects => return Err(Violation::Rules(version.unwrap_or_default())),
-            Some(version) => self.see(State::present(version), operation),
+            Some(version) => self.see(KeyState::present(version), operation),
             None => self.absent.push(operation),
         }
         Ok(())
     }
 
-    fn see(&mut self, state: State, operation: &Operation) {
+    fn see(&mut self, state: KeyState, operation: &RecordedOp) {
         let zone = self.zones.entry(state).or_default();
         zone.min_return = zone.min_return.min(operation.returned);
         zone.max_invoke = zone.max_invoke.max(operation.invoked);
     }
 
-    fn change(&mut self, state: State, operation: &'a Operation) -> Result<(), Violation> {
+    fn change(&mut self, state: KeyState, operation: &'a RecordedOp) -> Result<(), Violation> {
         if self.changes.insert(state, operation).is_some() {
             return Err(match state.version() {
                 Some(version) => Violation::VersionReused(version),
@@ -218,15 +220,15 @@ impl<'a> States<'a> {
     }
 
     /// A version seen must have been written, with the value seen.
-    fn check_value(&self, seen: &Operation, all: &[Operation]) -> Result<(), Violation> {
+    fn check_value(&self, seen: &RecordedOp, all: &[RecordedOp]) -> Result<(), Violation> {
         let (version, value) = match &seen.outcome {
-            Outcome::Found { version, value } if seen.action == Action::Read => {
+            Observed::Found { version, value } if seen.action == Invocation::Read => {
                 (*version, Some(value))
             }
-            Outcome::Rejected {
+            Observed::Rejected {
                 version: Some(version),
             }
-            | Outcome::Removed {
+            | Observed::Removed {
                 version: Some(version),
             } => (*version, None),
             _ => return Ok(()),
@@ -251,7 +253,7 @@ impl<'a> States<'a> {
 
     /// No operation on an earlier state is invoked after one on a later state has returned.
     fn check_time(&self) -> Result<(), Violation> {
-        let mut latest = (0, State::INITIAL);
+        let mut latest = (0, KeyState::INITIAL);
         for (state, zone) in &self.zones {
             let begun = zone.begun.map_or(latest.0, |(invoked, _)| invoked);
             let ended = zone.begun.map_or(u64::MAX, |(_, returned)| returned);
@@ -275,7 +277,7 @@ impl<'a> States<'a> {
     /// Each change follows from the state before it: only when no operation is open. An overwrite takes
     /// the version after the one before, so that a change that took effect twice leaves a gap.
     fn check_changes(&self) -> Result<(), Violation> {
-        let mut before = State::INITIAL;
+        let mut before = KeyState::INITIAL;
         for (state, change) in &self.changes {
             let version = Version(state.0 / 2);
             if let (Some(old), Some(new)) = (before.version(), state.version())
@@ -284,12 +286,12 @@ impl<'a> States<'a> {
                 return Err(Violation::Twice { old, new });
             }
             match &change.action {
-                Action::Read => {}
-                Action::Write { rules, .. } if rules.reject(before.version()) => {
+                Invocation::Read => {}
+                Invocation::Write { rules, .. } if rules.reject(before.version()) => {
                     return Err(Violation::Rules(version));
                 }
-                Action::Write { .. } => {}
-                Action::Remove { rules } => {
+                Invocation::Write { .. } => {}
+                Invocation::Remove { rules } => {
                     if before.version() != Some(version) {
                         return Err(Violation::NeverWritten(version));
                     }
@@ -297,14 +299,19 @@ impl<'a> States<'a> {
                         return Err(Violation::Rules(version));
                     }
                 }
-                Action::Increment { by } => self.check_increment(before, version, *by)?,
+                Invocation::Increment { by } => self.check_increment(before, version, *by)?,
             }
             before = *state;
         }
         Ok(())
     }
 
-    fn check_increment(&self, before: State, version: Version, by: i64) -> Result<(), Violation> {
+    fn check_increment(
+        &self,
+        before: KeyState,
+        version: Version,
+        by: i64,
+    ) -> Result<(), Violation> {
         let old = match before.version() {
             None => Some(0),
             Some(version) => self.values.get(&version).and_then(|v| counter(v)),
@@ -319,21 +326,21 @@ impl<'a> States<'a> {
     /// Each answer of "absent" fits a moment at which the key was absent. The lowest fitting state
     /// is the best for all, so going through them by invocation decides.
     fn check_absent(&self) -> Result<(), Violation> {
-        let states: Vec<State> = std::iter::once(State::INITIAL)
+        let states: Vec<KeyState> = std::iter::once(KeyState::INITIAL)
             .chain(self.changes.keys().copied().filter(|s| s.0 % 2 == 1))
             .collect();
         let (returns, invokes) = self.bounds();
-        let mut placed: Vec<(u64, State)> = Vec::new();
+        let mut placed: Vec<(u64, KeyState)> = Vec::new();
         let mut waiting = std::collections::BinaryHeap::new();
         let mut sorted = self.absent.clone();
         sorted.sort_by_key(|operation| operation.invoked);
-        let mut floor = State::INITIAL;
+        let mut floor = KeyState::INITIAL;
         for operation in sorted {
             while let Some(std::cmp::Reverse((returned, index))) = waiting.peek().copied() {
                 if returned >= operation.invoked {
                     break;
                 }
-                let (_, state): (u64, State) = placed[index];
+                let (_, state): (u64, KeyState) = placed[index];
                 floor = floor.max(state);
                 waiting.pop();
             }
@@ -353,7 +360,7 @@ impl<'a> States<'a> {
 
     /// For each state in order: from which stamp on it (or a later one) has been reached, and up to
     /// which stamp it (or an earlier one) was still asked for.
-    fn bounds(&self) -> (Steps, Steps) {
+    fn bounds(&self) -> (StateStamps, StateStamps) {
         let mut reached = Vec::new();
         let mut least = u64::MAX;
         for (state, zone) in self.zones.iter().rev() {
@@ -379,24 +386,28 @@ impl<'a> States<'a> {
 }
 
 /// The highest state that was reached before `stamp`; `reached` is by falling state and stamp.
-fn lookup(reached: &[(u64, State)], stamp: u64) -> State {
+fn lookup(reached: &[(u64, KeyState)], stamp: u64) -> KeyState {
     let at = reached.partition_point(|(returned, _)| *returned >= stamp);
-    reached.get(at).map_or(State::INITIAL, |(_, state)| *state)
+    reached
+        .get(at)
+        .map_or(KeyState::INITIAL, |(_, state)| *state)
 }
 
 /// The lowest state that was asked for after `stamp`; `asked` is by growing state and stamp.
-fn upper(asked: &[(u64, State)], stamp: u64) -> State {
+fn upper(asked: &[(u64, KeyState)], stamp: u64) -> KeyState {
     let at = asked.partition_point(|(invoked, _)| *invoked <= stamp);
-    asked.get(at).map_or(State(u64::MAX), |(_, state)| *state)
+    asked
+        .get(at)
+        .map_or(KeyState(u64::MAX), |(_, state)| *state)
 }
 
-fn could_have_made(operation: &Operation, value: Option<&Vec<u8>>, before: u64) -> bool {
+fn could_have_made(operation: &RecordedOp, value: Option<&Vec<u8>>, before: u64) -> bool {
     if !operation.is_open() || operation.invoked > before {
         return false;
     }
     match (&operation.action, value) {
-        (Action::Write { value: written, .. }, Some(value)) => written == value,
-        (Action::Write { .. }, None) | (Action::Increment { .. }, _) => true,
+        (Invocation::Write { value: written, .. }, Some(value)) => written == value,
+        (Invocation::Write { .. }, None) | (Invocation::Increment { .. }, _) => true,
         _ => false,
     }
 }

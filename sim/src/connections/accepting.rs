@@ -6,7 +6,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Party};
 
 use super::table::Connections;
-use super::words::{End, Happening, Side};
+use super::words::{Endpoint, HandshakeSide, Happening};
 use crate::network::ConnectionId;
 use crate::node::Context;
 
@@ -15,8 +15,8 @@ impl Connections {
     #[must_use]
     pub fn peer(&self, inbound: ConnectionId) -> Option<Party> {
         match self.ends.get(&inbound)? {
-            End::Inbound { peer } => Some(*peer),
-            End::Asked(_) | End::Shaking { .. } | End::Wire { .. } => None,
+            Endpoint::Inbound { peer } => Some(*peer),
+            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Wire { .. } => None,
         }
     }
 
@@ -52,11 +52,11 @@ impl Connections {
             return context.close(connection);
         }
         let handshake = Handshake::accept(&self.identity, Proved::Trusted, context.rng.bytes());
-        self.shake(context, connection, Side::Accepting, handshake);
+        self.shake(context, connection, HandshakeSide::Accepting, handshake);
     }
 
     pub(super) fn is_accepted(&mut self, inbound: ConnectionId, peer: Party, cluster: ClusterId) {
-        self.ends.insert(inbound, End::Inbound { peer });
+        self.ends.insert(inbound, Endpoint::Inbound { peer });
         self.news.push(Happening::Accepted {
             inbound,
             peer,

@@ -5,7 +5,7 @@ use ramkeep_rpc::{Batch, Closed, Expect, Handshake, Opened, Proved, hand_over};
 use ramkeep_wire::Party;
 
 use super::table::Connections;
-use super::words::{End, Happening, Making, Side};
+use super::words::{Endpoint, HandshakeSide, Happening, Making};
 use crate::network::{ConnectionId, Unmade};
 use crate::node::Context;
 
@@ -63,8 +63,8 @@ impl Connections {
     pub fn connection(&self, wire: WireId) -> Option<ConnectionId> {
         let connection = self.wires.get(&wire)?.connection;
         match self.ends.get(&connection)? {
-            End::Wire { .. } => Some(connection),
-            End::Asked(_) | End::Shaking { .. } | End::Inbound { .. } => None,
+            Endpoint::Wire { .. } => Some(connection),
+            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Inbound { .. } => None,
         }
     }
 
@@ -72,7 +72,7 @@ impl Connections {
         match reach.next_address() {
             Ok(address) => {
                 let connection = context.connect(&address);
-                self.ends.insert(connection, End::Asked(wire));
+                self.ends.insert(connection, Endpoint::Asked(wire));
                 let making = Making {
                     reach,
                     to,
@@ -102,7 +102,7 @@ impl Connections {
         connection: ConnectionId,
         why: Unmade,
     ) {
-        if let Some(End::Asked(wire)) = self.take_end(connection) {
+        if let Some(Endpoint::Asked(wire)) = self.take_end(connection) {
             let attempt = match why {
                 Unmade::PortRefuses => Attempt::NobodyListens("connection refused".to_owned()),
                 Unmade::NoAnswer => Attempt::Failed("no answer".to_owned()),
@@ -113,7 +113,7 @@ impl Connections {
 
     /// The network has made a connection: this process says hello.
     pub(super) fn network_answered(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
-        let Some(End::Asked(wire)) = self.ends.get(&connection) else {
+        let Some(Endpoint::Asked(wire)) = self.ends.get(&connection) else {
             return;
         };
         let wire = *wire;
@@ -121,12 +121,18 @@ impl Connections {
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
         let handshake = Handshake::connect(&self.identity, Proved::Trusted, to, nonce, &mut out);
         context.send(connection, &out);
-        self.shake(context, connection, Side::Connecting(wire), handshake);
+        self.shake(
+            context,
+            connection,
+            HandshakeSide::Connecting(wire),
+            handshake,
+        );
     }
 
     pub(super) fn is_up(&mut self, connection: ConnectionId, wire: WireId, opened: &Opened) {
         let expect = Expect::made(opened.local, opened.peer);
-        self.ends.insert(connection, End::Wire { wire, expect });
+        self.ends
+            .insert(connection, Endpoint::Wire { wire, expect });
         self.news.push(Happening::Up {
             wire,
             local: opened.local,

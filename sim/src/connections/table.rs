@@ -9,7 +9,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 
-use super::words::{End, Happening, Making, Side};
+use super::words::{Endpoint, HandshakeSide, Happening, Making};
 use crate::network::{ConnectionId, NetEvent};
 use crate::node::Context;
 
@@ -20,7 +20,7 @@ pub struct Connections {
     pub(super) serves: &'static [Kind],
     /// Wires that are being made or up.
     pub(super) wires: BTreeMap<WireId, Making>,
-    pub(super) ends: BTreeMap<ConnectionId, End>,
+    pub(super) ends: BTreeMap<ConnectionId, Endpoint>,
     /// When handshakes are given up.
     deadlines: BTreeSet<(Micros, ConnectionId)>,
     /// What the process has not heard yet.
@@ -89,7 +89,7 @@ impl Connections {
             let why =
                 format!("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}");
             context.close(connection);
-            if let Some(End::Shaking { side, .. }) = self.take_end(connection) {
+            if let Some(Endpoint::Shaking { side, .. }) = self.take_end(connection) {
                 self.not_opened(context, side, Attempt::Failed(why));
             }
         }
@@ -115,9 +115,9 @@ impl Connections {
         }
     }
 
-    pub(super) fn take_end(&mut self, connection: ConnectionId) -> Option<End> {
+    pub(super) fn take_end(&mut self, connection: ConnectionId) -> Option<Endpoint> {
         let end = self.ends.remove(&connection)?;
-        if let End::Shaking { until, .. } = &end {
+        if let Endpoint::Shaking { until, .. } = &end {
             self.deadlines.remove(&(*until, connection));
         }
         Some(end)
@@ -128,12 +128,12 @@ impl Connections {
         &mut self,
         context: &mut Context<'_>,
         connection: ConnectionId,
-        side: Side,
+        side: HandshakeSide,
         handshake: Handshake,
     ) {
         let until = context.now + HANDSHAKE_DEADLINE;
         self.deadlines.insert((until, connection));
-        let end = End::Shaking {
+        let end = Endpoint::Shaking {
             side,
             handshake: Box::new(handshake),
             until,
@@ -143,7 +143,7 @@ impl Connections {
 
     fn deliver(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         match self.ends.get_mut(&connection) {
-            Some(End::Shaking {
+            Some(Endpoint::Shaking {
                 side, handshake, ..
             }) => {
                 let (side, mut out) = (*side, Vec::new());
@@ -155,24 +155,24 @@ impl Connections {
                     Err(error) => self.handshake_failed(context, connection, side, &error),
                 }
             }
-            Some(End::Wire { wire, expect }) => {
+            Some(Endpoint::Wire { wire, expect }) => {
                 let (wire, expect) = (*wire, *expect);
                 self.received(context, connection, wire, expect, bytes);
             }
-            Some(End::Inbound { peer }) => {
+            Some(Endpoint::Inbound { peer }) => {
                 let peer = *peer;
                 self.requested(context, connection, peer, bytes);
             }
-            Some(End::Asked(_)) | None => {}
+            Some(Endpoint::Asked(_)) | None => {}
         }
     }
 
-    fn opened(&mut self, connection: ConnectionId, side: Side, opened: &Opened) {
+    fn opened(&mut self, connection: ConnectionId, side: HandshakeSide, opened: &Opened) {
         assert!(opened.rest.is_empty(), "the network carries one envelope");
         self.take_end(connection);
         match side {
-            Side::Connecting(wire) => self.is_up(connection, wire, opened),
-            Side::Accepting => self.is_accepted(connection, opened.peer, opened.cluster),
+            HandshakeSide::Connecting(wire) => self.is_up(connection, wire, opened),
+            HandshakeSide::Accepting => self.is_accepted(connection, opened.peer, opened.cluster),
         }
     }
 
@@ -180,7 +180,7 @@ impl Connections {
         &mut self,
         context: &mut Context<'_>,
         connection: ConnectionId,
-        side: Side,
+        side: HandshakeSide,
         error: &HelloError,
     ) {
         context.say(format_args!("no connection: {error}"));
@@ -190,25 +190,25 @@ impl Connections {
     }
 
     /// What was to be a connection is none.
-    fn not_opened(&mut self, context: &mut Context<'_>, side: Side, attempt: Attempt) {
+    fn not_opened(&mut self, context: &mut Context<'_>, side: HandshakeSide, attempt: Attempt) {
         match side {
-            Side::Connecting(wire) => self.attempt_failed(context, wire, attempt),
-            Side::Accepting => {}
+            HandshakeSide::Connecting(wire) => self.attempt_failed(context, wire, attempt),
+            HandshakeSide::Accepting => {}
         }
     }
 
     fn broken(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
         match self.take_end(connection) {
-            Some(End::Shaking { side, .. }) => {
+            Some(Endpoint::Shaking { side, .. }) => {
                 let why = "the connection broke during the handshake".to_owned();
                 self.not_opened(context, side, Attempt::Failed(why));
             }
-            Some(End::Asked(wire)) => {
+            Some(Endpoint::Asked(wire)) => {
                 let why = "the connection broke before it was made".to_owned();
                 self.attempt_failed(context, wire, Attempt::Failed(why));
             }
-            Some(End::Wire { wire, .. }) => self.is_down(wire, &Closed::ByPeer),
-            Some(End::Inbound { peer }) => {
+            Some(Endpoint::Wire { wire, .. }) => self.is_down(wire, &Closed::ByPeer),
+            Some(Endpoint::Inbound { peer }) => {
                 let inbound = connection;
                 self.news.push(Happening::Gone { inbound, peer });
             }

@@ -61,12 +61,12 @@ pub enum Happening {
 
 /// This process's end of a connection.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum Endpoint {
     /// The network has not answered yet.
     Asked(WireId),
     /// The handshake is under way.
     Shaking {
-        side: Side,
+        side: HandshakeSide,
         handshake: Box<Handshake>,
         until: Micros,
     },
@@ -78,7 +78,7 @@ pub(super) enum End {
 
 /// Which side of a handshake this process is.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Side {
+pub(super) enum HandshakeSide {
     Connecting(WireId),
     Accepting,
 }

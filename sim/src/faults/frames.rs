@@ -15,7 +15,7 @@ use ramkeep_wire::{BootId, SegmentId, ServerId};
 
 use super::masters::has_frames;
 use super::{Fault, Faults, is_master, process};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::rng::Rng;
 use crate::world::{Death, Disk, World};
 use crate::{inspect, promise};
@@ -46,7 +46,7 @@ impl Faults {
         let beyond = self.beyond;
         let rng = &mut self.rng;
         world.with(process(world, machine)?, |node, _| {
-            let Node::Server(node) = node else { return };
+            let SimNode::Server(node) = node else { return };
             let Some(mut backup) = node.backup() else {
                 return;
             };
@@ -192,7 +192,7 @@ pub fn flip(
     bits: &[(usize, u8)],
 ) -> Option<()> {
     world.with(process(world, machine)?, |node, _| {
-        let Node::Server(node) = node else { return };
+        let SimNode::Server(node) = node else { return };
         let Some(mut backup) = node.backup() else {
             return;
         };

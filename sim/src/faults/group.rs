@@ -4,7 +4,7 @@ use ramkeep_wire::PeerId;
 
 use super::{Fault, Faults, is_coordinator, process};
 use crate::network::Direction;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::world::{Death, Event, World};
 
 /// The faults of coordinators.
@@ -41,7 +41,7 @@ impl Faults {
                 let machine = self.pick(world, is_coordinator)?;
                 let factor = *self.rng.choose(&[1, 5, 50]);
                 world.with(process(world, machine)?, |node, _| {
-                    if let Node::Coordinator(node) = node {
+                    if let SimNode::Coordinator(node) = node {
                         node.disk_mut().slow_down(factor);
                     }
                 })

@@ -1,7 +1,7 @@
 //! A backup lies, from some moment on until faults end. Then its machine is set up anew.
 
 use super::{Faults, process};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::world::World;
 
 impl Faults {
@@ -15,7 +15,7 @@ impl Faults {
         world.damaged.insert(machine);
         world.liar = Some((machine, rng.clone()));
         world.with(process(world, machine)?, |node, _| {
-            if let Node::Server(node) = node {
+            if let SimNode::Server(node) = node {
                 node.lie(rng, None);
             }
         });

@@ -23,7 +23,7 @@ mod strangers;
 use meetings::Meetings;
 
 pub use frames::{flip, spoil};
-pub use points::Role as Dying;
+pub use points::Dying;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +36,7 @@ use crate::network::{Direction, ProcessId};
 use crate::node::ServerNode;
 use crate::promise;
 use crate::rng::Rng;
-use crate::world::{Death, Event, Role, World};
+use crate::world::{Death, Event, MachineRole, World};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -420,19 +420,19 @@ fn process(world: &World, machine: usize) -> Option<ProcessId> {
 /// Whether a master runs there.
 #[must_use]
 pub fn is_master(world: &World, machine: usize) -> bool {
-    matches!(&world.machines[machine].role, Role::Server(config) if config.roles.master)
+    matches!(&world.machines[machine].role, MachineRole::Server(config) if config.roles.master)
 }
 
 /// Whether a backup and no master runs there.
 #[must_use]
 pub fn is_backup_only(world: &World, machine: usize) -> bool {
-    matches!(&world.machines[machine].role, Role::Server(config) if !config.roles.master)
+    matches!(&world.machines[machine].role, MachineRole::Server(config) if !config.roles.master)
 }
 
 /// Whether a coordinator runs there.
 #[must_use]
 pub fn is_coordinator(world: &World, machine: usize) -> bool {
-    matches!(world.machines[machine].role, Role::Coordinator(_))
+    matches!(world.machines[machine].role, MachineRole::Coordinator(_))
 }
 
 /// Machines without a process, or with one that is about to die.
@@ -500,7 +500,10 @@ pub fn end(world: &mut World) {
             if world.is_paused(machine) {
                 world.resume(process);
             }
-        } else if !matches!(world.machines[machine].role, Role::Client | Role::Stranger) {
+        } else if !matches!(
+            world.machines[machine].role,
+            MachineRole::Client | MachineRole::Stranger
+        ) {
             world.start(machine);
         }
     }

@@ -29,13 +29,13 @@ impl Faults {
         if self.at != Some(reached.point) || so_far >= MOST || !self.rng.percent(60) {
             return;
         }
-        let first = self.rng.index(Role::ALL.len());
-        let roles = Role::ALL.iter().cycle().skip(first);
-        for role in roles.take(Role::ALL.len()) {
+        let first = self.rng.index(Dying::ALL.len());
+        let roles = Dying::ALL.iter().cycle().skip(first);
+        for role in roles.take(Dying::ALL.len()) {
             let died = match role {
-                Role::Leader => self.the_leader_dies(world),
-                Role::RecoveryMaster => self.the_recovery_master_dies(world, reached.machine),
-                Role::Backup => self.a_backup_dies(world, reached.machine),
+                Dying::Leader => self.the_leader_dies(world),
+                Dying::RecoveryMaster => self.the_recovery_master_dies(world, reached.machine),
+                Dying::Backup => self.a_backup_dies(world, reached.machine),
             };
             if died.is_some() {
                 world.say(format_args!(
@@ -94,7 +94,7 @@ impl Faults {
 
 /// Who dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum Dying {
     /// The coordinator that leads.
     Leader,
     /// Who replays, or cleans.
@@ -103,7 +103,7 @@ pub enum Role {
     Backup,
 }
 
-impl Role {
+impl Dying {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::Leader, Self::RecoveryMaster, Self::Backup];
 }

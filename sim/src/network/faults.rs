@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-use super::{Connection, ConnectionId, NetEvent, Network, ProcessId};
+use super::{ConnectionId, NetEvent, Network, ProcessId, VirtualConnection};
 use crate::events::Events;
 
 /// A cut connection breaks at the latest after this.
@@ -152,7 +152,7 @@ impl Network {
         self.slow.clear();
         self.full.clear();
         let soon = events.now() + HEALED_AFTER;
-        let held_up = |known: &Connection| known.lanes.iter().any(|lane| lane.last > soon);
+        let held_up = |known: &VirtualConnection| known.lanes.iter().any(|lane| lane.last > soon);
         let held_up: Vec<ConnectionId> = (self.connections.iter())
             .filter(|(_, known)| held_up(known))
             .map(|(id, _)| *id)

@@ -122,7 +122,7 @@ impl Default for Delays {
 }
 
 #[derive(Debug)]
-struct Lane {
+struct Pipe {
     sent: u64,
     delivered: u64,
     last: Micros,
@@ -132,7 +132,7 @@ struct Lane {
     late_until: Micros,
 }
 
-impl Lane {
+impl Pipe {
     fn new(now: Micros) -> Self {
         Self {
             sent: 0,
@@ -145,17 +145,17 @@ impl Lane {
 }
 
 #[derive(Debug)]
-struct Connection {
+struct VirtualConnection {
     /// Who asked for it, and who listens.
     ends: [ProcessId; 2],
     /// What each end sends.
-    lanes: [Lane; 2],
+    lanes: [Pipe; 2],
     /// Whether each end has been told of the break.
     told: [bool; 2],
     broken: bool,
 }
 
-impl Connection {
+impl VirtualConnection {
     fn side(&self, process: ProcessId) -> usize {
         usize::from(self.ends[0] != process)
     }
@@ -169,7 +169,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct Network {
     rng: Rng,
     delays: Delays,
-    connections: BTreeMap<ConnectionId, Connection>,
+    connections: BTreeMap<ConnectionId, VirtualConnection>,
     next: u64,
     /// Directions that carry nothing until then.
     cuts: BTreeMap<(ProcessId, ProcessId), Micros>,
@@ -230,9 +230,9 @@ impl Network {
         }
         self.connections.insert(
             connection,
-            Connection {
+            VirtualConnection {
                 ends: [from, to],
-                lanes: [Lane::new(there), Lane::new(back)],
+                lanes: [Pipe::new(there), Pipe::new(back)],
                 told: [false; 2],
                 broken: false,
             },

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_client::limits::MAX_LINK_UNSENT;
-use ramkeep_client::session::{Session, Target};
+use ramkeep_client::session::{ClientSession, Target};
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::wires::{WireEnd, WireId};
 use ramkeep_wire::Micros;
@@ -16,7 +16,7 @@ use crate::workload::client::ClientBooks;
 /// A client process.
 #[derive(Debug)]
 pub struct ClientNode {
-    sessions: Vec<Session<WireId>>,
+    sessions: Vec<ClientSession<WireId>>,
     /// Whose connection each wire is: the session, the target, the number.
     wires: BTreeMap<WireId, (usize, Target, u64)>,
     connections: Connections,
@@ -30,7 +30,7 @@ impl ClientNode {
     pub fn new(coordinators: &[String], nonces: &[[u8; 16]], books: ClientBooks) -> Self {
         let identity = Identity::new(None);
         let session =
-            |nonce: &[u8; 16]| Session::new(identity.clone(), coordinators.to_vec(), *nonce);
+            |nonce: &[u8; 16]| ClientSession::new(identity.clone(), coordinators.to_vec(), *nonce);
         Self {
             sessions: nonces.iter().map(session).collect(),
             wires: BTreeMap::new(),
@@ -41,14 +41,14 @@ impl ClientNode {
 
     /// It ends, and says so.
     pub fn leave(&mut self, context: &mut Context<'_>) {
-        for (wire, bytes) in self.sessions.iter().filter_map(Session::farewell) {
+        for (wire, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
             self.connections.send(context, wire, &bytes);
         }
         self.connections.stop(context);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        let sessions = self.sessions.iter().filter_map(Session::next_timeout);
+        let sessions = self.sessions.iter().filter_map(ClientSession::next_timeout);
         let others = [self.books.next_timeout(), self.connections.next_timeout()];
         sessions.chain(others.into_iter().flatten()).min()
     }

@@ -20,7 +20,7 @@ const KEPT: usize = 8;
 
 /// A way to lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Lie {
     /// It acknowledges what it does not store.
     Drops,
     /// It refuses what it could take, or says what can't be.
@@ -41,41 +41,41 @@ pub enum Way {
     Splices,
 }
 
-const WAYS: [Way; 9] = [
-    Way::Drops,
-    Way::Refuses,
-    Way::Fences,
-    Way::Withholds,
-    Way::Delays,
-    Way::Outdated,
-    Way::Invents,
-    Way::Forges,
-    Way::Splices,
+const WAYS: [Lie; 9] = [
+    Lie::Drops,
+    Lie::Refuses,
+    Lie::Fences,
+    Lie::Withholds,
+    Lie::Delays,
+    Lie::Outdated,
+    Lie::Invents,
+    Lie::Forges,
+    Lie::Splices,
 ];
 
 /// Names a replica.
-type Name = (ServerId, SegmentId);
+type ReplicaKey = (ServerId, SegmentId);
 /// A replica as it was at some time.
-type State = (ReplicaInfo, Vec<u8>);
+type ReplicaSnapshot = (ReplicaInfo, Vec<u8>);
 
 /// What makes a backup lie.
 #[derive(Debug)]
 pub struct Liar {
     rng: Rng,
-    ways: Vec<Way>,
+    ways: Vec<Lie>,
     /// How often it lies, percent.
     often: u64,
     boot: BootId,
     /// What it was sent of each segment.
-    sent: BTreeMap<Name, Vec<u8>>,
+    sent: BTreeMap<ReplicaKey, Vec<u8>>,
     /// How some of them were at earlier times, with certificates that fit.
-    seen: BTreeMap<Name, Vec<State>>,
+    seen: BTreeMap<ReplicaKey, Vec<ReplicaSnapshot>>,
 }
 
 impl Liar {
     /// One that lies in some ways, now and then or always; or always in this one.
     #[must_use]
-    pub fn new(mut rng: Rng, boot: BootId, only: Option<Way>) -> Self {
+    pub fn new(mut rng: Rng, boot: BootId, only: Option<Lie>) -> Self {
         let mut ways = WAYS.to_vec();
         ways.retain(|_| rng.percent(40));
         ways.push(*rng.choose(&WAYS));
@@ -91,7 +91,7 @@ impl Liar {
     }
 
     /// Whether it lies in this way now.
-    fn lies(&mut self, way: Way) -> bool {
+    fn lies(&mut self, way: Lie) -> bool {
         self.ways.contains(&way) && self.rng.percent(self.often)
     }
 
@@ -102,7 +102,7 @@ impl Liar {
         }
         let message = Replicate::read(request.payload).ok()?;
         self.keep(request.header.from.as_server()?, &message);
-        self.lies(Way::Drops).then(|| {
+        self.lies(Lie::Drops).then(|| {
             let ack = ReplicateAck {
                 segment: message.segment,
                 epoch: message.epoch,
@@ -126,12 +126,12 @@ impl Liar {
         };
         match answer.header.kind {
             Kind::ReplicateAck => match ReplicateAck::read(answer.payload) {
-                Ok(ack) if self.lies(Way::Fences) => {
+                Ok(ack) if self.lies(Lie::Fences) => {
                     let status = ReplicateStatus::Fenced;
                     let ack = ReplicateAck { status, ..ack };
                     reply(request, Kind::ReplicateAck, &ack.to_bytes())
                 }
-                Ok(ack) if self.lies(Way::Refuses) => {
+                Ok(ack) if self.lies(Lie::Refuses) => {
                     let ack = self.refuse(ack);
                     reply(request, Kind::ReplicateAck, &ack.to_bytes())
                 }
@@ -181,7 +181,7 @@ impl Liar {
             asked,
             BackupRequest::Inventory { .. } | BackupRequest::Fetch { .. }
         );
-        if asks && self.lies(Way::Delays) {
+        if asks && self.lies(Lie::Delays) {
             let wait_us = *self.rng.choose(&[1_000, u64::MAX]);
             return (BackupResponse::NotYet { wait_us }, Vec::new());
         }
@@ -191,7 +191,7 @@ impl Liar {
                 (BackupResponse::Inventory(all), bytes)
             }
             (BackupRequest::Fetch { offset, .. }, BackupResponse::Bytes { replica, .. }) => {
-                match self.lies(Way::Withholds) {
+                match self.lies(Lie::Withholds) {
                     true => (BackupResponse::Unknown, Vec::new()),
                     false => self.bytes(*offset, replica, bytes),
                 }
@@ -206,18 +206,18 @@ impl Liar {
         after: Option<SegmentId>,
         mut all: Vec<ReplicaInfo>,
     ) -> Vec<ReplicaInfo> {
-        if self.lies(Way::Withholds) {
+        if self.lies(Lie::Withholds) {
             let kept = *self.rng.choose(&[0, 50]);
             all.retain(|_| self.rng.percent(kept));
         }
-        if self.lies(Way::Outdated) {
+        if self.lies(Lie::Outdated) {
             for info in &mut all {
                 if let Some((older, _)) = self.earlier((master, info.segment)) {
                     *info = older;
                 }
             }
         }
-        if self.lies(Way::Invents)
+        if self.lies(Lie::Invents)
             && let Some(last) = all.last().copied()
         {
             for info in &mut all {
@@ -247,8 +247,8 @@ impl Liar {
         let mut replica = replica;
         let name = (replica.master, replica.segment);
         let other = match () {
-            () if self.lies(Way::Outdated) => self.earlier(name),
-            () if self.lies(Way::Splices) => {
+            () if self.lies(Lie::Outdated) => self.earlier(name),
+            () if self.lies(Lie::Splices) => {
                 let others: Vec<_> = (self.seen.keys()).filter(|one| **one != name).collect();
                 let other = (!others.is_empty()).then(|| **self.rng.choose(&others));
                 other.and_then(|other| self.earlier(other))
@@ -264,7 +264,7 @@ impl Liar {
             };
             bytes = contents;
         }
-        if self.lies(Way::Forges) {
+        if self.lies(Lie::Forges) {
             forge(&mut bytes);
         }
         let length = bytes.len() as u32;
@@ -303,7 +303,7 @@ impl Liar {
     }
 
     /// A replica as it was at some time.
-    fn earlier(&mut self, name: Name) -> Option<State> {
+    fn earlier(&mut self, name: ReplicaKey) -> Option<ReplicaSnapshot> {
         let states = self.seen.get(&name).filter(|states| !states.is_empty())?;
         Some(self.rng.choose(states).clone())
     }

@@ -24,7 +24,7 @@ use crate::world::Event;
 pub use admin::AdminNode;
 pub use client::ClientNode;
 pub use coordinator::CoordinatorNode;
-pub use liar::{Liar, Way};
+pub use liar::{Liar, Lie};
 pub use server::ServerNode;
 
 /// What a process may use while it handles one input.
@@ -92,7 +92,7 @@ impl Context<'_> {
 
 /// A simulated process.
 #[derive(Debug)]
-pub enum Node {
+pub enum SimNode {
     /// A coordinator.
     Coordinator(Box<CoordinatorNode>),
     /// A server: a master, a backup or both.
@@ -105,7 +105,7 @@ pub enum Node {
     Stranger(Box<StrangerNode>),
 }
 
-impl Node {
+impl SimNode {
     /// The process begins.
     pub fn start(&mut self, context: &mut Context<'_>) {
         match self {

@@ -17,14 +17,14 @@ use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
 use ramkeep_rpc::{Batch, Identity, Proved, Wake};
 use ramkeep_server::core::{
-    CONTROL_KINDS, DATA_KINDS, DataLine, Room, ServerConfig, ServerCore, ServerEnd, ServerOutput,
-    serves,
+    CONTROL_KINDS, DATA_KINDS, DataLine, ServerConfig, ServerCore, ServerEnd, ServerOutput,
+    WirePurpose, serves,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ServerId};
 
-use super::{Context, Liar, Way, delivered};
+use super::{Context, Liar, Lie, delivered};
 use crate::connections::{Carried, Connections, Happening, WireCarrier};
 use crate::network::{ConnectionId, NetEvent};
 use crate::rng::Rng;
@@ -39,14 +39,14 @@ const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
 
 /// A connection with data requests.
 #[derive(Debug)]
-struct Line {
+struct DataConnection {
     data: DataLine<WireCarrier>,
     wake: Wake,
 }
 
 /// What replays, and how fast.
 #[derive(Debug)]
-struct Replays {
+struct ReplayThreads {
     replayers: Vec<(RecoveryId, Box<Replayer>)>,
     steps: usize,
     pace: Duration,
@@ -72,8 +72,8 @@ pub struct ServerNode {
     /// The server itself.
     pub core: ServerCore<MemoryStore, WireCarrier>,
     connections: Connections,
-    lines: BTreeMap<ConnectionId, Line>,
-    replays: Replays,
+    lines: BTreeMap<ConnectionId, DataConnection>,
+    replays: ReplayThreads,
     cleaning: Cleaning,
     carried: Carried,
     stopped: bool,
@@ -94,7 +94,7 @@ impl ServerNode {
         now: Micros,
     ) -> Self {
         let mut rng = Rng::new(config.seed).fork(7);
-        let replays = Replays {
+        let replays = ReplayThreads {
             replayers: Vec::new(),
             steps: *rng.choose(&STEPS),
             pace: Duration::from_micros(*rng.choose(&PACES)),
@@ -222,7 +222,7 @@ impl ServerNode {
     fn receive(&mut self, now: Micros, wire: WireId, bytes: &[u8]) {
         let envelope = delivered(bytes);
         match self.core.plane() {
-            Some(plane) if Room::of(wire) == Some(Room::Links) => {
+            Some(plane) if WirePurpose::of(wire) == Some(WirePurpose::Links) => {
                 if plane.handle_received(now, wire.number, &envelope) {
                     plane.pump(now);
                 }
@@ -278,7 +278,7 @@ impl ServerNode {
     }
 
     /// From now on its backup lies, in one way only if one is named.
-    pub fn lie(&mut self, rng: Rng, only: Option<Way>) {
+    pub fn lie(&mut self, rng: Rng, only: Option<Lie>) {
         let backup = self.core.backup();
         self.liar = backup.map(|backup| Liar::new(rng, backup.lock().boot(), only));
     }
@@ -295,7 +295,7 @@ impl ServerNode {
             Entry::Vacant(new) => {
                 let wake = Wake::new();
                 let data = self.core.open_line(&Proved::Trusted, wake.clone())?;
-                new.insert(Line { data, wake })
+                new.insert(DataConnection { data, wake })
             }
         };
         line.data.handle(&mut Batch::new(bytes), out, &|| now)

@@ -5,11 +5,11 @@ use std::time::Duration;
 use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
 
-use crate::history::Action;
-use crate::node::Node;
+use crate::history::Invocation;
+use crate::node::SimNode;
 use crate::rng::Rng;
 use crate::workload::client::ClientConfig;
-use crate::workload::{Mix, Step, Workload};
+use crate::workload::{ClientStep, Mix, Workload};
 use crate::world::World;
 
 /// Guests that leave before they have done what they came for, in a hundred.
@@ -22,7 +22,7 @@ const PATIENT: Duration = Duration::from_secs(20);
 
 /// The clients of a run.
 #[derive(Debug)]
-pub(super) struct Clients {
+pub(super) struct RunClients {
     rng: Rng,
     mix: Mix,
     guests: Vec<usize>,
@@ -36,7 +36,7 @@ pub(super) struct Clients {
     more: Rng,
 }
 
-impl Clients {
+impl RunClients {
     /// None yet.
     pub(super) fn new(mut rng: Rng, patient: bool) -> Self {
         let mut more = rng.fork(9);
@@ -121,7 +121,7 @@ impl Clients {
                 .map(|_| self.one_in(table))
                 .collect();
             world.with(process, |node, context| {
-                if let Node::Client(client) = node {
+                if let SimNode::Client(client) = node {
                     let add = |step| client.books.workload_mut().add(step);
                     writes.into_iter().for_each(add);
                     client.poke(context);
@@ -130,16 +130,16 @@ impl Clients {
         }
     }
 
-    fn one_in(&mut self, table: TableId) -> Step {
+    fn one_in(&mut self, table: TableId) -> ClientStep {
         let key = format!("doomed{}", self.more.below(0..20)).into_bytes();
         let action = match self.more.percent(70) {
-            true => Action::Write {
+            true => Invocation::Write {
                 value: vec![b'-'; self.more.below(8..self.mix.longest + 9) as usize + 1],
                 rules: RejectRules::default(),
             },
-            false => Action::Read,
+            false => Invocation::Read,
         };
-        Step::Doomed((table, key), action)
+        ClientStep::Doomed((table, key), action)
     }
 
     /// Some guests leave, and others come in their place. Returns when to look again.

@@ -6,9 +6,9 @@ use ramkeep_coordinator::state::State;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::ReplicaInfo;
 
-use super::{CrashPoint, Dead, Reached, Run};
+use super::{CrashPoint, CrashedMaster, Reached, Run};
 use crate::check::log_end::MasterRecord;
-use crate::history::Place;
+use crate::history::TableKey;
 use crate::promise::{self, Lost};
 use crate::{faults, inspect};
 
@@ -33,7 +33,7 @@ impl Run {
                     && let Some(record) = inspect::master_record(&state, server)
                 {
                     let (lost, since) = (self.world.wiped.clone(), self.world.losses.len());
-                    let dead = Dead {
+                    let dead = CrashedMaster {
                         record,
                         lost,
                         since,
@@ -82,7 +82,7 @@ impl Run {
         }
         let held = inspect::held(&mut self.world, record.master);
         let hasher = inspect::hasher(coordinator);
-        let ownership = |place: &Place| {
+        let ownership = |place: &TableKey| {
             let tablet = inspect::tablet_of(&hasher, &owned, place);
             tablet.map(|tablet| tablet.takeover)
         };
@@ -107,7 +107,7 @@ impl Run {
     }
 
     /// Nobody makes up for what a dead master's replicas lose.
-    fn lost_of_dead(&self, coordinator: &State, master: ServerId, dead: &Dead) -> Lost {
+    fn lost_of_dead(&self, coordinator: &State, master: ServerId, dead: &CrashedMaster) -> Lost {
         let since = dead.since..self.world.losses.len();
         let losses = dead.lost.iter().copied().chain(since).collect();
         promise::lost(&self.world, coordinator, master, &losses)
@@ -117,7 +117,7 @@ impl Run {
     pub(super) fn unserved(&self, coordinator: &State) -> Vec<(ServerId, bool)> {
         let down =
             |(server, _): &(&ServerId, _)| !inspect::tablets(coordinator, **server).is_empty();
-        let promised = |(server, dead): (&ServerId, &Dead)| {
+        let promised = |(server, dead): (&ServerId, &CrashedMaster)| {
             let lost = self.lost_of_dead(coordinator, *server, dead);
             // What is lost beyond the promise is given up.
             let promised = lost.for_good() < self.replicas || self.beyond;
@@ -130,7 +130,7 @@ impl Run {
         &mut self,
         coordinator: &State,
         master: ServerId,
-        held: &[inspect::Held],
+        held: &[inspect::HeldSegments],
     ) {
         let server = coordinator.servers().by_id(master);
         let tablets = inspect::tablets(coordinator, master);

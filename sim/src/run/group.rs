@@ -7,7 +7,7 @@ use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::{Micros, ServerId, postcards};
 
 use super::Run;
-use crate::node::Node;
+use crate::node::SimNode;
 
 /// Once faults have stopped: how soon there is a leader, a server can join, a table can be made and
 /// dropped. Beside what disks take.
@@ -21,7 +21,7 @@ impl Run {
         for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
             if let Some(process) = self.world.machines[machine].process {
                 self.world.with(process, |node, context| {
-                    if let Node::Coordinator(node) = node {
+                    if let SimNode::Coordinator(node) = node {
                         node.mend_disk(context);
                     }
                 });
@@ -33,7 +33,7 @@ impl Run {
         for admin in self.admins.clone() {
             if let Some(process) = self.world.machines[admin].process {
                 self.world.with(process, |node, context| {
-                    if let Node::Admin(node) = node {
+                    if let SimNode::Admin(node) = node {
                         node.books.more_rounds(2);
                         node.poke(context);
                     }

@@ -7,7 +7,7 @@ mod operator;
 mod quiet;
 mod room;
 
-use self::clients::Clients;
+use self::clients::RunClients;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub struct Options {
 
 /// What came of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct RunReport {
     /// The seed.
     pub seed: u64,
     /// What should not have happened.
@@ -100,7 +100,7 @@ pub struct Report {
 
 /// Runs one seed.
 #[must_use]
-pub fn run(options: Options) -> Report {
+pub fn run(options: Options) -> RunReport {
     let planted = Plant::new(options.mutant);
     let ran = catch_unwind(AssertUnwindSafe(|| Run::new(options).finish_all()));
     planted.pull_out();
@@ -108,10 +108,10 @@ pub fn run(options: Options) -> Report {
         let text = (panic.downcast_ref::<String>().map(String::as_str))
             .or_else(|| panic.downcast_ref::<&str>().copied())
             .unwrap_or("without words");
-        Report {
+        RunReport {
             seed: options.seed,
             findings: vec![format!("a core panicked: {text}")],
-            ..Report::default()
+            ..RunReport::default()
         }
     })
 }
@@ -158,7 +158,7 @@ struct Run {
     replicas: usize,
     /// Of each backup.
     frames: u32,
-    people: Clients,
+    people: RunClients,
     /// Their machines; on the first somebody stays.
     clients: Vec<usize>,
     admins: Vec<usize>,
@@ -180,14 +180,14 @@ struct Run {
     deaths: u64,
     /// The last decided slot that was looked at.
     slot: u64,
-    dead: BTreeMap<ServerId, Dead>,
+    dead: BTreeMap<ServerId, CrashedMaster>,
     decisions: Decisions,
-    report: Report,
+    report: RunReport,
 }
 
 /// A master that was decided dead.
 #[derive(Clone, Debug)]
-struct Dead {
+struct CrashedMaster {
     /// What was recorded of it then.
     record: MasterRecord,
     /// The losses that were not made up for then, and how many there had been.
@@ -294,7 +294,7 @@ impl Run {
             let (master, backup) = (false, true);
             world.add_server(Roles { master, backup }, frames, memory);
         }
-        let mut people = Clients::new(rng.fork(7), group_only);
+        let mut people = RunClients::new(rng.fork(7), group_only);
         let clients = people.all_come(&mut world);
         // More than are named in one message.
         let leases = match Rng::new(options.seed).fork(81).percent(5) {
@@ -355,9 +355,9 @@ impl Run {
             slot: 0,
             dead: BTreeMap::new(),
             decisions: Decisions::default(),
-            report: Report {
+            report: RunReport {
                 seed: options.seed,
-                ..Report::default()
+                ..RunReport::default()
             },
             world,
         };
@@ -390,7 +390,7 @@ impl Run {
         run
     }
 
-    fn finish_all(mut self) -> Report {
+    fn finish_all(mut self) -> RunReport {
         let mut done = false;
         while !done {
             match self.world.step() {
@@ -517,7 +517,7 @@ impl Run {
         }
     }
 
-    fn finish(mut self) -> Report {
+    fn finish(mut self) -> RunReport {
         self.report.trace = self.world.trace.hash();
         self.report.events = self.world.trace.events();
         self.report.operations = self.world.history.len();

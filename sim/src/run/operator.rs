@@ -7,7 +7,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{AcceptedLoss, RecoveryReport, Request};
 
 use super::Run;
-use crate::node::Node;
+use crate::node::SimNode;
 
 /// How long after the faults the operator looks what has not come back.
 const LOOKS_AFTER: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ impl Run {
             self.gave_up = true;
         }
         self.world.with(process, |node, context| {
-            if let Node::Admin(admin) = node
+            if let SimNode::Admin(admin) = node
                 && admin.books.is_idle()
             {
                 admin.books.ask_for(Request::AcceptLoss(accepted));

@@ -9,9 +9,9 @@ use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::{CONVERGENCE, LOOK, Run, STEP_LOOK};
-use crate::history::{Action, Operation, Outcome, Place};
-use crate::node::Node;
-use crate::workload::Step;
+use crate::history::{Invocation, Observed, RecordedOp, TableKey};
+use crate::node::SimNode;
+use crate::workload::ClientStep;
 use crate::{faults, inspect};
 
 /// How long what is being decided when it is given up may take.
@@ -100,7 +100,7 @@ impl Run {
             let process = self.world.machines[machine].process;
             let _ = process.and_then(|process| {
                 self.world.with(process, |node, _| {
-                    if let Node::Client(client) = node {
+                    if let SimNode::Client(client) = node {
                         client.books.workload_mut().stop();
                     }
                 })
@@ -203,11 +203,11 @@ impl Run {
             .flat_map(|owner| inspect::tablets(&state, owner))
             .collect();
         let hasher = inspect::hasher(&state);
-        let failed = |place: &Place, operation: &&Operation| {
-            let ended = matches!(operation.outcome, Outcome::Failed | Outcome::Unknown);
+        let failed = |place: &TableKey, operation: &&RecordedOp| {
+            let ended = matches!(operation.outcome, Observed::Failed | Observed::Unknown);
             // What gives memory back is always taken.
-            let grows =
-                operation.action.mutates() && !matches!(operation.action, Action::Remove { .. });
+            let grows = operation.action.mutates()
+                && !matches!(operation.action, Invocation::Remove { .. });
             let may_fail = grows && inspect::tablet_of(&hasher, &full, place).is_some();
             operation.invoked > since && ended && !may_fail
         };
@@ -316,7 +316,7 @@ impl Run {
         let tables = self.world.client(first);
         let tables = tables.map_or_else(Vec::new, |client| client.tables().to_vec());
         let hasher = inspect::hasher(&coordinator);
-        let is_served = |place: &Place| inspect::tablet_of(&hasher, &dead, place).is_none();
+        let is_served = |place: &TableKey| inspect::tablet_of(&hasher, &dead, place).is_none();
         let keys: Vec<Vec<u8>> = (self.world.history.keys())
             .filter(|(place, _)| tables.contains(&place.0) && is_served(place))
             .map(|(place, _)| place.1.clone())
@@ -329,7 +329,7 @@ impl Run {
         for machine in self.world.server_machines().collect::<Vec<_>>() {
             if let Some(process) = self.world.machines[machine].process {
                 self.world.with(process, |node, context| {
-                    if let Node::Server(server) = node {
+                    if let SimNode::Server(server) = node {
                         server.clean_all(context.now);
                     }
                 });
@@ -342,7 +342,7 @@ impl Run {
             .count();
         let writes = masters * LAST_SEGMENTS * segment / LAST_VALUE;
         self.world.with(process, |node, context| {
-            if let Node::Client(client) = node {
+            if let SimNode::Client(client) = node {
                 for number in 0..writes {
                     let key = format!("last{}", number % (LAST_KEYS * masters)).into_bytes();
                     if !client
@@ -355,17 +355,17 @@ impl Run {
                     let mut value = format!("last{number}-").into_bytes();
                     value.resize(LAST_VALUE, b'.');
                     let rules = RejectRules::default();
-                    let write = Action::Write { value, rules };
-                    client.books.workload_mut().add(Step::Key(key, write));
+                    let write = Invocation::Write { value, rules };
+                    client.books.workload_mut().add(ClientStep::Key(key, write));
                 }
                 if whole {
-                    client.books.workload_mut().add(Step::Scan);
+                    client.books.workload_mut().add(ClientStep::Scan);
                 }
                 for key in keys {
                     client
                         .books
                         .workload_mut()
-                        .add(Step::Key(key, Action::Read));
+                        .add(ClientStep::Key(key, Invocation::Read));
                 }
                 client.poke(context);
             }

@@ -5,7 +5,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::entry::object_len;
 
 use super::Run;
-use crate::history::{Action, Operation, Outcome, Place};
+use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::inspect;
 
 /// A dead master's tablets must be served again if a segment is free, and so many times the memory that they took,
@@ -41,8 +41,9 @@ impl Run {
         let keys = self.world.history.keys();
         let hasher = inspect::hasher(state);
         let its = keys.filter(|(place, _)| inspect::tablet_of(&hasher, &tablets, place).is_some());
-        let object = |((_, key), operations): (&Place, &[Operation])| {
-            let mut parts = operations.rsplit(|one| matches!(one.outcome, Outcome::Removed { .. }));
+        let object = |((_, key), operations): (&TableKey, &[RecordedOp])| {
+            let mut parts =
+                operations.rsplit(|one| matches!(one.outcome, Observed::Removed { .. }));
             let mut changes = parts
                 .next()
                 .into_iter()
@@ -50,9 +51,9 @@ impl Run {
                 .rev()
                 .map(|one| &one.action);
             let value = changes.find_map(|change| match change {
-                Action::Write { value, .. } => Some(value.len()),
-                Action::Increment { .. } => Some(size_of::<i64>()),
-                Action::Remove { .. } | Action::Read => None,
+                Invocation::Write { value, .. } => Some(value.len()),
+                Invocation::Increment { .. } => Some(size_of::<i64>()),
+                Invocation::Remove { .. } | Invocation::Read => None,
             });
             value.map_or(0, |value| object_len(key.len(), value) as u64 + OF_INDEX)
         };

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::SuspicionCounts;
 
-use super::Outcome as Played;
+use super::Played;
 use super::group::dead;
-use super::stage::{Stage, ensure};
+use super::stage::{ScenarioStage, ensure};
 use crate::network::Direction;
 use crate::trace::Lines;
 use crate::world::Death;
 
 /// What the leader has counted of the suspicion that the server on a machine is dead.
-fn counted(stage: &Stage, machine: usize) -> Result<SuspicionCounts, String> {
+fn counted(stage: &ScenarioStage, machine: usize) -> Result<SuspicionCounts, String> {
     let leader = stage.leader()?;
     let server = stage.world.server(machine).ok_or("it runs")?.server();
     let node = stage.world.coordinator(leader).ok_or("it leads")?;
@@ -24,7 +24,7 @@ fn counted(stage: &Stage, machine: usize) -> Result<SuspicionCounts, String> {
 pub(super) fn a_cut_between_two_servers(lines: Lines) -> Played {
     const CUT: u64 = 8_000;
     for (way, direction) in [Direction::OneWay, Direction::Both].into_iter().enumerate() {
-        let mut stage = Stage::with_group(3, 4, lines)?;
+        let mut stage = ScenarioStage::with_group(3, 4, lines)?;
         stage.write("k", "v")?;
         let (one, two) = (stage.backups[0], stage.backups[1]);
         let before = counted(&stage, two)?;
@@ -52,7 +52,7 @@ pub(super) fn a_cut_between_two_servers(lines: Lines) -> Played {
 /// A master can't reach a backup of its head any more. The coordinators can: another backup takes
 /// its place, and the one that is cut off is not dead.
 pub(super) fn a_master_cut_off_from_a_backup(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let backup = stage.backups_of(stage.head())[0];
     let master = stage.master;
@@ -69,7 +69,7 @@ pub(super) fn a_master_cut_off_from_a_backup(lines: Lines) -> Played {
 /// One that hangs is suspected by the others' probes before it has been silent for as long as the
 /// leader would wait by itself; and dead only once it has left the leader's own probes unanswered.
 pub(super) fn one_that_hangs_is_told_of(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let hangs = stage.backups[2];
     let process = stage.process(hangs);
@@ -90,7 +90,7 @@ pub(super) fn one_that_hangs_is_told_of(lines: Lines) -> Played {
 
 /// Whether others tell of one that hangs, before 400 ms of silence are suspicious by themselves:
 /// heartbeats come every 50 ms here.
-fn is_told_of(stage: &mut Stage, hangs: usize) -> Result<bool, String> {
+fn is_told_of(stage: &mut ScenarioStage, hangs: usize) -> Result<bool, String> {
     let before = counted(stage, hangs)?;
     let process = stage.process(hangs);
     stage.world.pause(process, Duration::from_millis(300));
@@ -102,7 +102,7 @@ fn is_told_of(stage: &mut Stage, hangs: usize) -> Result<bool, String> {
 
 /// One that is killed is dead within half a second.
 pub(super) fn one_that_is_killed(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let killed = stage.backups[1];
     stage.world.kill(stage.process(killed), Death::Kill);

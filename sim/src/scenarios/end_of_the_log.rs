@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use ramkeep_wire::SegmentId;
 
-use super::Outcome as Played;
-use super::stage::{Stage, ensure};
-use crate::check::log_end::{Choice, Found, Refusal, log_end};
-use crate::check::{durable, zones::State};
-use crate::inspect::Held;
+use super::Played;
+use super::stage::{ScenarioStage, ensure};
+use crate::check::log_end::{EndChoice, FoundReplica, Unrecoverable, log_end};
+use crate::check::{durable, zones::KeyState};
+use crate::inspect::HeldSegments;
 use crate::network::Direction;
 use crate::trace::Lines;
 use crate::world::Death;
 
-fn open_segments(held: &[Held]) -> BTreeSet<SegmentId> {
+fn open_segments(held: &[HeldSegments]) -> BTreeSet<SegmentId> {
     (held.iter().flat_map(|held| &held.replicas))
         .filter(|(info, _)| !info.closed && !info.inherited)
         .map(|(info, _)| info.segment)
@@ -23,7 +23,7 @@ fn open_segments(held: &[Held]) -> BTreeSet<SegmentId> {
 /// S2 opens on all its backups, S1 closes on all of its own, then S2 gets its active mark, only
 /// then is anything acknowledged in S2; never a third open head.
 pub(super) fn roll_over(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
     let head = stage.head();
     // The word that S1 is closed does not come back from one backup.
@@ -40,7 +40,7 @@ pub(super) fn roll_over(lines: Lines) -> Played {
         }
         stage.survives_and(&[], 1)?;
     }
-    stage.until("all are answered", Stage::idle)?;
+    stage.until("all are answered", ScenarioStage::idle)?;
     ensure(
         stage.head() > SegmentId(head.0 + 2),
         "the log has rolled over",
@@ -52,7 +52,7 @@ pub(super) fn roll_over(lines: Lines) -> Played {
 /// *one stale frame of S1 truncates the log at S1; recovery hears C with S2 first, reads S1 from an
 /// unfenced A while S1's last bytes are in flight.*
 pub(super) fn at_every_moment(lines: Lines) -> Played {
-    let mut stage = Stage::new(5, lines)?;
+    let mut stage = ScenarioStage::new(5, lines)?;
     for round in 0..6 {
         for number in 0..6 {
             stage.begin_write(0, &format!("k{round}-{number}"), &"x".repeat(700));
@@ -67,14 +67,14 @@ pub(super) fn at_every_moment(lines: Lines) -> Played {
             stage.survives_and(&[], 1)?;
         }
     }
-    stage.until("all are answered", Stage::idle)?;
+    stage.until("all are answered", ScenarioStage::idle)?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }
 
 /// An old head's open replica comes back long after that head was closed elsewhere.
 pub(super) fn below_the_floor(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "old")?;
     let head = stage.head();
     let gone = stage.backups_of(head)[0];
@@ -106,7 +106,7 @@ pub(super) fn below_the_floor(lines: Lines) -> Played {
 /// Frames on disk from before a reboot are never evidence for the end by themselves: old pages may
 /// have come back.
 pub(super) fn before_a_reboot(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "first")?;
     let machine = stage.backups[0];
     let old = stage.world.copy_frames(machine);
@@ -121,9 +121,9 @@ pub(super) fn before_a_reboot(lines: Lines) -> Played {
     let held = stage.held();
     let held = (held.iter().find(|held| held.machine == machine)).ok_or("it has frames")?;
     let boot = stage.world.boot(machine);
-    let found = |trusting: bool| -> Vec<Found<'_>> {
+    let found = |trusting: bool| -> Vec<FoundReplica<'_>> {
         (held.replicas.iter())
-            .map(|(info, contents)| Found {
+            .map(|(info, contents)| FoundReplica {
                 backup: stage.master_id(),
                 info: *info,
                 before_reboot: !trusting && info.boot != boot,
@@ -132,14 +132,15 @@ pub(super) fn before_a_reboot(lines: Lines) -> Played {
             .collect()
     };
     ensure(
-        log_end(&record, &found(false), Choice::Shortest).is_err_and(|why| why == Refusal::NoHead),
+        log_end(&record, &found(false), EndChoice::Shortest)
+            .is_err_and(|why| why == Unrecoverable::NoHead),
         "old pages alone were taken for the log's end",
     )?;
     let trusting = found(true);
-    let log = log_end(&record, &trusting, Choice::Shortest).map_err(|why| why.to_string())?;
+    let log = log_end(&record, &trusting, EndChoice::Shortest).map_err(|why| why.to_string())?;
     let state = durable::replay(&log.segments, &|_, _| true).state(&(stage.table(), b"k".to_vec()));
     ensure(
-        state < told && state > State::INITIAL,
+        state < told && state > KeyState::INITIAL,
         "without the rule, an acknowledged write would be lost",
     )
 }
@@ -148,7 +149,7 @@ pub(super) fn before_a_reboot(lines: Lines) -> Played {
 /// bytes is left.*
 pub(super) fn a_kill_at_any_byte(lines: Lines) -> Played {
     for bytes in (0..400).step_by(9) {
-        let mut stage = Stage::new(2, lines)?;
+        let mut stage = ScenarioStage::new(2, lines)?;
         stage.write("k", "first")?;
         stage.write("k", "second")?;
         for machine in stage.backups.clone() {

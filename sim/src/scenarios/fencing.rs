@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::Outcome as Played;
-use super::stage::{Stage, ensure};
+use super::Played;
+use super::stage::{ScenarioStage, ensure};
 use crate::trace::Lines;
 use crate::world::Death;
 
 /// *crash(M) in slot 10, M's epoch change in slot 11; M acknowledges on a set that recovery doesn't
 /// know.*
 pub(super) fn nothing_from_the_dead(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let (master, id, head) = (stage.master, stage.master_id(), stage.head());
     // It wants a change of its head's backups recorded and falls asleep; what it has sent is on its
@@ -46,7 +46,7 @@ pub(super) fn nothing_from_the_dead(lines: Lines) -> Played {
 
 /// A master can't go on with a backup that forgot what it had promised.
 pub(super) fn a_restarted_backup(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     // Nobody can tell the master that there is a new server at the old address.
     stage
@@ -70,7 +70,7 @@ pub(super) fn a_restarted_backup(lines: Lines) -> Played {
         "the restarted backup took bytes that were meant for the one before",
     )?;
     stage.world.start(stage.coordinator);
-    stage.until("the write is answered", Stage::idle)?;
+    stage.until("the write is answered", ScenarioStage::idle)?;
     stage.pass(1_000);
     stage.write("k", "for the new one")?;
     stage.survives_and(&[], 1)?;

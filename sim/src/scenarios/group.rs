@@ -6,16 +6,16 @@ use std::time::Duration;
 use ramkeep_coordinator::state::Server;
 use ramkeep_wire::ServerId;
 
-use super::Outcome as Played;
-use super::stage::{Stage, ensure};
-use crate::history::{Action, Outcome};
+use super::Played;
+use super::stage::{ScenarioStage, ensure};
+use crate::history::{Invocation, Observed};
 use crate::network::Direction;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::trace::Lines;
 use crate::world::Death;
 
 /// Servers that were decided dead.
-pub(super) fn dead(stage: &Stage) -> Result<Vec<ServerId>, String> {
+pub(super) fn dead(stage: &ScenarioStage) -> Result<Vec<ServerId>, String> {
     let state = stage.state()?;
     let servers = state.servers().iter();
     let dead = servers.filter(|(_, server)| Server::is_crashed(server));
@@ -23,22 +23,22 @@ pub(super) fn dead(stage: &Stage) -> Result<Vec<ServerId>, String> {
 }
 
 /// Writes and reads for so long, a pair every 50 ms, of which none may fail.
-pub(super) fn works_for(stage: &mut Stage, milliseconds: u64) -> Played {
+pub(super) fn works_for(stage: &mut ScenarioStage, milliseconds: u64) -> Played {
     for round in 0..milliseconds / 50 {
         let (key, value) = (format!("k{}", round % 7), format!("{round}"));
         stage.begin_write(0, &key, &value);
-        stage.begin(1, "k0", Action::Read);
+        stage.begin(1, "k0", Invocation::Read);
         stage.pass(50);
     }
-    stage.until("all operations have ended", Stage::idle)?;
+    stage.until("all operations have ended", ScenarioStage::idle)?;
     let failed = stage.failed();
     ensure(failed == 0, &format!("{failed} operations failed"))
 }
 
 /// A table can be made and dropped, within 2 seconds.
-fn tables_can_be_made(stage: &mut Stage) -> Played {
+fn tables_can_be_made(stage: &mut ScenarioStage) -> Played {
     let admin = stage.add_admin(1, 0);
-    let done = |stage: &Stage| stage.world.admin(admin).is_some_and(|a| a.is_idle());
+    let done = |stage: &ScenarioStage| stage.world.admin(admin).is_some_and(|a| a.is_idle());
     stage.pass(2_000);
     ensure(done(stage), "a table can't be made and dropped within 2 s")?;
     stage.group_is_sound()
@@ -47,11 +47,11 @@ fn tables_can_be_made(stage: &mut Stage) -> Played {
 /// The whole group is down for half a minute: reads and writes go on, and when it comes back nobody
 /// is taken for dead.
 pub(super) fn a_long_outage(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     // Both clients know their way.
-    stage.begin(1, "k0", Action::Read);
-    stage.until("the read is answered", Stage::idle)?;
+    stage.begin(1, "k0", Invocation::Read);
+    stage.until("the read is answered", ScenarioStage::idle)?;
     for machine in stage.coordinators.clone() {
         stage.world.kill(stage.process(machine), Death::Kill);
     }
@@ -75,11 +75,11 @@ pub(super) fn a_long_outage(lines: Lines) -> Played {
 /// The coordinators can reach neither each other nor any server for a while, the leader goes on
 /// meanwhile: what it did not hear then is nobody's silence.
 pub(super) fn cut_off_together(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     // Both clients know their way.
-    stage.begin(1, "k0", Action::Read);
-    stage.until("the read is answered", Stage::idle)?;
+    stage.begin(1, "k0", Invocation::Read);
+    stage.until("the read is answered", ScenarioStage::idle)?;
     let others = (stage.backups.iter().copied()).chain([stage.master]);
     let others: Vec<usize> = others.chain(stage.coordinators.clone()).collect();
     for machine in stage.coordinators.clone() {
@@ -101,7 +101,7 @@ pub(super) fn cut_off_together(lines: Lines) -> Played {
 
 /// The leader is killed when a master has asked it to record a change of its head's backups.
 pub(super) fn killed_in_an_epoch_change(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let lost = stage.backups_of(head)[0];
@@ -114,7 +114,7 @@ pub(super) fn killed_in_an_epoch_change(lines: Lines) -> Played {
     stage.begin_write(0, "k", "after");
     stage.pass(2_000);
     ensure(
-        matches!(stage.last("k").outcome, Outcome::Written { .. }),
+        matches!(stage.last("k").outcome, Observed::Written { .. }),
         "within 2 s another leader has recorded the change, and the write is answered",
     )?;
     let epoch = stage.record()?.epochs.get(&head).copied();
@@ -130,7 +130,7 @@ pub(super) fn killed_in_an_epoch_change(lines: Lines) -> Played {
 /// and finds requests that came meanwhile.
 pub(super) fn a_leader_that_sleeps(lines: Lines) -> Played {
     for sleep in [300, 600, 1_200, 1_800] {
-        let mut stage = Stage::with_group(3, 3, lines)?;
+        let mut stage = ScenarioStage::with_group(3, 3, lines)?;
         stage.write("k", "v")?;
         let leader = stage.leader()?;
         let ballot = stage.state()?.ballot();
@@ -157,7 +157,7 @@ pub(super) fn a_leader_that_sleeps(lines: Lines) -> Played {
 
 /// A coordinator loses its disk and is taken in again; then its vote counts.
 pub(super) fn a_wiped_coordinator(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 3, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     stage.write("k", "v")?;
     let leader = stage.leader()?;
     let mut others = stage.coordinators.iter().copied().filter(|m| *m != leader);
@@ -191,11 +191,11 @@ pub(super) fn a_wiped_coordinator(lines: Lines) -> Played {
 /// A drop is sent again when its connection breaks; the first copy arrives when the table of that
 /// name has been made again.
 pub(super) fn a_retried_drop(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 3, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     let admin = stage.add_admin(1, 50_000);
     stage.until(
         "the table is to be dropped",
-        |stage| matches!(stage.world.node(admin), Some(Node::Admin(node)) if node.drops()),
+        |stage| matches!(stage.world.node(admin), Some(SimNode::Admin(node)) if node.drops()),
     )?;
     let leader = stage.leader()?;
     stage.sever_late(admin, leader, 2_000);
@@ -208,7 +208,7 @@ pub(super) fn a_retried_drop(lines: Lines) -> Played {
     })?;
     let process = stage.process(admin);
     stage.world.with(process, |node, context| {
-        if let Node::Admin(node) = node {
+        if let SimNode::Admin(node) = node {
             node.books.more_rounds(1);
             node.poke(context);
         }
@@ -221,7 +221,7 @@ pub(super) fn a_retried_drop(lines: Lines) -> Played {
     })?;
     ensure(stage.now() < late, "the first drop is still on its way")?;
     stage.world.with(process, |node, context| {
-        if let Node::Admin(node) = node {
+        if let SimNode::Admin(node) = node {
             node.books.hold(context.now + Duration::from_secs(3));
         }
     });
@@ -235,7 +235,7 @@ pub(super) fn a_retried_drop(lines: Lines) -> Played {
 
 /// What a leader ordered arrives when another leads: master and backups refuse it.
 pub(super) fn a_late_order(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let leader = stage.leader()?;
     let (master, backup) = (stage.master, stage.backups[0]);

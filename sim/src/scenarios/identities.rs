@@ -3,16 +3,16 @@
 use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::Request;
 
-use super::Outcome as Played;
+use super::Played;
 use super::group::{dead, works_for};
-use super::stage::{Stage, ensure};
-use crate::node::Node;
+use super::stage::{ScenarioStage, ensure};
+use crate::node::SimNode;
 use crate::trace::Lines;
 use crate::world::Death;
 
 /// A coordinator is lost, and one at another address takes its place.
-fn replace(stage: &mut Stage, lost: usize, by: u32) -> Played {
-    let peer = |stage: &Stage, machine| {
+fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
+    let peer = |stage: &ScenarioStage, machine| {
         let node = stage.world.coordinator(machine);
         node.map(|node| node.core().peer_id())
     };
@@ -32,7 +32,7 @@ fn replace(stage: &mut Stage, lost: usize, by: u32) -> Played {
         }
         let leader = stage.leader()?;
         stage.world.with(stage.process(leader), |node, context| {
-            if let Node::Coordinator(node) = node {
+            if let SimNode::Coordinator(node) = node {
                 node.ask(context, &request);
             }
         });
@@ -43,7 +43,7 @@ fn replace(stage: &mut Stage, lost: usize, by: u32) -> Played {
 /// Servers and clients have only ever talked to the leader. The other two are replaced at new addresses,
 /// then it dies: everybody finds those that are left.
 pub(super) fn members_at_new_addresses(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let leader = stage.leader()?;
     let others: Vec<usize> = stage.coordinators.clone();
@@ -59,7 +59,7 @@ pub(super) fn members_at_new_addresses(lines: Lines) -> Played {
 }
 
 /// A backup dies: without a record of the change nobody could write any more.
-fn changes_backups(mut stage: Stage) -> Played {
+fn changes_backups(mut stage: ScenarioStage) -> Played {
     let lost = stage.backups_of(stage.head())[0];
     stage.world.kill(stage.process(lost), Death::Kill);
     stage.pass(3_000);
@@ -70,7 +70,7 @@ fn changes_backups(mut stage: Stage) -> Played {
 /// Two of three coordinators stop, and one of those goes on elsewhere: nobody calls it there before the
 /// third is told. Then the group has its address, and who was told nothing finds it, too.
 pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let told = stage.leader()?;
     let others = stage.coordinators.iter().copied();
@@ -91,7 +91,7 @@ pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
     stage.world.kill(stage.process(told), Death::Kill);
     stage.world.tell_coordinator(told, peer, &address);
     stage.world.start(told);
-    let recorded = |stage: &Stage, by: usize| {
+    let recorded = |stage: &ScenarioStage, by: usize| {
         let node = stage.world.coordinator(by)?.core().node();
         let member = node.group()?.member(paxos::PeerId(peer.0))?;
         Some(member.address == address)
@@ -114,7 +114,7 @@ pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
 
 /// A coordinator's directory is copied, and the copy started elsewhere: it takes part in nothing.
 pub(super) fn a_coordinators_copy(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.leader()?;
     let disk = stage
@@ -135,7 +135,7 @@ pub(super) fn a_coordinators_copy(lines: Lines) -> Played {
 
 /// A server's directory is copied, and copies started elsewhere: the original lives on.
 pub(super) fn a_servers_copies(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(3, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.backups[0];
     for _ in 0..2 {

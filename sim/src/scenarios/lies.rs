@@ -2,15 +2,15 @@
 
 use ramkeep_wire::coordinator::{Answer, Request};
 
-use super::{Outcome as Played, Stage};
-use crate::node::{Node, Way};
+use super::{Played, ScenarioStage};
+use crate::node::{Lie, SimNode};
 use crate::rng::Rng;
 use crate::trace::Lines;
 
-fn lies(stage: &mut Stage, machine: usize, way: Way) {
+fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
     let process = stage.process(machine);
     stage.world.with(process, |node, _| {
-        if let Node::Server(node) = node {
+        if let SimNode::Server(node) = node {
             node.lie(Rng::new(1), Some(way));
         }
     });
@@ -18,9 +18,9 @@ fn lies(stage: &mut Stage, machine: usize, way: Way) {
 
 /// *A backup says to one master after the other that it was decided crashed.*
 pub(super) fn no_backup_ends_a_master(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     let liar = stage.backups_of(stage.head())[0];
-    lies(&mut stage, liar, Way::Fences);
+    lies(&mut stage, liar, Lie::Fences);
     for number in 0..8 {
         stage.write("k", &format!("v{number}"))?;
         stage.roll()?;
@@ -31,11 +31,11 @@ pub(super) fn no_backup_ends_a_master(lines: Lines) -> Played {
 
 /// *A backup that lives never shows what it has of a dead master: its data never come back.*
 pub(super) fn who_shows_nothing_is_left_out(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "v")?;
     let liar = stage.backups_of(stage.head())[0];
-    lies(&mut stage, liar, Way::Delays);
+    lies(&mut stage, liar, Lie::Delays);
     stage.kill_master();
     stage.until_served_by(heir)?;
     stage.reads("k", "v")?;
@@ -44,14 +44,14 @@ pub(super) fn who_shows_nothing_is_left_out(lines: Lines) -> Played {
 
 /// *A backup changes what it holds, and nobody learns which one.*
 pub(super) fn who_forges_is_named(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let first = stage.head();
     let liar = stage.backups_of(first)[0];
     let name = stage.server_of(liar);
     stage.roll()?;
     stage.roll()?;
-    lies(&mut stage, liar, Way::Forges);
+    lies(&mut stage, liar, Lie::Forges);
     for _ in 0..100 {
         stage.pass(1_000);
         let Answer::Status(status) = stage.ask(Request::Status)? else {

@@ -16,17 +16,17 @@ use ramkeep_wire::mutants::Mutant;
 use crate::run::Plant;
 use crate::trace::Lines;
 
-pub use stage::Stage;
+pub use stage::ScenarioStage;
 
 /// What went otherwise than it should.
-pub type Outcome = Result<(), String>;
+pub type Played = Result<(), String>;
 
 /// A story.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     /// Its name: the rule that it is about and what must hold.
     pub name: &'static str,
-    play: fn(Lines) -> Outcome,
+    play: fn(Lines) -> Played,
 }
 
 /// All of them.
@@ -273,7 +273,7 @@ impl Scenario {
     }
 
     /// Plays it.
-    pub fn play(&self, mutant: Option<Mutant>, lines: Lines) -> Outcome {
+    pub fn play(&self, mutant: Option<Mutant>, lines: Lines) -> Played {
         let planted = Plant::new(mutant);
         let outcome = (self.play)(lines);
         planted.pull_out();

@@ -5,23 +5,23 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Refused, Request};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::Outcome as Played;
-use super::stage::{Stage, ensure};
+use super::Played;
+use super::stage::{ScenarioStage, ensure};
 use crate::faults::{flip, spoil};
-use crate::history::{Action, Outcome};
+use crate::history::{Invocation, Observed};
 use crate::network::Direction;
 use crate::rng::Rng;
 use crate::trace::Lines;
 use crate::world::{Death, Disk};
 
 /// The frames of a backup, as they are.
-fn frames_of(stage: &Stage, machine: usize) -> Result<MemoryStore, String> {
+fn frames_of(stage: &ScenarioStage, machine: usize) -> Result<MemoryStore, String> {
     let frames = stage.world.copy_frames(machine);
     frames.ok_or_else(|| "a backup runs there".into())
 }
 
 /// All frames become what they were; the superblock, which every start of a process writes, does not.
-fn bring_back(stage: &mut Stage, machine: usize, older: &MemoryStore) -> Played {
+fn bring_back(stage: &mut ScenarioStage, machine: usize, older: &MemoryStore) -> Played {
     let Disk::Frames(frames) = &mut stage.world.machines[machine].disk else {
         return Err("its frames outlive the process".into());
     };
@@ -32,12 +32,12 @@ fn bring_back(stage: &mut Stage, machine: usize, older: &MemoryStore) -> Played 
 }
 
 /// The end that is decided for the log of a dead master.
-fn decided_end(stage: &Stage, master: ServerId) -> Option<LogEnd> {
+fn decided_end(stage: &ScenarioStage, master: ServerId) -> Option<LogEnd> {
     let state = stage.state().ok()?;
     Some(state.recoveries().by_master(master)?.end)
 }
 
-fn is_crashed(stage: &Stage, server: ServerId) -> bool {
+fn is_crashed(stage: &ScenarioStage, server: ServerId) -> bool {
     let state = stage.state().ok();
     let crashed = |state: std::sync::Arc<ramkeep_coordinator::State>| {
         Some(state.servers().by_id(server)?.is_crashed())
@@ -48,7 +48,7 @@ fn is_crashed(stage: &Stage, server: ServerId) -> bool {
 /// A master that can't reach the coordinators is decided dead and goes on: its backups take nothing from
 /// it any more.
 pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "before")?;
     let (master, id) = (stage.master, stage.master_id());
@@ -66,7 +66,7 @@ pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
         stage.pass(20);
     }
     stage.world.network.heal(&mut stage.world.events);
-    stage.until("everybody is answered", Stage::idle)?;
+    stage.until("everybody is answered", ScenarioStage::idle)?;
     stage.pass(1_000);
     stage.is_readable("k")?;
     stage.close()
@@ -75,7 +75,7 @@ pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
 /// *A backup whose newest certificate is torn, or whose frame comes back as it was, shows an old, shorter
 /// and valid replica of the end.*
 pub(super) fn an_old_copy_takes_nothing_away(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "first")?;
     let machine = stage.backups[0];
@@ -92,7 +92,7 @@ pub(super) fn an_old_copy_takes_nothing_away(lines: Lines) -> Played {
 
 /// A segment that nobody holds any more keeps the tablets down, and everything is served once it is back.
 pub(super) fn a_missing_segment_keeps_tablets_down(lines: Lines) -> Played {
-    let mut stage = Stage::new(6, lines)?;
+    let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
     let (dead, holders, disks) = lose_a_closed_segment(&mut stage, true)?;
     stage.pass(3_000);
@@ -112,7 +112,7 @@ pub(super) fn a_missing_segment_keeps_tablets_down(lines: Lines) -> Played {
 /// Kills the master and all backups of its first segment, none of which has its head; gives them, and
 /// their frames.
 fn lose_a_closed_segment(
-    stage: &mut Stage,
+    stage: &mut ScenarioStage,
     keep: bool,
 ) -> Result<(ServerId, Vec<usize>, Vec<Disk>), String> {
     stage.write("old", "in the first segment")?;
@@ -144,7 +144,7 @@ fn lose_a_closed_segment(
 
 /// Both backups of the head are lost; on one of them, old pages come back after its machine has booted.
 pub(super) fn old_pages_are_not_served(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     stage.add_master()?;
     stage.write("k", "first")?;
     let backups = stage.backups.clone();
@@ -169,7 +169,7 @@ pub(super) fn old_pages_are_not_served(lines: Lines) -> Played {
 /// damaged one is believed.
 pub(super) fn one_honest_copy_is_enough(lines: Lines) -> Played {
     for seed in 0..4 {
-        let mut stage = Stage::new(4, lines)?;
+        let mut stage = ScenarioStage::new(4, lines)?;
         let heir = stage.add_master()?;
         for number in 0..5 {
             stage.write(&format!("k{number}"), &format!("v{number}"))?;
@@ -189,7 +189,7 @@ pub(super) fn one_honest_copy_is_enough(lines: Lines) -> Played {
 
 /// A copy of a living master is damaged: it is found, and replaced before the honest one is lost.
 pub(super) fn a_damaged_copy_is_replaced(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "in the first segment")?;
     let first = stage.head();
@@ -218,7 +218,7 @@ pub(super) fn a_damaged_copy_is_replaced(lines: Lines) -> Played {
 
 /// *R takes ownership, the dead master's replicas are freed, R dies: what it had replayed is durable.*
 pub(super) fn what_is_owned_is_durable(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     for number in 0..12 {
         stage.write(&format!("k{number}"), &format!("v{number}"))?;
@@ -244,7 +244,7 @@ pub(super) fn what_is_owned_is_durable(lines: Lines) -> Played {
 
 /// The leader dies right after the plan is decided, and the next one: the end stays what it was.
 pub(super) fn the_plan_outlives_leaders(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(5, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let heir = stage.add_master()?;
     for number in 0..30 {
         stage.write(&format!("k{number}"), &"x".repeat(700))?;
@@ -277,7 +277,7 @@ pub(super) fn the_plan_outlives_leaders(lines: Lines) -> Played {
 
 /// Only who names all of a loss, and nothing else, may accept it; then the rest is served.
 pub(super) fn a_loss_is_accepted_whole(lines: Lines) -> Played {
-    let mut stage = Stage::new(6, lines)?;
+    let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
     let first = stage.head();
     let (master, holders, _) = lose_a_closed_segment(&mut stage, false)?;
@@ -309,17 +309,17 @@ pub(super) fn a_loss_is_accepted_whole(lines: Lines) -> Played {
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
     stage.until_served_by(heir)?;
     stage.reads("new", "in the head")?;
-    stage.begin(0, "old", Action::Read);
-    stage.until("it is answered", Stage::idle)?;
+    stage.begin(0, "old", Invocation::Read);
+    stage.until("it is answered", ScenarioStage::idle)?;
     ensure(
-        stage.last("old").outcome == Outcome::Absent,
+        stage.last("old").outcome == Observed::Absent,
         "what was in the lost segment is lost",
     )
 }
 
 /// *R's log still has k from a first try.* What an abandoned replay left stands before the takeover.
 pub(super) fn an_abandoned_try_does_not_count(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "v")?;
     stage.roll()?;
@@ -356,7 +356,7 @@ pub(super) fn an_abandoned_try_does_not_count(lines: Lines) -> Played {
 /// *One bit flipped in each copy of a closed segment; the log goes round for ever, and fills its heir.*
 /// It is named, nobody tries again before something has changed, and an operator leads out.
 pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
-    let mut stage = Stage::with_group(5, 4, lines)?;
+    let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let heir = stage.add_master()?;
     stage.write("old", "v")?;
     let oldest = stage.head();
@@ -393,29 +393,29 @@ pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
     stage.until_served_by(heir)?;
     stage.reads("new", "w")?;
-    stage.begin(0, "old", Action::Read);
-    stage.until("it is answered", Stage::idle)?;
+    stage.begin(0, "old", Invocation::Read);
+    stage.until("it is answered", ScenarioStage::idle)?;
     ensure(
-        stage.last("old").outcome == Outcome::Absent,
+        stage.last("old").outcome == Observed::Absent,
         "what was in the damaged segment is lost",
     )
 }
 
 /// One bit of each copy flips; once more, and it is as it was.
-fn flip_all(stage: &mut Stage, master: ServerId, segment: SegmentId) {
+fn flip_all(stage: &mut ScenarioStage, master: ServerId, segment: SegmentId) {
     for machine in stage.backups.clone() {
         flip_one(stage, machine, master, segment);
     }
 }
 
 /// The same of the copy on a machine.
-fn flip_one(stage: &mut Stage, machine: usize, master: ServerId, segment: SegmentId) {
+fn flip_one(stage: &mut ScenarioStage, machine: usize, master: ServerId, segment: SegmentId) {
     flip(&mut stage.world, machine, (master, segment), &[(100, 3)]);
 }
 
 /// *k@5 is in R's log, M's tombstone names M's segment; k is back after R's own recovery.*
 pub(super) fn removed_over_two_recoveries(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     for round in 0..3 {
         stage.write("k", &format!("v{round}"))?;
@@ -443,7 +443,7 @@ pub(super) fn removed_over_two_recoveries(lines: Lines) -> Played {
 
 /// A master without a head that is open on its backups gets nothing.
 pub(super) fn no_tablets_without_a_head(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
     let heir = stage.begin_master();
     for machine in stage.backups.clone() {
@@ -464,7 +464,7 @@ pub(super) fn no_tablets_without_a_head(lines: Lines) -> Played {
 
 /// Everything can be removed from a full master, and stays removed.
 pub(super) fn a_full_master_can_remove(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     let keys = stage.fill()?;
     ensure(keys.len() > 20, "there is room for something")?;
@@ -481,7 +481,7 @@ pub(super) fn a_full_master_can_remove(lines: Lines) -> Played {
 
 /// However long a few keys are overwritten, backups have frames left for a recovery.
 pub(super) fn frames_are_kept_for_recovery(lines: Lines) -> Played {
-    let mut stage = Stage::with_frames(24, 3, lines)?;
+    let mut stage = ScenarioStage::with_frames(24, 3, lines)?;
     let heir = stage.add_master()?;
     stage.overwrite(5, 2_000)?;
     stage.kill_master();

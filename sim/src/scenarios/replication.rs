@@ -3,9 +3,9 @@
 use ramkeep_wire::ReplicationEpoch;
 use ramkeep_wire::data::RejectRules;
 
-use super::Outcome as Played;
-use super::stage::{Stage, ensure};
-use crate::history::{Action, Outcome};
+use super::Played;
+use super::stage::{ScenarioStage, ensure};
+use crate::history::{Invocation, Observed};
 use crate::network::Direction;
 use crate::trace::Lines;
 use crate::world::Death;
@@ -13,23 +13,23 @@ use crate::world::Death;
 /// *remove(k) is appended, not durable; a read says absent; M dies, the surviving replica lacks the
 /// tombstone; k is back.*
 pub(super) fn a_miss_waits(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     let backup = stage.backups[0];
     stage.cut(stage.master, backup, Direction::OneWay, 20);
     let rules = RejectRules::default();
-    stage.begin(0, "k", Action::Remove { rules });
+    stage.begin(0, "k", Invocation::Remove { rules });
     stage.pass(5);
-    stage.begin(1, "k", Action::Read);
+    stage.begin(1, "k", Invocation::Read);
     stage.pass(5);
     ensure(
         !stage.answered("k"),
         "the read was answered before the removal is durable",
     )?;
     stage.survives_and(&[], 1)?;
-    stage.until("both are answered", Stage::idle)?;
+    stage.until("both are answered", ScenarioStage::idle)?;
     ensure(
-        stage.last("k").outcome == Outcome::Absent,
+        stage.last("k").outcome == Observed::Absent,
         "the read sees the removal in the end",
     )?;
     stage.survives_and(&[], 1)?;
@@ -39,7 +39,7 @@ pub(super) fn a_miss_waits(lines: Lines) -> Played {
 /// *epoch 2 tried with C, C is cut, epoch 2 again with D and recorded; M dies; C's stale copy is
 /// taken for the end.*
 pub(super) fn stale_copy_of_a_tried_epoch(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
@@ -78,7 +78,7 @@ pub(super) fn stale_copy_of_a_tried_epoch(lines: Lines) -> Played {
 /// From before the first message of a change until its record is confirmed, nothing is
 /// acknowledged.
 pub(super) fn nothing_before_the_record(lines: Lines) -> Played {
-    let mut stage = Stage::new(4, lines)?;
+    let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
@@ -94,9 +94,9 @@ pub(super) fn nothing_before_the_record(lines: Lines) -> Played {
         "the write was acknowledged although the head's new backups are not recorded",
     )?;
     stage.world.start(stage.coordinator);
-    stage.until("the write is answered", Stage::idle)?;
+    stage.until("the write is answered", ScenarioStage::idle)?;
     ensure(
-        matches!(stage.last("k").outcome, Outcome::Written { .. }),
+        matches!(stage.last("k").outcome, Observed::Written { .. }),
         "the write succeeds once the change is recorded",
     )?;
     stage.survives_and(&[first[0]], 1)?;
@@ -105,7 +105,7 @@ pub(super) fn nothing_before_the_record(lines: Lines) -> Played {
 
 /// Once a backup holds an epoch, what was sent under an older one changes nothing there.
 pub(super) fn late_bytes_of_an_older_epoch(lines: Lines) -> Played {
-    let mut stage = Stage::new(3, lines)?;
+    let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
@@ -124,7 +124,7 @@ pub(super) fn late_bytes_of_an_older_epoch(lines: Lines) -> Played {
         stage.pass(1);
         stage.survives_and(&[first[0]], 0)?;
     }
-    stage.until("the write is answered or open", Stage::idle)?;
+    stage.until("the write is answered or open", ScenarioStage::idle)?;
     stage.write("k", "after")?;
     stage.survives_and(&[], 1)?;
     stage.close()
@@ -140,7 +140,7 @@ pub(super) fn a_record_that_comes_late(lines: Lines) -> Played {
 }
 
 fn a_record_so_late(late: u64, lines: Lines) -> Played {
-    let mut stage = Stage::new(5, lines)?;
+    let mut stage = ScenarioStage::new(5, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
@@ -172,24 +172,24 @@ fn a_record_so_late(late: u64, lines: Lines) -> Played {
 /// With no replacement to be had reads go on, writes are refused with a clear error until k backups
 /// are there again.
 pub(super) fn one_backup_too_few(lines: Lines) -> Played {
-    let mut stage = Stage::new(2, lines)?;
+    let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     let lost = stage.backups[0];
     stage.world.kill(stage.process(lost), Death::Kill);
     stage.pass(100);
     // At the latest once it is decided dead: the others alone grant the lease from then on.
-    stage.begin(1, "k", Action::Read);
+    stage.begin(1, "k", Invocation::Read);
     stage.pass(1_000);
-    let found = |stage: &Stage| matches!(stage.last("k").outcome, Outcome::Found { .. });
+    let found = |stage: &ScenarioStage| matches!(stage.last("k").outcome, Observed::Found { .. });
     ensure(found(&stage), "a read of what is durable goes on")?;
     stage.pass(1_000);
-    stage.begin(1, "k", Action::Read);
+    stage.begin(1, "k", Invocation::Read);
     stage.pass(5);
     ensure(found(&stage), "and is as quick as ever")?;
     stage.begin_write(0, "l", "refused");
     stage.pass(50);
     ensure(
-        stage.last("l").outcome == Outcome::Failed,
+        stage.last("l").outcome == Observed::Failed,
         "a write is refused while a backup is missing",
     )?;
     stage.world.start(lost);
@@ -202,7 +202,7 @@ pub(super) fn one_backup_too_few(lines: Lines) -> Played {
 /// A loaded machine doesn't answer slowness with copying.
 pub(super) fn suspicion_is_bounded(lines: Lines) -> Played {
     const CHANGES: u32 = 8;
-    let mut stage = Stage::new(5, lines)?;
+    let mut stage = ScenarioStage::new(5, lines)?;
     stage.write("k", "v")?;
     let head = stage.head();
     for round in 0..40 {
@@ -219,7 +219,7 @@ pub(super) fn suspicion_is_bounded(lines: Lines) -> Played {
         epoch.0 <= CHANGES,
         &format!("{epoch:?} after twelve seconds of slow backups: too many changes"),
     )?;
-    stage.until("everybody is answered", Stage::idle)?;
+    stage.until("everybody is answered", ScenarioStage::idle)?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }

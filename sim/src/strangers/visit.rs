@@ -53,7 +53,7 @@ pub(super) enum Heard {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum VisitPhase {
     Connecting,
     Shaking(Box<Handshake>),
     /// It has said what it must not, and waits for what comes of it.
@@ -66,7 +66,7 @@ pub(super) struct Visit {
     connection: ConnectionId,
     address: String,
     until: Micros,
-    stage: Stage,
+    stage: VisitPhase,
 }
 
 impl Visit {
@@ -75,7 +75,7 @@ impl Visit {
             connection: context.connect(&address),
             address,
             until: context.now + STAY,
-            stage: Stage::Connecting,
+            stage: VisitPhase::Connecting,
         }
     }
 
@@ -100,7 +100,7 @@ impl Visit {
                 return Heard::Nothing;
             }
             Manner::Silent => {
-                self.stage = Stage::Said;
+                self.stage = VisitPhase::Said;
                 return Heard::Nothing;
             }
             _ => Party::NONE,
@@ -108,7 +108,7 @@ impl Visit {
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
         let proved = Proved::Trusted;
         let handshake = Handshake::connect(&config.identity, proved, to, nonce, &mut out);
-        self.stage = Stage::Shaking(Box::new(handshake));
+        self.stage = VisitPhase::Shaking(Box::new(handshake));
         context.send(self.connection, &out);
         Heard::Nothing
     }
@@ -121,8 +121,8 @@ impl Visit {
         bytes: &[u8],
     ) -> Heard {
         match &mut self.stage {
-            Stage::Connecting => Heard::Wrong("spoken to before it said anything".to_owned()),
-            Stage::Shaking(handshake) => {
+            VisitPhase::Connecting => Heard::Wrong("spoken to before it said anything".to_owned()),
+            VisitPhase::Shaking(handshake) => {
                 let mut out = Vec::new();
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(self.connection, &out);
@@ -132,7 +132,7 @@ impl Visit {
                     Err(error) => refused(&error),
                 }
             }
-            Stage::Said => match delivered(bytes).header.kind {
+            VisitPhase::Said => match delivered(bytes).header.kind {
                 Kind::Refusal => Heard::Closed,
                 kind => Heard::Wrong(format!("answered with {kind:?}")),
             },
@@ -174,7 +174,7 @@ impl Visit {
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, Header::new(kind, 1, to, from), payload);
         context.send(self.connection, &bytes);
-        self.stage = Stage::Said;
+        self.stage = VisitPhase::Said;
     }
 }
 

@@ -10,18 +10,18 @@ use ramkeep_master::store::CleanerSteps;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{LogPosition, Party, SegmentKind, postcards};
 
-use self::told::Asked;
+use self::told::WatchedRequests;
 use crate::crash_points::CrashPoint;
 use crate::network::ConnectionId;
 
 /// What was seen of one server process.
 #[derive(Debug, Default)]
 pub struct ServerWatch {
-    asked: BTreeMap<ConnectionId, Asked>,
+    asked: BTreeMap<ConnectionId, WatchedRequests>,
     /// It has told a client of what it looked up, since this was asked last.
     told: bool,
     /// What it must not have done.
@@ -116,7 +116,7 @@ impl ServerWatch {
     /// Who says that it knows a list has fenced whom the list names as crashed (SAFETY 5).
     fn has_fenced<S: FrameStore>(&mut self, order: &[u8], backup: Option<&Backup<S>>) {
         let order = postcards::decode::<Order>(order).map(|order| order.command);
-        let (Ok(Command::UpdateServers(list)), Some(backup)) = (order, backup) else {
+        let (Ok(OrderCommand::UpdateServers(list)), Some(backup)) = (order, backup) else {
             return;
         };
         let crashed = list

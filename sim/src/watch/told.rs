@@ -9,9 +9,9 @@ use ramkeep_wire::envelope::{self, Envelope};
 
 /// What is asked on one connection and not answered.
 #[derive(Debug, Default)]
-pub(super) struct Asked(BTreeMap<(u64, u32), Op>);
+pub(super) struct WatchedRequests(BTreeMap<(u64, u32), Op>);
 
-impl Asked {
+impl WatchedRequests {
     /// Notes what an envelope asks for.
     pub(super) fn note(&mut self, envelope: &Envelope<'_>) {
         let Ok(mut items) = Items::read(envelope.payload) else {

@@ -8,15 +8,15 @@
 
 use std::time::Duration;
 
-use ramkeep_client::session::{CallId, NotStarted, OpId, Session};
+use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{Error, Operation, Outcome as Told, Page, ScanPosition};
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
 
-use super::scan::Scan;
+use super::scan::WorkloadScan;
 use super::words::{describe, describe_result, operation};
-use super::{Plan, Step, Workload};
-use crate::history::{Outcome, Place, Ticket};
+use super::{ClientStep, PlannedCall, Workload};
+use crate::history::{Observed, TableKey, Ticket};
 use crate::node::Context;
 
 /// The name of a table that all clients use, by its number.
@@ -49,7 +49,7 @@ pub struct ClientConfig {
 #[derive(Debug)]
 enum Purpose {
     Create,
-    Scan(Box<Scan>),
+    Scan(Box<WorkloadScan>),
     Keys {
         tickets: Vec<Ticket>,
         /// In a table that somebody may drop.
@@ -58,7 +58,7 @@ enum Purpose {
 }
 
 #[derive(Debug)]
-struct Call {
+struct WorkloadCall {
     session: usize,
     id: CallId,
     begun: Vec<Result<OpId, Error>>,
@@ -73,10 +73,10 @@ pub struct ClientBooks {
     config: ClientConfig,
     workload: Workload,
     tables: Vec<TableId>,
-    under: Vec<Call>,
+    under: Vec<WorkloadCall>,
     next_call: Micros,
     /// What scans returned more than once.
-    pub repeated: Vec<Place>,
+    pub repeated: Vec<TableKey>,
     /// Errors that no plan within the promise explains.
     pub complaints: Vec<String>,
     /// Operations that ended, and those that were not refused.
@@ -132,7 +132,7 @@ impl ClientBooks {
 
     /// Where a key is, for all clients.
     #[must_use]
-    pub fn place(&self, key: &[u8]) -> Option<Place> {
+    pub fn place(&self, key: &[u8]) -> Option<TableKey> {
         let sum: usize = key.iter().map(|byte| usize::from(*byte)).sum();
         let table = self.tables.get(sum % self.config.tables)?;
         Some((*table, key.to_vec()))
@@ -166,7 +166,7 @@ impl ClientBooks {
     pub fn act<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
-        sessions: &mut [Session<L>],
+        sessions: &mut [ClientSession<L>],
     ) -> bool {
         let mut begun = self.end_calls(context, sessions);
         while self.is_free() && context.now >= self.next_call {
@@ -179,7 +179,7 @@ impl ClientBooks {
         begun
     }
 
-    fn create_table<L: Clone>(&mut self, context: &Context<'_>, sessions: &mut [Session<L>]) {
+    fn create_table<L: Clone>(&mut self, context: &Context<'_>, sessions: &mut [ClientSession<L>]) {
         let id = sessions[0].open(false);
         let name = table_name(self.tables.len());
         let request = Request::CreateTable { name, once: None };
@@ -194,8 +194,8 @@ impl ClientBooks {
         id: CallId,
         begun: Vec<Result<OpId, Error>>,
         purpose: Purpose,
-    ) -> &mut Call {
-        self.under.push(Call {
+    ) -> &mut WorkloadCall {
+        self.under.push(WorkloadCall {
             session,
             id,
             begun,
@@ -206,20 +206,20 @@ impl ClientBooks {
         self.under.last_mut().expect("just added")
     }
 
-    fn begin<L: Clone>(&mut self, context: &mut Context<'_>, sessions: &mut [Session<L>]) {
+    fn begin<L: Clone>(&mut self, context: &mut Context<'_>, sessions: &mut [ClientSession<L>]) {
         let Some(plan) = self.workload.next_call() else {
             return;
         };
         self.next_call = context.now + context.rng.micros(0..self.config.think + 1);
         let session = context.rng.index(sessions.len());
         let call = match plan.steps[0] {
-            Step::Scan => {
+            ClientStep::Scan => {
                 let table = *context.rng.choose(&self.tables);
-                let scan = Box::new(Scan::begin(context.history, table));
+                let scan = Box::new(WorkloadScan::begin(context.history, table));
                 let from = ScanPosition::default();
                 self.begin_page(context, &mut sessions[session], session, &from, scan)
             }
-            Step::Key(..) | Step::Doomed(..) => {
+            ClientStep::Key(..) | ClientStep::Doomed(..) => {
                 self.begin_keys(context, &mut sessions[session], session, &plan)
             }
         };
@@ -232,23 +232,23 @@ impl ClientBooks {
     fn begin_keys<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
-        session: &mut Session<L>,
+        session: &mut ClientSession<L>,
         number: usize,
-        plan: &Plan,
-    ) -> &mut Call {
+        plan: &PlannedCall,
+    ) -> &mut WorkloadCall {
         let mut doomed = false;
         let mut places = Vec::new();
         for step in &plan.steps {
             match step {
-                Step::Key(key, action) => {
+                ClientStep::Key(key, action) => {
                     let place = self.place(key).expect("all tables are known");
                     places.push((place, action));
                 }
-                Step::Doomed(place, action) => {
+                ClientStep::Doomed(place, action) => {
                     doomed = true;
                     places.push((place.clone(), action));
                 }
-                Step::Scan => {}
+                ClientStep::Scan => {}
             }
         }
         let mut tickets = Vec::new();
@@ -266,7 +266,7 @@ impl ClientBooks {
         let operations = operations.map(|((table, key), action)| operation(*table, key, action));
         session.begin_many(context.now, id, operations, deadline, &mut begun);
         for ticket in tickets.split_off(begun.len()) {
-            context.history.complete(ticket, Outcome::Failed);
+            context.history.complete(ticket, Observed::Failed);
         }
         self.keep(number, id, begun, Purpose::Keys { tickets, doomed })
     }
@@ -274,11 +274,11 @@ impl ClientBooks {
     fn begin_page<L: Clone>(
         &mut self,
         context: &Context<'_>,
-        session: &mut Session<L>,
+        session: &mut ClientSession<L>,
         number: usize,
         from: &ScanPosition,
-        scan: Box<Scan>,
-    ) -> &mut Call {
+        scan: Box<WorkloadScan>,
+    ) -> &mut WorkloadCall {
         let (id, deadline) = (session.open(true), context.now + self.config.deadline);
         let table = scan.table();
         let page = Operation::Scan { table, from };
@@ -295,7 +295,7 @@ impl ClientBooks {
     fn end_calls<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
-        sessions: &mut [Session<L>],
+        sessions: &mut [ClientSession<L>],
     ) -> bool {
         let now = context.now;
         let mut more = false;
@@ -319,7 +319,7 @@ impl ClientBooks {
                     true => Micros(0),
                     false => call.held_until,
                 };
-                self.under.push(Call { held_until, ..call });
+                self.under.push(WorkloadCall { held_until, ..call });
             }
         }
         more
@@ -329,7 +329,7 @@ impl ClientBooks {
     fn ended<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
-        session: &mut Session<L>,
+        session: &mut ClientSession<L>,
         number: usize,
         purpose: Purpose,
         mut results: Vec<Result<Told, Error>>,
@@ -345,7 +345,7 @@ impl ClientBooks {
                 for (ticket, result) in tickets.into_iter().zip(results) {
                     let outcome = match result {
                         // It may have run before the table was dropped, and others may have seen that.
-                        Err(Error::TableNotFound) if doomed => Outcome::Unknown,
+                        Err(Error::TableNotFound) if doomed => Observed::Unknown,
                         result => self.outcome(result),
                     };
                     context.history.complete(ticket, outcome);
@@ -386,10 +386,10 @@ impl ClientBooks {
     fn paged<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
-        session: &mut Session<L>,
+        session: &mut ClientSession<L>,
         number: usize,
         page: Page,
-        mut scan: Box<Scan>,
+        mut scan: Box<WorkloadScan>,
     ) -> bool {
         scan.found(page.objects);
         if let Some(next) = page.next {
@@ -401,29 +401,29 @@ impl ClientBooks {
         false
     }
 
-    fn outcome(&mut self, result: Result<Told, Error>) -> Outcome {
+    fn outcome(&mut self, result: Result<Told, Error>) -> Observed {
         match result {
-            Ok(Told::Read(Some(object))) => Outcome::Found {
+            Ok(Told::Read(Some(object))) => Observed::Found {
                 version: object.version,
                 value: object.value.to_vec(),
             },
-            Ok(Told::Read(None)) => Outcome::Absent,
-            Ok(Told::Written(version)) => Outcome::Written { version },
-            Ok(Told::Removed(version)) => Outcome::Removed { version },
-            Ok(Told::Incremented { value, version }) => Outcome::Found {
+            Ok(Told::Read(None)) => Observed::Absent,
+            Ok(Told::Written(version)) => Observed::Written { version },
+            Ok(Told::Removed(version)) => Observed::Removed { version },
+            Ok(Told::Incremented { value, version }) => Observed::Found {
                 version,
                 value: value.to_le_bytes().to_vec(),
             },
-            Ok(Told::Page(_) | Told::Answer(_)) => Outcome::Unknown,
-            Err(Error::Rejected { version }) => Outcome::Rejected { version },
-            Err(Error::NotACounter) => Outcome::NotACounter,
-            Err(Error::Overflow) => Outcome::Overflow,
+            Ok(Told::Page(_) | Told::Answer(_)) => Observed::Unknown,
+            Err(Error::Rejected { version }) => Observed::Rejected { version },
+            Err(Error::NotACounter) => Observed::NotACounter,
+            Err(Error::Overflow) => Observed::Overflow,
             Err(Error::Timeout {
                 maybe_applied: true,
-            }) => Outcome::Unknown,
+            }) => Observed::Unknown,
             Err(error) => {
                 self.judge(&error);
-                Outcome::Failed
+                Observed::Failed
             }
         }
     }

@@ -10,25 +10,25 @@ use std::time::Duration;
 use ramkeep_wire::Version;
 use ramkeep_wire::data::RejectRules;
 
-use crate::history::{Action, Place};
+use crate::history::{Invocation, TableKey};
 use crate::rng::Rng;
 
 /// The next thing a client does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ClientStep {
     /// Something with one key.
-    Key(Vec<u8>, Action),
+    Key(Vec<u8>, Invocation),
     /// The same, in a table that somebody may drop.
-    Doomed(Place, Action),
+    Doomed(TableKey, Invocation),
     /// Look at every object.
     Scan,
 }
 
 /// What a client does in one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct PlannedCall {
     /// Several only if all are for keys.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ClientStep>,
     /// It gives the call up after this time, unless it is over by then.
     pub cancelled_after: Option<Duration>,
     /// It does not look at the results for so long.
@@ -86,7 +86,7 @@ pub struct Workload {
     written: u64,
     own: u64,
     /// Steps given to it beside the mix.
-    extra: Vec<Step>,
+    extra: Vec<ClientStep>,
     stopped: bool,
 }
 
@@ -108,7 +108,7 @@ impl Workload {
 
     /// A workload of these steps only.
     #[must_use]
-    pub fn scripted(rng: Rng, client: u32, mut steps: Vec<Step>) -> Self {
+    pub fn scripted(rng: Rng, client: u32, mut steps: Vec<ClientStep>) -> Self {
         steps.reverse();
         Self {
             extra: steps,
@@ -117,7 +117,7 @@ impl Workload {
     }
 
     /// Does this before anything else.
-    pub fn add(&mut self, step: Step) {
+    pub fn add(&mut self, step: ClientStep) {
         self.extra.insert(0, step);
     }
 
@@ -133,9 +133,9 @@ impl Workload {
     }
 
     /// The next call. What a script wants is never given up.
-    pub fn next_call(&mut self) -> Option<Plan> {
+    pub fn next_call(&mut self) -> Option<PlannedCall> {
         if let Some(step) = self.extra.pop() {
-            return Some(Plan {
+            return Some(PlannedCall {
                 steps: vec![step],
                 cancelled_after: None,
                 held_for: Duration::ZERO,
@@ -143,14 +143,14 @@ impl Workload {
         }
         let mut steps = vec![self.next_step()?];
         let (many, most) = self.mix.many_per_mille;
-        if steps[0] != Step::Scan && self.rng.per_mille(many) {
+        if steps[0] != ClientStep::Scan && self.rng.per_mille(many) {
             let count = self.rng.below(1..most) as usize;
             let more = std::iter::from_fn(|| self.next_step()).take(count);
-            steps.extend(more.filter(|step| *step != Step::Scan));
+            steps.extend(more.filter(|step| *step != ClientStep::Scan));
         }
         let cancelled = self.rng.per_mille(self.mix.cancels_per_mille);
         let held = self.rng.per_mille(self.mix.held_per_mille);
-        Some(Plan {
+        Some(PlannedCall {
             steps,
             cancelled_after: cancelled.then(|| {
                 let most = *self.rng.choose(&CANCELLED_AFTER);
@@ -163,13 +163,13 @@ impl Workload {
         })
     }
 
-    fn next_step(&mut self) -> Option<Step> {
+    fn next_step(&mut self) -> Option<ClientStep> {
         if self.is_over() {
             return None;
         }
         self.made += 1;
         if self.rng.per_mille(self.mix.scans_per_mille) {
-            return Some(Step::Scan);
+            return Some(ClientStep::Scan);
         }
         Some(match self.rng.below(0..10) {
             0..=5 => self.hot_step(),
@@ -178,39 +178,39 @@ impl Workload {
         })
     }
 
-    fn hot_step(&mut self) -> Step {
+    fn hot_step(&mut self) -> ClientStep {
         let key = format!("hot{}", self.rng.below(0..self.mix.hot)).into_bytes();
         let action = match self.rng.below(0..20) {
-            0..=7 => Action::Read,
-            8..=16 => Action::Write {
+            0..=7 => Invocation::Read,
+            8..=16 => Invocation::Write {
                 value: self.value(),
                 rules: self.rules(),
             },
-            _ => Action::Remove {
+            _ => Invocation::Remove {
                 rules: self.rules(),
             },
         };
-        Step::Key(key, action)
+        ClientStep::Key(key, action)
     }
 
-    fn counter_step(&mut self) -> Step {
+    fn counter_step(&mut self) -> ClientStep {
         let key = format!("count{}", self.rng.below(0..self.mix.counters)).into_bytes();
         let action = match self.rng.below(0..8) {
-            0 => Action::Read,
-            1 => Action::Remove {
+            0 => Invocation::Read,
+            1 => Invocation::Remove {
                 rules: RejectRules::default(),
             },
-            2 if self.rng.percent(20) => Action::Increment {
+            2 if self.rng.percent(20) => Invocation::Increment {
                 by: *self.rng.choose(&[i64::MIN, i64::MAX, i64::MAX / 2]),
             },
-            _ => Action::Increment {
+            _ => Invocation::Increment {
                 by: self.rng.below(1..100) as i64 - 30,
             },
         };
-        Step::Key(key, action)
+        ClientStep::Key(key, action)
     }
 
-    fn own_step(&mut self) -> Step {
+    fn own_step(&mut self) -> ClientStep {
         let number = if self.own == 0 || self.rng.percent(50) {
             self.own += 1;
             self.own
@@ -219,16 +219,16 @@ impl Workload {
         };
         let key = format!("own{}-{number}", self.client).into_bytes();
         let action = match self.rng.below(0..10) {
-            0..=5 => Action::Write {
+            0..=5 => Invocation::Write {
                 value: self.value(),
                 rules: RejectRules::default(),
             },
-            6..=7 => Action::Read,
-            _ => Action::Remove {
+            6..=7 => Invocation::Read,
+            _ => Invocation::Remove {
                 rules: RejectRules::default(),
             },
         };
-        Step::Key(key, action)
+        ClientStep::Key(key, action)
     }
 
     /// A value that no other write has.

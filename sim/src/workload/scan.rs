@@ -6,20 +6,20 @@ use bytes::Bytes;
 use ramkeep_client::Object;
 use ramkeep_wire::TableId;
 
-use crate::history::{Action, History, Outcome, Place};
+use crate::history::{History, Invocation, Observed, TableKey};
 
 /// A scan under way.
 #[derive(Debug)]
-pub(super) struct Scan {
+pub(super) struct WorkloadScan {
     table: TableId,
     invoked: u64,
     /// Keys that were known when it began.
-    known: Vec<Place>,
-    found: BTreeMap<Place, Outcome>,
-    twice: Vec<Place>,
+    known: Vec<TableKey>,
+    found: BTreeMap<TableKey, Observed>,
+    twice: Vec<TableKey>,
 }
 
-impl Scan {
+impl WorkloadScan {
     /// It begins now.
     pub(super) fn begin(history: &mut History, table: TableId) -> Self {
         let known = history.keys().map(|(place, _)| place);
@@ -41,7 +41,7 @@ impl Scan {
     pub(super) fn found(&mut self, objects: Vec<(Bytes, Object)>) {
         for (key, object) in objects {
             let place = (self.table, key.to_vec());
-            let found = Outcome::Found {
+            let found = Observed::Found {
                 version: object.version,
                 value: object.value.to_vec(),
             };
@@ -52,12 +52,12 @@ impl Scan {
     }
 
     /// The last page was taken: what was seen goes into the history. Returns what came twice.
-    pub(super) fn end(mut self, history: &mut History, client: u32) -> Vec<Place> {
+    pub(super) fn end(mut self, history: &mut History, client: u32) -> Vec<TableKey> {
         for place in self.known {
-            self.found.entry(place).or_insert(Outcome::Absent);
+            self.found.entry(place).or_insert(Observed::Absent);
         }
         for (place, outcome) in self.found {
-            let ticket = history.invoke_at(self.invoked, client, &place, Action::Read);
+            let ticket = history.invoke_at(self.invoked, client, &place, Invocation::Read);
             history.complete(ticket, outcome);
         }
         self.twice

@@ -40,7 +40,7 @@ pub struct Admin;
 
 /// The steps of one round, over and over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Round {
+enum AdminStep {
     Make,
     LookForIt,
     Drop,
@@ -51,7 +51,7 @@ enum Round {
 
 /// What the request under way is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum AdminRequest {
     Round,
     Script,
 }
@@ -66,14 +66,14 @@ pub struct TableBooks {
     lease: Option<ClientLease>,
     renewed: Micros,
     not_before: Micros,
-    round: Round,
+    round: AdminStep,
     rounds: u32,
     table: Option<TableId>,
     /// The highest table id that it was given.
     highest: TableId,
     /// It was told to ask again, though its request may have been run.
     perhaps: bool,
-    asked: Option<Asked>,
+    asked: Option<AdminRequest>,
     /// A question of a script, and what was answered.
     script: Option<Request>,
     answer: Option<Answer>,
@@ -92,7 +92,7 @@ impl TableBooks {
             lease: None,
             renewed: Micros(0),
             not_before: Micros(0),
-            round: Round::Make,
+            round: AdminStep::Make,
             rounds: 0,
             table: None,
             highest: TableId(0),
@@ -175,12 +175,12 @@ impl TableBooks {
 
     /// What it wants next: make a table, look, drop it, look; now and then renew the lease, or ask
     /// for it again.
-    fn next_request(&self, now: Micros) -> Option<(Asked, Request)> {
+    fn next_request(&self, now: Micros) -> Option<(AdminRequest, Request)> {
         match &self.script {
             Some(request) if self.lease.is_some() || !is_mutation(request) => {
-                Some((Asked::Script, request.clone()))
+                Some((AdminRequest::Script, request.clone()))
             }
-            _ => Some((Asked::Round, self.next_of_round(now)?)),
+            _ => Some((AdminRequest::Round, self.next_of_round(now)?)),
         }
     }
 
@@ -198,11 +198,11 @@ impl TableBooks {
         let (name, once) = (self.name(), None);
         let known = MapVersion(0);
         Some(match self.round {
-            Round::Make if self.rounds >= self.config.rounds => return None,
-            Round::Make => Request::CreateTable { name, once },
-            Round::Drop => Request::DropTable { name, once },
-            Round::OpenLease => Request::OpenClientLease { nonce },
-            Round::LookForIt | Round::LookAgain => Request::Map { known },
+            AdminStep::Make if self.rounds >= self.config.rounds => return None,
+            AdminStep::Make => Request::CreateTable { name, once },
+            AdminStep::Drop => Request::DropTable { name, once },
+            AdminStep::OpenLease => Request::OpenClientLease { nonce },
+            AdminStep::LookForIt | AdminStep::LookAgain => Request::Map { known },
         })
     }
 
@@ -221,7 +221,7 @@ impl TableBooks {
             }
         };
         context.say(format_args!("{request:?} is answered {}", brief(&answer)));
-        if asked == Some(Asked::Script) {
+        if asked == Some(AdminRequest::Script) {
             self.script = None;
             self.answer = Some(answer);
             return;
@@ -264,7 +264,7 @@ impl TableBooks {
                         return Err(format!("a retry was given another lease, {lease:?}"));
                     }
                     Some(_) => {
-                        self.round = Round::Make;
+                        self.round = AdminStep::Make;
                         self.rounds += 1;
                     }
                     None => {}
@@ -278,11 +278,11 @@ impl TableBooks {
                 }
                 self.highest = table.table;
                 self.table = Some(table.table);
-                self.round = Round::LookForIt;
+                self.round = AdminStep::LookForIt;
             }
             (Request::DropTable { .. }, answer) if self.is_gone(&answer) => {
                 self.table = None;
-                self.round = Round::LookAgain;
+                self.round = AdminStep::LookAgain;
             }
             (Request::Map { .. }, Answer::Map(Some(map))) => {
                 let name = self.name();
@@ -295,8 +295,8 @@ impl TableBooks {
                     ));
                 }
                 self.round = match self.round {
-                    Round::LookForIt => Round::Drop,
-                    _ => Round::OpenLease,
+                    AdminStep::LookForIt => AdminStep::Drop,
+                    _ => AdminStep::OpenLease,
                 };
             }
             (_, answer) => return Err(brief(&answer)),

@@ -4,24 +4,28 @@ use ramkeep_client::{Error, Operation, Outcome as Told, Reject};
 use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
 
-use crate::history::Action;
+use crate::history::Invocation;
 
 /// The same for the client's library.
-pub(super) fn operation<'a>(table: TableId, key: &'a [u8], action: &'a Action) -> Operation<'a> {
+pub(super) fn operation<'a>(
+    table: TableId,
+    key: &'a [u8],
+    action: &'a Invocation,
+) -> Operation<'a> {
     match action {
-        Action::Read => Operation::Read { table, key },
-        Action::Write { value, rules } => Operation::Write {
+        Invocation::Read => Operation::Read { table, key },
+        Invocation::Write { value, rules } => Operation::Write {
             table,
             key,
             value,
             reject: reject(rules),
         },
-        Action::Remove { rules } => Operation::Remove {
+        Invocation::Remove { rules } => Operation::Remove {
             table,
             key,
             reject: reject(rules),
         },
-        Action::Increment { by } => Operation::Increment {
+        Invocation::Increment { by } => Operation::Increment {
             table,
             key,
             delta: *by,
@@ -40,9 +44,9 @@ fn reject(rules: &RejectRules) -> Reject {
 }
 
 /// For the trace.
-pub(super) fn describe(action: &Action) -> String {
+pub(super) fn describe(action: &Invocation) -> String {
     match action {
-        Action::Write { value, rules } => {
+        Invocation::Write { value, rules } => {
             let shown = String::from_utf8_lossy(&value[..value.len().min(16)]).into_owned();
             format!("write {shown} ({} bytes) {rules:?}", value.len())
         }

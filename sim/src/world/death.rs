@@ -6,9 +6,9 @@ use ramkeep_backup::{Area, FrameStore, MemoryStore};
 use ramkeep_wire::BootId;
 
 use super::directories::owners_of;
-use super::{Death, Disk, Event, Role, World};
+use super::{Death, Disk, Event, MachineRole, World};
 use crate::network::ProcessId;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::promise::FramesLost;
 
 impl World {
@@ -20,7 +20,7 @@ impl World {
             running.paused = true;
             // It may have read its clock just before it fell asleep; what it does then, on waking,
             // it does at another time than it thinks.
-            if matches!(running.node, Node::Coordinator(_)) {
+            if matches!(running.node, SimNode::Coordinator(_)) {
                 running.asleep_since = Some(running.clock.shows(self.events.now()));
             }
             let until = self.events.now() + time;
@@ -77,13 +77,13 @@ impl World {
             process.0
         ));
         let disk = match running.node {
-            Node::Coordinator(node) => {
+            SimNode::Coordinator(node) => {
                 self.group.gone(process);
                 let mut disk = node.into_disk();
                 disk.crash(&mut self.rng);
                 Disk::Journal(disk)
             }
-            Node::Server(node) => {
+            SimNode::Server(node) => {
                 let owners = owners_of(&node);
                 let had = node.master().map(|master| (master.me(), master.stats()));
                 self.left.extend(had);
@@ -96,11 +96,11 @@ impl World {
                     None => Disk::None,
                 }
             }
-            Node::Client(node) => {
+            SimNode::Client(node) => {
                 self.departed.push(node.books);
                 Disk::None
             }
-            Node::Admin(_) | Node::Stranger(_) => Disk::None,
+            SimNode::Admin(_) | SimNode::Stranger(_) => Disk::None,
         };
         let place = &mut self.machines[machine];
         place.process = None;
@@ -111,7 +111,7 @@ impl World {
     pub fn wipe(&mut self, machine: usize) {
         if let Disk::Journal(disk) = &mut self.machines[machine].disk {
             disk.lose(self.rng.bytes());
-            if let Role::Coordinator(config) = &mut self.machines[machine].role {
+            if let MachineRole::Coordinator(config) = &mut self.machines[machine].role {
                 config.core.founds = false;
             }
         }
@@ -135,7 +135,7 @@ impl World {
     /// A process that can't go on is gone.
     pub(super) fn end(&mut self, process: ProcessId) {
         let running = self.processes.get(&process).map(|running| &running.node);
-        if let Some(Node::Coordinator(node)) = running
+        if let Some(SimNode::Coordinator(node)) = running
             && node.has_ended()
         {
             self.kill(process, Death::Kill);

@@ -7,10 +7,10 @@ use ramkeep_backup::{FrameStore, MemoryStore};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::{BootId, PeerId, ServerId};
 
-use super::{Death, Disk, Event, Role, World};
+use super::{Death, Disk, Event, MachineRole, World};
 use crate::disk::CoordinatorDisk;
 use crate::node::coordinator::{CoordinatorConfig, CoordinatorNode};
-use crate::node::{Node, ServerNode};
+use crate::node::{ServerNode, SimNode};
 use crate::promise::FramesLost;
 
 impl World {
@@ -53,13 +53,13 @@ impl World {
     /// Starts a coordinator with another's directory, at an address of its own and beside the original
     /// if that runs; its machine.
     pub fn start_journal(&mut self, original: usize, disk: CoordinatorDisk) -> Option<usize> {
-        let Role::Coordinator(config) = &self.machines[original].role else {
+        let MachineRole::Coordinator(config) = &self.machines[original].role else {
             return None;
         };
         let mut config: CoordinatorConfig = config.clone();
         config.core.address = format!("copy{}", self.machines.len());
         let address = config.core.address.clone();
-        let (role, disk) = (Role::Coordinator(config), Disk::Journal(disk));
+        let (role, disk) = (MachineRole::Coordinator(config), Disk::Journal(disk));
         Some(self.add(role, address, disk, BootId::default()))
     }
 
@@ -70,13 +70,13 @@ impl World {
         let (me, address) = self.coordinator_of(from, format!("moved{}", self.machines.len()))?;
         self.tell_coordinator(from, me, &address);
         let place = &mut self.machines[from];
-        let role = std::mem::replace(&mut place.role, Role::Client);
+        let role = std::mem::replace(&mut place.role, MachineRole::Client);
         Some(self.add(role, address, Disk::Journal(disk), BootId::default()))
     }
 
     /// The number of the coordinator on a machine, which is at this address from its next start on.
     fn coordinator_of(&mut self, machine: usize, address: String) -> Option<(PeerId, String)> {
-        let Role::Coordinator(config) = &mut self.machines[machine].role else {
+        let MachineRole::Coordinator(config) = &mut self.machines[machine].role else {
             return None;
         };
         config.core.address.clone_from(&address);
@@ -85,7 +85,7 @@ impl World {
 
     /// From its next start on the configuration of the coordinator on a machine has another at this address.
     pub fn tell_coordinator(&mut self, machine: usize, other: PeerId, at: &str) {
-        if let Role::Coordinator(config) = &mut self.machines[machine].role {
+        if let MachineRole::Coordinator(config) = &mut self.machines[machine].role {
             let named = config.core.peers.iter_mut().filter(|(id, _)| *id == other);
             named.for_each(|(_, address)| at.clone_into(address));
         }
@@ -104,7 +104,7 @@ impl World {
     /// Starts a coordinator of this number with an empty directory, at an address of its own, with the flags
     /// of another; its machine.
     pub fn add_newcomer(&mut self, like: usize, peer: PeerId) -> Option<usize> {
-        let Role::Coordinator(config) = &self.machines[like].role else {
+        let MachineRole::Coordinator(config) = &self.machines[like].role else {
             return None;
         };
         let mut config: CoordinatorConfig = config.clone();
@@ -113,7 +113,7 @@ impl World {
         config.core.founds = false;
         let takes = self.config.sync[0];
         let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
-        let role = Role::Coordinator(config);
+        let role = MachineRole::Coordinator(config);
         Some(self.add(role, address, disk, BootId::default()))
     }
 
@@ -124,7 +124,7 @@ impl World {
         self.kill(self.machines[lost].process?, Death::Kill);
         let newcomer = self.add_newcomer(lost, by)?;
         // Nobody starts it any more.
-        self.machines[lost].role = Role::Client;
+        self.machines[lost].role = MachineRole::Client;
         let (old, new) = (
             self.machines[lost].address.clone(),
             self.machines[newcomer].address.clone(),
@@ -147,7 +147,7 @@ impl World {
         {
             let request = Request::ReplaceCoordinator { lost, by };
             self.with(leader, |node, context| {
-                if let Node::Coordinator(node) = node {
+                if let SimNode::Coordinator(node) = node {
                     node.ask(context, &request);
                 }
             });

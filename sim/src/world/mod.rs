@@ -29,7 +29,7 @@ use crate::events::Events;
 use crate::history::History;
 use crate::network::{Delays, NetEvent, Network, ProcessId};
 use crate::node::coordinator::CoordinatorConfig;
-use crate::node::{AdminNode, ClientNode, Context, CoordinatorNode, Node, ServerNode};
+use crate::node::{AdminNode, ClientNode, Context, CoordinatorNode, ServerNode, SimNode};
 use crate::promise::FramesLost;
 use crate::rng::Rng;
 use crate::trace::{Lines, Trace};
@@ -94,7 +94,7 @@ pub enum Disk {
 
 /// What runs on a machine.
 #[derive(Clone, Debug)]
-pub enum Role {
+pub enum MachineRole {
     /// A coordinator.
     Coordinator(CoordinatorConfig),
     /// A server; boot and nonce change with each start.
@@ -109,7 +109,7 @@ pub enum Role {
 #[derive(Debug)]
 pub struct Machine {
     /// What runs there.
-    pub role: Role,
+    pub role: MachineRole,
     /// Its address.
     pub address: String,
     /// What its disk has.
@@ -123,9 +123,9 @@ pub struct Machine {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningProcess {
     machine: usize,
-    node: Node,
+    node: SimNode,
     clock: Clock,
     rng: Rng,
     paused: bool,
@@ -216,7 +216,7 @@ pub struct World {
     /// Frames that the file system of each server has room for, if not for all.
     room: Option<u32>,
     coordinators: Vec<String>,
-    processes: BTreeMap<ProcessId, Running>,
+    processes: BTreeMap<ProcessId, RunningProcess>,
     listeners: BTreeMap<String, ProcessId>,
     next_process: u32,
 }
@@ -285,7 +285,7 @@ impl World {
             let takes = self.config.sync[place % self.config.sync.len()];
             let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
             let boot = BootId::default();
-            self.add(Role::Coordinator(config), address, disk, boot)
+            self.add(MachineRole::Coordinator(config), address, disk, boot)
         };
         peers.clone().into_iter().enumerate().map(add).collect()
     }
@@ -314,21 +314,21 @@ impl World {
             reconnect: self.config.reconnect,
             scrub_every: SCRUB_EVERY,
         };
-        self.add(Role::Server(config), address, disk, boot)
+        self.add(MachineRole::Server(config), address, disk, boot)
     }
 
     /// Adds a client's machine and starts it.
     pub fn add_client(&mut self, config: ClientConfig, workload: Workload) -> usize {
         let address = format!("client{}", config.number);
         let node = self.client_node(config, workload);
-        self.add_process(Role::Client, address, node)
+        self.add_process(MachineRole::Client, address, node)
     }
 
-    fn client_node(&mut self, config: ClientConfig, workload: Workload) -> Node {
+    fn client_node(&mut self, config: ClientConfig, workload: Workload) -> SimNode {
         let nonces: Vec<_> = (0..config.sessions).map(|_| self.rng.bytes()).collect();
         let coordinators = self.coordinators();
         let books = ClientBooks::new(config, workload);
-        Node::Client(Box::new(ClientNode::new(&coordinators, &nonces, books)))
+        SimNode::Client(Box::new(ClientNode::new(&coordinators, &nonces, books)))
     }
 
     /// The client on a machine ends, with a farewell or without, and another starts there.
@@ -342,7 +342,7 @@ impl World {
         if let Some(process) = self.machines[machine].process {
             if farewell {
                 self.with(process, |node, context| {
-                    if let Node::Client(node) = node {
+                    if let SimNode::Client(node) = node {
                         node.leave(context);
                     }
                 });
@@ -366,10 +366,10 @@ impl World {
         let coordinators = self.coordinators();
         let books = TableBooks::new(config, self.rng.bytes());
         let node = AdminNode::new(&coordinators, books);
-        self.add_process(Role::Client, address, Node::Admin(Box::new(node)))
+        self.add_process(MachineRole::Client, address, SimNode::Admin(Box::new(node)))
     }
 
-    fn add_process(&mut self, role: Role, address: String, node: Node) -> usize {
+    fn add_process(&mut self, role: MachineRole, address: String, node: SimNode) -> usize {
         let machine = self.add_machine(role, address, Disk::None, BootId::default());
         self.spawn(machine, node);
         machine
@@ -386,13 +386,19 @@ impl World {
         store
     }
 
-    fn add(&mut self, role: Role, address: String, disk: Disk, boot: BootId) -> usize {
+    fn add(&mut self, role: MachineRole, address: String, disk: Disk, boot: BootId) -> usize {
         let machine = self.add_machine(role, address, disk, boot);
         self.start(machine);
         machine
     }
 
-    fn add_machine(&mut self, role: Role, address: String, disk: Disk, boot: BootId) -> usize {
+    fn add_machine(
+        &mut self,
+        role: MachineRole,
+        address: String,
+        disk: Disk,
+        boot: BootId,
+    ) -> usize {
         let machine = self.machines.len();
         let clock = Clock::random(&mut self.rng);
         self.machines.push(Machine {
@@ -416,11 +422,11 @@ impl World {
         let disk = std::mem::replace(&mut place.disk, Disk::None);
         let now = place.clock.shows(self.events.now());
         let node = match (&place.role, disk) {
-            (Role::Coordinator(config), Disk::Journal(disk)) => {
+            (MachineRole::Coordinator(config), Disk::Journal(disk)) => {
                 let node = CoordinatorNode::new(now, config, disk, self.rng.bytes());
-                Node::Coordinator(Box::new(node))
+                SimNode::Coordinator(Box::new(node))
             }
-            (Role::Server(config), disk) => {
+            (MachineRole::Server(config), disk) => {
                 let config = ServerConfig {
                     boot: place.boot,
                     nonce: self.rng.bytes(),
@@ -438,21 +444,21 @@ impl World {
                 if let Some((_, rng)) = self.liar.as_ref().filter(|(of, _)| *of == machine) {
                     node.lie(rng.clone(), None);
                 }
-                Node::Server(Box::new(node))
+                SimNode::Server(Box::new(node))
             }
             _ => return,
         };
         self.spawn(machine, node);
     }
 
-    fn spawn(&mut self, machine: usize, node: Node) {
+    fn spawn(&mut self, machine: usize, node: SimNode) {
         let process = ProcessId(self.next_process);
         self.next_process += 1;
         let place = &mut self.machines[machine];
         place.process = Some(process);
         place.lost = None;
         self.listeners.insert(place.address.clone(), process);
-        let running = Running {
+        let running = RunningProcess {
             machine,
             node,
             clock: place.clock,
@@ -482,7 +488,7 @@ impl World {
     pub fn with<R>(
         &mut self,
         process: ProcessId,
-        act: impl FnOnce(&mut Node, &mut Context<'_>) -> R,
+        act: impl FnOnce(&mut SimNode, &mut Context<'_>) -> R,
     ) -> Option<R> {
         let running = self.processes.get_mut(&process)?;
         let clock_now = running.clock.shows(self.events.now());
@@ -519,7 +525,7 @@ impl World {
     pub(crate) fn with_node<R>(
         &mut self,
         process: ProcessId,
-        look: impl FnOnce(&mut Node) -> R,
+        look: impl FnOnce(&mut SimNode) -> R,
     ) -> Option<R> {
         let running = self.processes.get_mut(&process)?;
         Some(look(&mut running.node))
@@ -596,7 +602,7 @@ impl World {
             }
             Event::Persisted { index, .. } => {
                 self.with(process, |node, context| {
-                    if let Node::Coordinator(node) = node {
+                    if let SimNode::Coordinator(node) = node {
                         node.persisted(context, index);
                     }
                 });
@@ -617,7 +623,7 @@ impl World {
             self.network
                 .process_gone(&mut self.events, process, (50, 2_000));
             self.with(process, |node, _| {
-                if let Node::Server(server) = node
+                if let SimNode::Server(server) = node
                     && let Some(mut backup) = server.backup()
                 {
                     backup.store_mut().kill_after(bytes);
@@ -639,10 +645,10 @@ impl World {
         };
         let machine = Some(running.machine);
         let points = match &mut running.node {
-            Node::Server(node) => node.watch.take_points(),
-            Node::Coordinator(node) => node.take_points(),
-            Node::Stranger(node) => return self.wrongs.append(&mut node.wrongs),
-            Node::Client(_) | Node::Admin(_) => return,
+            SimNode::Server(node) => node.watch.take_points(),
+            SimNode::Coordinator(node) => node.take_points(),
+            SimNode::Stranger(node) => return self.wrongs.append(&mut node.wrongs),
+            SimNode::Client(_) | SimNode::Admin(_) => return,
         };
         let reached = points.into_iter().map(|point| Reached { point, machine });
         self.reached.extend(reached);
@@ -650,7 +656,7 @@ impl World {
 
     /// The process on a machine.
     #[must_use]
-    pub fn node(&self, machine: usize) -> Option<&Node> {
+    pub fn node(&self, machine: usize) -> Option<&SimNode> {
         let process = self.machines.get(machine)?.process?;
         self.processes.get(&process).map(|running| &running.node)
     }
@@ -665,7 +671,7 @@ impl World {
     #[must_use]
     pub fn server(&self, machine: usize) -> Option<&ServerNode> {
         match self.node(machine)? {
-            Node::Server(node) => Some(node),
+            SimNode::Server(node) => Some(node),
             _ => None,
         }
     }
@@ -674,14 +680,15 @@ impl World {
     #[must_use]
     pub fn coordinator(&self, machine: usize) -> Option<&CoordinatorNode> {
         match self.node(machine)? {
-            Node::Coordinator(node) => Some(node),
+            SimNode::Coordinator(node) => Some(node),
             _ => None,
         }
     }
 
     /// The machines of coordinators.
     pub fn coordinator_machines(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.machines.len()).filter(|m| matches!(self.machines[*m].role, Role::Coordinator(_)))
+        (0..self.machines.len())
+            .filter(|m| matches!(self.machines[*m].role, MachineRole::Coordinator(_)))
     }
 
     /// The machine of the coordinator that leads; of the one with the highest ballot, if several
@@ -701,7 +708,7 @@ impl World {
     #[must_use]
     pub fn admin(&self, machine: usize) -> Option<&TableBooks> {
         match self.node(machine)? {
-            Node::Admin(node) => Some(&node.books),
+            SimNode::Admin(node) => Some(&node.books),
             _ => None,
         }
     }
@@ -710,7 +717,7 @@ impl World {
     #[must_use]
     pub fn client(&self, machine: usize) -> Option<&ClientBooks> {
         match self.node(machine)? {
-            Node::Client(node) => Some(&node.books),
+            SimNode::Client(node) => Some(&node.books),
             _ => None,
         }
     }
@@ -724,11 +731,12 @@ impl World {
     /// Whether a backup runs there, or would.
     #[must_use]
     pub fn has_frames(&self, machine: usize) -> bool {
-        matches!(&self.machines[machine].role, Role::Server(config) if config.roles.backup)
+        matches!(&self.machines[machine].role, MachineRole::Server(config) if config.roles.backup)
     }
 
     /// Machines on which servers run, or would.
     pub fn server_machines(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.machines.len()).filter(|m| matches!(self.machines[*m].role, Role::Server(_)))
+        (0..self.machines.len())
+            .filter(|m| matches!(self.machines[*m].role, MachineRole::Server(_)))
     }
 }

@@ -1,21 +1,21 @@
 //! Those who do not belong, and addresses that are another's for a time.
 
-use super::{Death, Role, World};
-use crate::node::Node;
+use super::{Death, MachineRole, World};
+use crate::node::SimNode;
 use crate::strangers::{StrangerConfig, StrangerNode};
 
 impl World {
     /// Adds the machine of one who does not belong, and starts it.
     pub fn add_stranger(&mut self, config: StrangerConfig) -> usize {
         let address = format!("stranger{}", config.number);
-        let node = Node::Stranger(Box::new(StrangerNode::new(config)));
-        self.add_process(Role::Stranger, address, node)
+        let node = SimNode::Stranger(Box::new(StrangerNode::new(config)));
+        self.add_process(MachineRole::Stranger, address, node)
     }
 
     /// Whether a machine is one's who does not belong.
     #[must_use]
     pub fn is_strangers(&self, machine: usize) -> bool {
-        matches!(self.machines[machine].role, Role::Stranger)
+        matches!(self.machines[machine].role, MachineRole::Stranger)
     }
 
     /// Those who do not belong end, and addresses belong to their machines again.
@@ -49,7 +49,7 @@ impl World {
     pub fn strangers(&self) -> impl Iterator<Item = &StrangerNode> {
         let nodes = self.processes.values().map(|running| &running.node);
         nodes.filter_map(|node| match node {
-            Node::Stranger(node) => Some(&**node),
+            SimNode::Stranger(node) => Some(&**node),
             _ => None,
         })
     }

@@ -168,7 +168,7 @@ pub struct Tablet {
 
 /// A table with its tablets, in order of hashes, covering all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Table {
+pub struct MappedTable {
     /// Its id.
     pub table: TableId,
     /// Its name.
@@ -196,7 +196,7 @@ pub struct TabletMap {
     /// The secret of the key hashes; never changes.
     pub hash_seed: HashSeed,
     /// All tables, by id.
-    pub tables: Vec<Table>,
+    pub tables: Vec<MappedTable>,
     /// Their owners.
     pub owners: Vec<TabletOwner>,
 }
@@ -674,7 +674,7 @@ pub enum Answer {
         lease_us: u64,
     },
     /// To `CreateTable`.
-    Table(Table),
+    Table(MappedTable),
     /// To `DropTable`.
     Dropped,
     /// To `Map`: `None` when the asker has the newest.

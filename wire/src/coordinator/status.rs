@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AcceptedLoss, DamagedReplica, Heartbeat, Loss, ServerEntry, Settings, Table};
+use super::{AcceptedLoss, DamagedReplica, Heartbeat, Loss, MappedTable, ServerEntry, Settings};
 use crate::ids::{ClusterId, PeerId, ServerId};
 
 /// A server as `status` shows it.
@@ -129,7 +129,7 @@ pub struct ClusterStatus {
     /// The servers.
     pub servers: Vec<ServerReport>,
     /// The tables with their tablets.
-    pub tables: Vec<Table>,
+    pub tables: Vec<MappedTable>,
     /// Recoveries under way.
     pub recoveries: Vec<RecoveryReport>,
     /// The losses that operators have accepted, the oldest first.

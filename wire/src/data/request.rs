@@ -15,7 +15,7 @@
 //! ```
 
 use super::error::DataError;
-use crate::bytes::{Reader, Writer};
+use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
@@ -192,7 +192,7 @@ pub fn begin_request(out: &mut Vec<u8>, lease: ClientLease, ack: RpcId) -> usize
 
 /// Sets whose calls are in the request begun at `start`.
 pub fn set_lease(out: &mut [u8], start: usize, lease: ClientLease) {
-    let mut writer = Writer::new(&mut out[start..start + LEASE_LEN]);
+    let mut writer = FieldWriter::new(&mut out[start..start + LEASE_LEN]);
     writer.u64(lease.client.0);
     writer.u64(lease.seal.0);
 }
@@ -281,7 +281,7 @@ impl<'a> Item<'a> {
             | flag(self.rules.exists, flags::IF_ABSENT)
             | flag(self.rules.absent, flags::IF_EXISTS);
         let mut header = [0; ITEM_HEADER_LEN];
-        let mut writer = Writer::new(&mut header);
+        let mut writer = FieldWriter::new(&mut header);
         writer.u8(self.op as u8);
         writer.u8(flags);
         writer.u16(self.key.len() as u16);

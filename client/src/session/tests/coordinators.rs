@@ -55,9 +55,9 @@ fn once(request: &Request) -> Once {
 #[test]
 fn one_coordinator_that_refuses_for_good_keeps_nobody_out() {
     let peers = vec!["a".to_owned(), "b".to_owned()];
-    let mut session = Session::<u64>::new(Identity::new(None), peers, [1; 16]);
+    let mut session = ClientSession::<u64>::new(Identity::new(None), peers, [1; 16]);
     let mut now = Micros(1);
-    let mut next = |session: &mut Session<u64>| {
+    let mut next = |session: &mut ClientSession<u64>| {
         let wish = (0..10_000).find_map(|_| {
             now = now + Duration::from_millis(1);
             session.handle_tick(now);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{
-    Answer, Request, Response, Table, Tablet, TabletMap, TabletOwner, TabletState,
+    Answer, MappedTable, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
 };
 use ramkeep_wire::data::{Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
@@ -18,7 +18,7 @@ use ramkeep_wire::{
     MapVersion, Micros, Party, PeerId, RpcId, ServerId, TableId, Version, postcards,
 };
 
-use super::{CallId, Connect, NotStarted, OpId, Session, Target};
+use super::{CallId, ClientSession, Connect, NotStarted, OpId, Target};
 use crate::error::Error;
 use crate::limits::MAX_LINK_UNSENT;
 use crate::types::{Object, Operation, Outcome, Reject};
@@ -54,7 +54,7 @@ struct Seen {
 
 /// A session, its clock, and all that it has put out. A connection's handle is its target.
 struct Bench {
-    session: Session<Target>,
+    session: ClientSession<Target>,
     now: Micros,
     items: Vec<Seen>,
     envelopes: Vec<(ServerId, usize)>,
@@ -77,7 +77,7 @@ impl Bench {
     fn fresh(coordinators: usize) -> Self {
         let addresses = (0..coordinators).map(|i| format!("c:{i}")).collect();
         let mut bench = Self {
-            session: Session::new(Identity::new(None), addresses, [7; 16]),
+            session: ClientSession::new(Identity::new(None), addresses, [7; 16]),
             now: Micros(1_000),
             items: Vec::new(),
             envelopes: Vec::new(),
@@ -365,7 +365,7 @@ fn map(version: u64, low: ServerId, high: ServerId) -> TabletMap {
     TabletMap {
         version: MapVersion(version),
         hash_seed: SEED,
-        tables: vec![Table {
+        tables: vec![MappedTable {
             table: TABLE,
             name: "t".into(),
             tablets: vec![tablet(0, HALF, low), tablet(HALF + 1, u64::MAX, high)],

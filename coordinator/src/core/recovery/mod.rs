@@ -28,13 +28,13 @@ use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::coordinator::{DamagedReplica, Heartbeat, TabletState};
 use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
 
-use super::detector::Watch;
-use super::{Coordinator, Origin, Output};
+use super::detector::Liveness;
+use super::{Coordinator, CoreOutput, Origin};
 use crate::limits::{ASK_SOON, MAX_SEARCHES};
 use crate::state::State;
 use planning::Budget;
-use report::Ended;
-use round::{Act, Questions, Round};
+use report::EndedRecovery;
+use round::{Questions, RecoveryEffect, RecoveryRound};
 use search::Living;
 use walk::{Walk, dead};
 
@@ -48,13 +48,13 @@ pub(super) struct Recoveries {
     /// The last reports of crashed masters.
     reports: BTreeMap<ServerId, Heartbeat>,
     /// The last ones that came to their end.
-    ended: VecDeque<Ended>,
+    ended: VecDeque<EndedRecovery>,
 }
 
 /// What all recoveries look at.
-struct View<'a> {
+struct RecoveryView<'a> {
     state: &'a State,
-    watches: &'a BTreeMap<ServerId, Watch>,
+    watches: &'a BTreeMap<ServerId, Liveness>,
     now: Micros,
     /// The newest list that all living backups are known to have.
     known: Option<ListVersion>,
@@ -106,7 +106,7 @@ impl Recoveries {
     }
 }
 
-impl View<'_> {
+impl RecoveryView<'_> {
     /// Whether this master gets nothing more from any living backup.
     fn is_known_crashed(&self, master: ServerId) -> bool {
         let found = self.state.servers().by_id(master);
@@ -150,8 +150,8 @@ impl View<'_> {
 }
 
 impl Coordinator {
-    fn view(&self) -> View<'_> {
-        View {
+    fn view(&self) -> RecoveryView<'_> {
+        RecoveryView {
             state: &self.state,
             watches: &self.watches,
             now: self.now,
@@ -195,30 +195,30 @@ impl Coordinator {
         living.map(|(id, server)| (id, server.boot)).collect()
     }
 
-    fn carry_out(&mut self, acts: Vec<Act>) {
+    fn carry_out(&mut self, acts: Vec<RecoveryEffect>) {
         for act in acts {
             match act {
-                Act::Ask {
+                RecoveryEffect::Ask {
                     server,
                     token,
                     request,
                 } => {
                     let addresses = self.state.living(server).map(|s| s.addresses.clone());
-                    self.outputs.push_back(Output::Ask {
+                    self.outputs.push_back(CoreOutput::Ask {
                         server,
                         addresses: addresses.unwrap_or_default(),
                         token,
                         request,
                     });
                 }
-                Act::Propose(master, command) => {
+                RecoveryEffect::Propose(master, command) => {
                     self.propose(&command, Origin::Recovery(master));
                 }
             }
         }
     }
 
-    /// A server answered what [`Output::Ask`] asked, with the bytes that a fetch brings; or the
+    /// A server answered what [`CoreOutput::Ask`] asked, with the bytes that a fetch brings; or the
     /// question or its answer was lost.
     pub fn handle_backup_answer(
         &mut self,
@@ -270,7 +270,7 @@ impl Coordinator {
 }
 
 impl Recoveries {
-    fn go_on(&mut self, view: &View<'_>) -> Vec<Act> {
+    fn go_on(&mut self, view: &RecoveryView<'_>) -> Vec<RecoveryEffect> {
         let searches = self.walks.values().filter(|walk| walk.search.is_some());
         let room = MAX_SEARCHES.saturating_sub(searches.count());
         let mut budget = Budget::default();
@@ -281,7 +281,7 @@ impl Recoveries {
             }
         }
         self.questions.forget_the_dead(view);
-        let mut round = Round {
+        let mut round = RecoveryRound {
             view,
             questions: &mut self.questions,
             room,

@@ -16,11 +16,11 @@ use ramkeep_wire::coordinator::{Heartbeat, ServerState, Tablet, TabletState};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ServerId, TableId};
 
-use super::View;
+use super::RecoveryView;
 use super::plan::{self, Candidate};
 use super::replay::Said;
 use super::report::size;
-use super::round::Act;
+use super::round::RecoveryEffect;
 use super::walk::Walk;
 use crate::command::Command;
 use crate::limits::{ASK_SOON, JOIN_WAIT, MAX_MAP_BYTES, REFUSAL_COUNTS, TABLET_BYTES};
@@ -35,7 +35,7 @@ const KEPT: usize = MAX_MAP_BYTES / TABLET_BYTES / 2;
 
 /// What a master was given to replay.
 #[derive(Clone, Copy, Debug)]
-struct Share {
+struct Allotment {
     by: ServerId,
     bytes: u64,
     /// What it had room for when it was given that, as far as was known.
@@ -45,7 +45,7 @@ struct Share {
 /// What a walk's plan takes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Allotted {
-    shares: Vec<Share>,
+    shares: Vec<Allotment>,
     frames: u64,
 }
 
@@ -62,7 +62,7 @@ pub(super) enum Takes {
 /// What the plans of all walks take.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    shares: Vec<Share>,
+    shares: Vec<Allotment>,
     frames: u64,
     /// The first of the others whose log is being replayed.
     first: Option<ServerId>,
@@ -93,7 +93,7 @@ impl Budget {
     }
 }
 
-impl View<'_> {
+impl RecoveryView<'_> {
     /// The masters that can replay, the best first. `less` is what one has less room than it reports.
     pub(super) fn candidates(
         &self,
@@ -133,7 +133,7 @@ impl View<'_> {
 
 impl Walk {
     /// What its plan still takes.
-    pub(super) fn takes(&self, master: ServerId, view: &View<'_>) -> Takes {
+    pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> Takes {
         let record = view.state.recoveries().by_master(master);
         let Some(record) = record.filter(|_| self.proposed == 0) else {
             // It is about to be planned, or given to others.
@@ -162,7 +162,7 @@ impl Walk {
     }
 
     /// Whether a partition is being replayed, as far as is known, or about to be.
-    fn goes_on(&self, part: &Partition, view: &View<'_>) -> bool {
+    fn goes_on(&self, part: &Partition, view: &RecoveryView<'_>) -> bool {
         let said = self.replays.get(&part.attempt).map(|replay| &replay.said);
         let asked = view.now < self.since + JOIN_WAIT;
         view.state.living(part.by).is_ok()
@@ -177,11 +177,11 @@ impl Walk {
 
     /// What a recovery master takes for one of so many partitions; none while that is not known. It
     /// appends its share of the segments that it reads.
-    fn share(&self, part: &Partition, parts: usize, view: &View<'_>) -> Option<Share> {
+    fn share(&self, part: &Partition, parts: usize, view: &RecoveryView<'_>) -> Option<Allotment> {
         if let Some(allotted) = &self.allotted {
             let own = allotted.shares.iter().find(|share| share.by == part.by);
             let any = own.or(allotted.shares.first())?;
-            return Some(Share {
+            return Some(Allotment {
                 by: part.by,
                 ..*any
             });
@@ -192,7 +192,7 @@ impl Walk {
         };
         let settings = &view.state.constants()?.settings;
         let bytes = u64::from(*of) * u64::from(settings.segment_size);
-        Some(Share {
+        Some(Allotment {
             by: part.by,
             bytes: bytes.div_ceil(parts as u64),
             room: view.room(part.by).unwrap_or(0),
@@ -203,10 +203,10 @@ impl Walk {
     pub(super) fn plan(
         &mut self,
         master: ServerId,
-        view: &View<'_>,
+        view: &RecoveryView<'_>,
         report: Option<&Heartbeat>,
         budget: &mut Budget,
-        acts: &mut Vec<Act>,
+        acts: &mut Vec<RecoveryEffect>,
     ) {
         let Some(found) = self.found else { return };
         if !view.is_joined() && view.now < self.since + JOIN_WAIT {
@@ -256,7 +256,7 @@ impl Walk {
         }
         let weights: u128 = masters.iter().map(|share| u128::from(share.weight)).sum();
         let part = |weight: u64| u128::from(bytes) * u128::from(weight) / weights.max(1);
-        let shares = masters.iter().map(|share| Share {
+        let shares = masters.iter().map(|share| Allotment {
             by: share.by,
             bytes: u64::try_from(part(share.weight)).unwrap_or(u64::MAX),
             room: view.room(share.by).unwrap_or(u64::MAX),
@@ -273,7 +273,7 @@ impl Walk {
         self.propose_plan(master, view, &masters, acts);
     }
 
-    fn wait(&mut self, view: &View<'_>, why: String) {
+    fn wait(&mut self, view: &RecoveryView<'_>, why: String) {
         self.stuck = None;
         self.waits = Some(why);
         self.again = view.now + ASK_SOON;
@@ -282,9 +282,9 @@ impl Walk {
     fn propose_plan(
         &mut self,
         master: ServerId,
-        view: &View<'_>,
+        view: &RecoveryView<'_>,
         masters: &[plan::Share],
-        acts: &mut Vec<Act>,
+        acts: &mut Vec<RecoveryEffect>,
     ) {
         let Some(found) = self.found else { return };
         let tables = view.state.tables();
@@ -301,7 +301,7 @@ impl Walk {
         for parts in plan::plan(&down, masters, &sizes, room) {
             self.proposed += 1;
             let end = found.end;
-            acts.push(Act::Propose(
+            acts.push(RecoveryEffect::Propose(
                 master,
                 Command::PlanRecovery { master, end, parts },
             ));

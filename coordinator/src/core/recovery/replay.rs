@@ -9,13 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::order::{LastReport, OrderReply, Recovery};
+use ramkeep_wire::order::{LastReport, OrderReply, RecoveryOrder};
 use ramkeep_wire::{ClientId, EndedRound, Micros, SegmentId, ServerId, TryId, order};
 
 use super::planning::Budget;
-use super::round::Act;
+use super::round::RecoveryEffect;
 use super::walk::Walk;
-use super::{Recoveries, View};
+use super::{Recoveries, RecoveryView};
 use crate::command::Command;
 use crate::core::duties::Duty;
 use crate::core::{Coordinator, Origin};
@@ -53,7 +53,7 @@ pub(super) enum Said {
 
 /// What the leader knows of one try.
 #[derive(Debug, Default)]
-pub(super) struct Replay {
+pub(super) struct TryProgress {
     pub(super) said: Said,
     tries: u32,
     /// The leases that have ended, as far as its recovery master was told by this leader.
@@ -64,7 +64,7 @@ pub(super) struct Replay {
     pub(super) proposed: bool,
 }
 
-impl Replay {
+impl TryProgress {
     pub(super) fn cannot(&self) -> bool {
         matches!(self.said, Said::Cannot(_))
     }
@@ -74,9 +74,9 @@ impl Replay {
 pub(super) fn reassign(
     walk: &mut Walk,
     master: ServerId,
-    view: &View<'_>,
+    view: &RecoveryView<'_>,
     budget: &Budget,
-    acts: &mut Vec<Act>,
+    acts: &mut Vec<RecoveryEffect>,
 ) {
     let Some(record) = view.state.recoveries().by_master(master) else {
         return;
@@ -131,7 +131,7 @@ pub(super) fn reassign(
             attempt: part.attempt,
             by: next.server,
         };
-        acts.push(Act::Propose(master, command));
+        acts.push(RecoveryEffect::Propose(master, command));
     }
 }
 
@@ -152,14 +152,14 @@ impl Recoveries {
         state: &State,
         by: ServerId,
         id: TryId,
-    ) -> Option<order::Command> {
+    ) -> Option<order::OrderCommand> {
         let TryId { master, attempt } = id;
         let record = state.recoveries().by_master(master)?;
         let part = record.partition(attempt).filter(|part| part.by == by)?;
         let walk = self.walks.get(&master);
         let replay = walk.and_then(|walk| walk.replays.get(&attempt));
         let from = replay.map_or(ClientId(0), |replay| replay.told.wants());
-        Some(order::Command::Recover(Recovery {
+        Some(order::OrderCommand::Recover(RecoveryOrder {
             master,
             key: state.servers().by_id(master)?.key,
             end: record.end,
@@ -194,10 +194,10 @@ impl Coordinator {
     pub(in crate::core) fn recover_answered(
         &mut self,
         server: ServerId,
-        recovery: &Recovery,
+        recovery: &RecoveryOrder,
         reply: OrderReply,
     ) {
-        let Recovery {
+        let RecoveryOrder {
             master, attempt, ..
         } = *recovery;
         let record = self.state.recoveries().by_master(master);

@@ -10,7 +10,7 @@ use ramkeep_wire::{Micros, ServerId};
 use super::planning::Budget;
 use super::replay::Said;
 use super::walk::Walk;
-use super::{Recoveries, View};
+use super::{Recoveries, RecoveryView};
 use crate::core::Coordinator;
 use crate::state::RecoveryRecord;
 
@@ -36,18 +36,23 @@ pub(super) struct Moments {
 
 /// A recovery that is over.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct EndedRecovery {
     master: ServerId,
     since: Micros,
     moments: Moments,
 }
 
 /// A recovery is over: no tablet of this master is left.
-pub(super) fn note_ended(ended: &mut VecDeque<Ended>, now: Micros, master: ServerId, walk: &Walk) {
+pub(super) fn note_ended(
+    ended: &mut VecDeque<EndedRecovery>,
+    now: Micros,
+    master: ServerId,
+    walk: &Walk,
+) {
     if ended.len() == MAX_ENDED {
         ended.pop_front();
     }
-    ended.push_back(Ended {
+    ended.push_back(EndedRecovery {
         master,
         since: walk.since,
         moments: Moments {
@@ -201,7 +206,7 @@ fn set_aside(walk: &Walk) -> String {
     }
 }
 
-fn replays(record: &RecoveryRecord, walk: &Walk, view: &View<'_>) -> (String, bool) {
+fn replays(record: &RecoveryRecord, walk: &Walk, view: &RecoveryView<'_>) -> (String, bool) {
     let mut stuck = false;
     let mut texts = Vec::new();
     for part in &record.partitions {

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
 
-use super::View;
+use super::RecoveryView;
 use super::report::size;
 
 /// Room that is not known counts as this much.
@@ -31,9 +31,10 @@ fn placeable(free: &[u64], copies: u64) -> u64 {
 }
 
 /// How bad it would be should this master of these die, and what would be lacking.
-type Death<'v> = fn(&View<'v>, ServerId, MasterStats, &[ServerId]) -> Option<(u64, String)>;
+type DeathImpact<'v> =
+    fn(&RecoveryView<'v>, ServerId, MasterStats, &[ServerId]) -> Option<(u64, String)>;
 
-impl<'v> View<'v> {
+impl<'v> RecoveryView<'v> {
     /// What a master has room for, as it reported last.
     pub(super) fn room(&self, server: ServerId) -> Option<u64> {
         Some(self.master_stats(server)?.room)
@@ -142,7 +143,7 @@ impl<'v> View<'v> {
             .collect();
         let known = |id: &ServerId| Some((*id, self.master_stats(*id)?));
         let deaths: Vec<_> = masters.iter().filter_map(known).collect();
-        let kinds: [(ShortageKind, Death<'v>); 3] = [
+        let kinds: [(ShortageKind, DeathImpact<'v>); 3] = [
             (ShortageKind::Memory, Self::memory_should_it_die),
             (ShortageKind::Backups, Self::backups_should_it_die),
             (ShortageKind::Frames, Self::frames_should_it_die),

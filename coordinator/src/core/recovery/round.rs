@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::BackupRequest;
 
-use super::View;
+use super::RecoveryView;
 use super::planning::Budget;
 use crate::command::Command;
 use crate::limits::MAX_ASKED;
 
 /// What a step of a recovery wants done.
-pub(super) enum Act {
+pub(super) enum RecoveryEffect {
     Ask {
         server: ServerId,
         token: u64,
@@ -35,13 +35,13 @@ pub(super) struct Questions {
 }
 
 /// A round over all recoveries.
-pub(super) struct Round<'a> {
-    pub(super) view: &'a View<'a>,
+pub(super) struct RecoveryRound<'a> {
+    pub(super) view: &'a RecoveryView<'a>,
     pub(super) questions: &'a mut Questions,
     /// Searches that may be begun.
     pub(super) room: usize,
     pub(super) budget: Budget,
-    pub(super) acts: Vec<Act>,
+    pub(super) acts: Vec<RecoveryEffect>,
 }
 
 impl Questions {
@@ -59,14 +59,14 @@ impl Questions {
         master: ServerId,
         server: ServerId,
         request: BackupRequest,
-        acts: &mut Vec<Act>,
+        acts: &mut Vec<RecoveryEffect>,
     ) -> Option<u64> {
         if self.asked.len() >= MAX_ASKED {
             return None;
         }
         self.tokens += 1;
         self.asked.insert(self.tokens, (master, server));
-        acts.push(Act::Ask {
+        acts.push(RecoveryEffect::Ask {
             server,
             token: self.tokens,
             request,
@@ -80,7 +80,7 @@ impl Questions {
     }
 
     /// Nobody listens to what the dead answer.
-    pub(super) fn forget_the_dead(&mut self, view: &View<'_>) {
+    pub(super) fn forget_the_dead(&mut self, view: &RecoveryView<'_>) {
         self.asked
             .retain(|_, (_, server)| view.backups.contains_key(server));
     }

@@ -16,11 +16,11 @@ use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
-use super::end::{Dead, Finder, Found, Gone, Held, Step, Stuck};
+use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck};
 use crate::limits::{ASK_AGAIN, ASK_SOON, MAX_LISTED, NEWCOMER_WAIT, SILENT_WAIT};
 
 /// Asks one backup; gives the question's token.
-pub(super) type Ask<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64> + 'a;
+pub(super) type AskBackup<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64> + 'a;
 
 /// A living backup, as it is for one dead master.
 #[derive(Clone, Copy, Debug)]
@@ -72,8 +72,8 @@ impl Question {
 
 /// The bytes of a replica as they come.
 #[derive(Debug)]
-struct Reading {
-    held: Held,
+struct ReplicaRead {
+    held: HeldReplica,
     /// To be proved, no more.
     only_proves: bool,
     bytes: Vec<u8>,
@@ -86,14 +86,14 @@ pub(super) enum Looked {
     /// Answers are awaited.
     Waits,
     /// The end is known.
-    Found(Found),
+    Found(FoundEnd),
     /// It can't be known from what is there.
     Stuck(Stuck),
 }
 
 /// The search for the end of one log.
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct EndSearch {
     /// When a backup that has just started at the latest shows what it holds.
     begins: Micros,
     /// When it looks again who is left out, if it waits for one of those.
@@ -101,10 +101,10 @@ pub(super) struct Search {
     /// All that were to be waited for have shown what they hold.
     listed: bool,
     listings: BTreeMap<ServerId, Listing>,
-    reading: Option<Reading>,
+    reading: Option<ReplicaRead>,
 }
 
-impl Search {
+impl EndSearch {
     /// A backup that has just started shows nothing for as long as a lease.
     pub(super) fn new(now: Micros, lease: Duration) -> Self {
         Self {
@@ -120,11 +120,11 @@ impl Search {
     pub(super) fn look(
         &mut self,
         now: Micros,
-        dead: &Dead,
+        dead: &CrashedLog,
         backups: &BTreeMap<ServerId, Living>,
         finder: &Finder,
         gone: &mut Gone,
-        ask: &mut Ask<'_>,
+        ask: &mut AskBackup<'_>,
     ) -> Looked {
         self.follow(now, backups, gone);
         self.ask_for_listings(now, dead.master, ask);
@@ -137,10 +137,10 @@ impl Search {
         }
         if self.reading.is_none() {
             match finder.step(dead, &self.shown(), gone) {
-                Step::Found(found) => return Looked::Found(found),
-                Step::Stuck(stuck) => return Looked::Stuck(self.without_new(stuck)),
-                Step::Read(held) => self.reading = Some(Reading::of(now, held, false)),
-                Step::Prove(held) => self.reading = Some(Reading::of(now, held, true)),
+                FinderStep::Found(found) => return Looked::Found(found),
+                FinderStep::Stuck(stuck) => return Looked::Stuck(self.without_new(stuck)),
+                FinderStep::Read(held) => self.reading = Some(ReplicaRead::of(now, held, false)),
+                FinderStep::Prove(held) => self.reading = Some(ReplicaRead::of(now, held, true)),
             }
         }
         if let Some(reading) = &mut self.reading {
@@ -174,7 +174,7 @@ impl Search {
         }
     }
 
-    fn ask_for_listings(&mut self, now: Micros, master: ServerId, ask: &mut Ask<'_>) {
+    fn ask_for_listings(&mut self, now: Micros, master: ServerId, ask: &mut AskBackup<'_>) {
         for (server, listing) in self.listings.iter_mut().filter(|(_, one)| one.is_open()) {
             let after = listing.replicas.last().map(|replica| replica.segment);
             let request = BackupRequest::Inventory { master, after };
@@ -218,10 +218,10 @@ impl Search {
         }
     }
 
-    fn shown(&self) -> Vec<Held> {
+    fn shown(&self) -> Vec<HeldReplica> {
         let all = self.listings.iter();
         all.flat_map(|(by, listing)| {
-            let held = |replica: &ReplicaInfo| Held {
+            let held = |replica: &ReplicaInfo| HeldReplica {
                 by: *by,
                 boot: listing.living.boot,
                 replica: *replica,
@@ -235,7 +235,7 @@ impl Search {
     pub(super) fn answered(
         &mut self,
         now: Micros,
-        dead: &Dead,
+        dead: &CrashedLog,
         finder: &mut Finder,
         server: ServerId,
         token: u64,
@@ -245,8 +245,8 @@ impl Search {
             && reading.question.asked == Some(token)
         {
             match reading.answered(now, answer) {
-                Read::On => {}
-                Read::Whole => {
+                ReadProgress::On => {}
+                ReadProgress::Whole => {
                     let (held, bytes) = (&reading.held, &reading.bytes);
                     if reading.only_proves {
                         finder.prove(dead, held, bytes);
@@ -255,7 +255,7 @@ impl Search {
                     }
                     self.reading = None;
                 }
-                Read::Changed => {
+                ReadProgress::Changed => {
                     self.reading = None;
                     self.list_again(now, server);
                 }
@@ -360,14 +360,14 @@ impl Listing {
 /// A wait of nothing would be a loop.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 
-enum Read {
+enum ReadProgress {
     On,
     Whole,
     Changed,
 }
 
-impl Reading {
-    fn of(now: Micros, held: Held, only_proves: bool) -> Self {
+impl ReplicaRead {
+    fn of(now: Micros, held: HeldReplica, only_proves: bool) -> Self {
         Self {
             held,
             only_proves,
@@ -376,7 +376,7 @@ impl Reading {
         }
     }
 
-    fn ask(&mut self, now: Micros, ask: &mut Ask<'_>) {
+    fn ask(&mut self, now: Micros, ask: &mut AskBackup<'_>) {
         let replica = &self.held.replica;
         let left = (replica.length as usize).saturating_sub(self.bytes.len());
         let request = BackupRequest::Fetch {
@@ -389,18 +389,18 @@ impl Reading {
         self.question.ask(now, || ask(by, request));
     }
 
-    fn answered(&mut self, now: Micros, answer: Option<(BackupResponse, Vec<u8>)>) -> Read {
+    fn answered(&mut self, now: Micros, answer: Option<(BackupResponse, Vec<u8>)>) -> ReadProgress {
         let wanted = self.held.replica.length as usize;
         let left = wanted.saturating_sub(self.bytes.len());
         match answer {
             None => {
                 self.question.again(now, ASK_SOON);
-                Read::On
+                ReadProgress::On
             }
             Some((BackupResponse::NotYet { wait_us }, _)) => {
                 let wait = Duration::from_micros(wait_us);
                 self.question.again(now, wait.clamp(MIN_WAIT, ASK_AGAIN));
-                Read::On
+                ReadProgress::On
             }
             Some((BackupResponse::Bytes { replica, .. }, bytes))
                 if replica == self.held.replica
@@ -411,12 +411,12 @@ impl Reading {
                 self.bytes.extend_from_slice(&bytes);
                 self.question = Question::due(now);
                 if bytes.len() == left {
-                    Read::Whole
+                    ReadProgress::Whole
                 } else {
-                    Read::On
+                    ReadProgress::On
                 }
             }
-            Some(_) => Read::Changed,
+            Some(_) => ReadProgress::Changed,
         }
     }
 }
@@ -433,8 +433,8 @@ mod tests {
     const NOW: Micros = Micros(1_000_000);
     const LEASE: Duration = Duration::from_millis(200);
 
-    fn dead() -> Dead {
-        Dead {
+    fn dead() -> CrashedLog {
+        CrashedLog {
             cluster: ClusterId([1; 16]),
             master: M,
             key: CertificateKey([1; 32]),
@@ -469,7 +469,7 @@ mod tests {
     }
 
     struct Bench {
-        search: Search,
+        search: EndSearch,
         finder: Finder,
         gone: Gone,
         backups: BTreeMap<ServerId, Living>,
@@ -481,7 +481,7 @@ mod tests {
     impl Bench {
         fn new() -> Self {
             Self {
-                search: Search::new(NOW, LEASE),
+                search: EndSearch::new(NOW, LEASE),
                 finder: Finder::default(),
                 gone: Gone::default(),
                 backups: BTreeMap::from([(B, there())]),
@@ -623,7 +623,7 @@ mod tests {
         assert!(stuck.why.contains("server-3 has not shown"), "{stuck:?}");
         assert_eq!(stuck.missing, None, "it may have what is missing");
         // Another search does not begin with that.
-        bench.search = Search::new(bench.now, LEASE);
+        bench.search = EndSearch::new(bench.now, LEASE);
         bench.backups.insert(
             newcomer,
             Living {
@@ -675,12 +675,12 @@ mod tests {
         let mut bench = Bench::new();
         bench.waits();
         bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
-        let held = Held {
+        let held = HeldReplica {
             by: B,
             boot: BootId([0; 16]),
             replica: closed(1),
         };
-        bench.search.reading = Some(Reading::of(NOW, held, false));
+        bench.search.reading = Some(ReplicaRead::of(NOW, held, false));
         bench.waits();
         let another = Living {
             refuses: false,

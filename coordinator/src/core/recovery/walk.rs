@@ -11,13 +11,13 @@ use ramkeep_wire::coordinator::{Heartbeat, Loss};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{ListVersion, Micros, ServerId};
 
-use super::View;
-use super::end::{Dead, Finder, Found, Gone, Stuck};
+use super::RecoveryView;
+use super::end::{CrashedLog, Finder, FoundEnd, Gone, Stuck};
 use super::planning::Allotted;
-use super::replay::{self, Replay};
+use super::replay::{self, TryProgress};
 use super::report::Moments;
-use super::round::{Act, Round};
-use super::search::{self, Looked, Search};
+use super::round::{RecoveryEffect, RecoveryRound};
+use super::search::{self, EndSearch, Looked};
 use crate::command::Command;
 use crate::limits::{ASK_AGAIN, ASK_AT_LEAST, ASK_SOON, LOOK_AGAIN};
 use crate::state::State;
@@ -36,8 +36,8 @@ pub(super) struct Walk {
     pub(super) lost: usize,
     pub(super) finder: Finder,
     pub(super) gone: Gone,
-    pub(super) search: Option<Search>,
-    pub(super) found: Option<Found>,
+    pub(super) search: Option<EndSearch>,
+    pub(super) found: Option<FoundEnd>,
     /// Commands proposed and not decided.
     pub(super) proposed: usize,
     /// Why it can't go on.
@@ -70,7 +70,7 @@ pub(super) struct Walk {
     /// All of the log was there since a recovery master said that it can't.
     pub(super) checked: bool,
     /// The partitions, by the number of their try.
-    pub(super) replays: BTreeMap<u32, Replay>,
+    pub(super) replays: BTreeMap<u32, TryProgress>,
     /// How often all had their turn and couldn't, since servers came or went.
     pub(super) turns: u32,
     members: ListVersion,
@@ -164,7 +164,7 @@ impl Walk {
 
     /// A recovery master said that it can't replay its partition.
     pub(super) fn cannot(&self) -> bool {
-        self.replays.values().any(Replay::cannot)
+        self.replays.values().any(TryProgress::cannot)
     }
 
     pub(super) fn due(&self) -> Option<Micros> {
@@ -204,7 +204,7 @@ impl Walk {
         &mut self,
         master: ServerId,
         report: Option<&Heartbeat>,
-        round: &mut Round<'_>,
+        round: &mut RecoveryRound<'_>,
     ) {
         if self.proposed > 0 {
             return;
@@ -221,7 +221,7 @@ impl Walk {
         }
         if let Some(record) = record {
             let end = record.end;
-            self.found = Some(Found { end, bytes: 0 });
+            self.found = Some(FoundEnd { end, bytes: 0 });
         }
         if searches {
             if !self.may_search(master, view, &mut round.room) {
@@ -231,7 +231,7 @@ impl Walk {
             let mut ask = |server, request| questions.ask(master, server, request, acts);
             if let Some(command) = self.look(master, view, &mut ask) {
                 self.proposed += 1;
-                round.acts.push(Act::Propose(master, command));
+                round.acts.push(RecoveryEffect::Propose(master, command));
                 return;
             }
             replay::reassign(self, master, view, &round.budget, &mut round.acts);
@@ -242,7 +242,7 @@ impl Walk {
     }
 
     /// Begins a search if none is under way, and if it is time and there is room for one.
-    fn may_search(&mut self, master: ServerId, view: &View<'_>, room: &mut usize) -> bool {
+    fn may_search(&mut self, master: ServerId, view: &RecoveryView<'_>, room: &mut usize) -> bool {
         self.unknown = !view.is_known_crashed(master);
         if self.unknown {
             return false;
@@ -255,7 +255,7 @@ impl Walk {
             return false;
         }
         *room -= 1;
-        self.search = Some(Search::new(view.now, view.lease()));
+        self.search = Some(EndSearch::new(view.now, view.lease()));
         self.finder.suspects.read_again();
         if self.moments.planned.is_some() {
             // It can't be replayed: what was read before may have been damaged since.
@@ -268,8 +268,8 @@ impl Walk {
     fn look(
         &mut self,
         master: ServerId,
-        view: &View<'_>,
-        ask: &mut search::Ask<'_>,
+        view: &RecoveryView<'_>,
+        ask: &mut search::AskBackup<'_>,
     ) -> Option<Command> {
         let (dead, search) = (dead(view.state, master)?, self.search.as_mut()?);
         self.gone.backups = view.crashed_backups(master);
@@ -316,10 +316,10 @@ impl Walk {
 }
 
 /// What is known of a dead master, if there is such a one.
-pub(super) fn dead(state: &State, master: ServerId) -> Option<Dead> {
+pub(super) fn dead(state: &State, master: ServerId) -> Option<CrashedLog> {
     let found = state.servers().by_id(master)?;
     let epochs = found.epochs.iter();
-    Some(Dead {
+    Some(CrashedLog {
         cluster: state.constants()?.cluster,
         master,
         key: found.key,

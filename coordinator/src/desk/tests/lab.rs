@@ -10,7 +10,7 @@ use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
 use ramkeep_wire::coordinator::{Answer, Enlist, GroupFacts, Heartbeat, Request, Response};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{ClusterId, LogPosition, Micros, Party, PeerId, Role, ServerId, postcards};
 
 use super::super::{Desk, DeskOutput, SessionId};
@@ -335,7 +335,7 @@ impl Lab {
         let order = parsed(order);
         let given: Order = postcards::decode(order.payload).unwrap();
         let reply = match given.command {
-            Command::TakeTablets(grants) => {
+            OrderCommand::TakeTablets(grants) => {
                 OrderReply::Taken(grants.iter().map(|_| Some(LogPosition(9))).collect())
             }
             _ => OrderReply::Done,

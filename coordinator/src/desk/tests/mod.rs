@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{Answer, Heartbeat, Refused, Request, Response};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_PAYLOAD, MAX_UNSENT};
-use ramkeep_wire::order::{Command, Order};
+use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{
     ClusterId, ListVersion, MapVersion, Micros, Party, PeerId, Role, ServerId, postcards,
 };
@@ -410,7 +410,7 @@ fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
                 postcards::decode::<Order>(envelope.payload)
                     .unwrap()
                     .command,
-                Command::TakeTablets(_)
+                OrderCommand::TakeTablets(_)
             )
     };
     sent.rev().find(takes).cloned()
@@ -532,7 +532,7 @@ fn crowd(lab: &mut Lab, server: ServerId) {
         .clone();
     let probe = Order {
         ballot: desk.core().ballot(),
-        command: Command::Probe,
+        command: OrderCommand::Probe,
     };
     for _ in 0..100 {
         desk.order(now, server, &addresses, probe.clone());

@@ -7,7 +7,7 @@ use ramkeep_wire::{Micros, Party, PeerId};
 
 use super::super::{Desk, DeskEnd, DeskOutput};
 use super::lab::{Lab, core, core_from};
-use crate::core::Output;
+use crate::core::CoreOutput;
 
 const NOW: Micros = Micros(2_000_000);
 
@@ -16,7 +16,7 @@ fn stored() -> Stored {
     let (mut stored, mut was) = (Stored::default(), core(1, 1));
     while !was.leads() {
         match was.poll_output() {
-            Some(Output::Persist { seq, records }) => {
+            Some(CoreOutput::Persist { seq, records }) => {
                 stored.records.extend(records);
                 was.handle_persisted(NOW, seq);
             }

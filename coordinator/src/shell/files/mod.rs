@@ -29,7 +29,7 @@ use ramkeep_wire::PeerId;
 use ramkeep_wire::directory::{FRAMES, JOURNAL};
 use rustix::io::Errno;
 
-use crate::journal::{self, JournalError, Owner};
+use crate::journal::{self, JournalError, JournalOwner};
 use disk::{Directory, InPlace};
 
 const JOURNAL_NEW: &str = "journal.new";
@@ -114,7 +114,7 @@ pub enum FilesError {
 
 /// What a directory held.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct DirectoryContents {
     /// The payload of the last snapshot.
     pub snapshot: Option<Vec<u8>>,
     /// The payloads of the records since, in order.
@@ -141,7 +141,7 @@ pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
 ///
 /// # Errors
 /// When it can't be read, or is damaged.
-pub fn owner(directory: &Path) -> Result<Option<Owner>, FilesError> {
+pub fn owner(directory: &Path) -> Result<Option<JournalOwner>, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
         return Ok(None);
@@ -153,7 +153,7 @@ pub fn owner(directory: &Path) -> Result<Option<Owner>, FilesError> {
 #[derive(Debug)]
 pub struct Files {
     directory: Directory,
-    owner: Owner,
+    owner: JournalOwner,
     journal: InPlace,
     /// Index of the last record, or of the snapshot.
     last: u64,
@@ -173,7 +173,7 @@ impl Files {
         directory: &Path,
         peer: PeerId,
         fresh: [u8; 16],
-    ) -> Result<(Self, Recovered), FilesError> {
+    ) -> Result<(Self, DirectoryContents), FilesError> {
         let path = directory.join(JOURNAL);
         // A directory that has both already goes on.
         if !path.exists() && directory.join(FRAMES).exists() {
@@ -189,11 +189,11 @@ impl Files {
                 }
             }
             let incarnation = fresh;
-            let owner = Owner { peer, incarnation };
+            let owner = JournalOwner { peer, incarnation };
             directory.write_new(JOURNAL_NEW, &journal::header(owner, 0))?;
             directory.rename(JOURNAL_NEW, JOURNAL)?;
             let files = Self::with_journal(directory, owner, (0, journal::HEADER_LEN), lock)?;
-            return Ok((files, Recovered::default()));
+            return Ok((files, DirectoryContents::default()));
         };
         let read = bad(&path, journal::read(&bytes))?;
         check_owner(&path, peer, read.owner)?;
@@ -207,7 +207,7 @@ impl Files {
         }
         let last = read.after + read.records.len() as u64;
         let files = Self::with_journal(directory, read.owner, (last, read.whole), lock)?;
-        let recovered = Recovered {
+        let recovered = DirectoryContents {
             snapshot,
             records: read.records.into_iter().map(|(_, record)| record).collect(),
         };
@@ -223,7 +223,7 @@ impl Files {
     /// Goes on after the `last` record, which ends at byte `end`.
     fn with_journal(
         directory: Directory,
-        owner: Owner,
+        owner: JournalOwner,
         (last, end): (u64, usize),
         lock: File,
     ) -> Result<Self, FilesError> {
@@ -340,7 +340,7 @@ fn not_yet<T>(outcome: Result<T, FilesError>) -> Result<T, FilesError> {
 }
 
 /// The snapshot that a journal goes on from. If its own rename did not come to pass, it does now.
-fn snapshot(directory: &Directory, owner: Owner, index: u64) -> Result<Vec<u8>, FilesError> {
+fn snapshot(directory: &Directory, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
     let path = directory.path.join(SNAPSHOT);
     let fresh = directory.path.join(SNAPSHOT_NEW);
     if let Some(bytes) = disk::read(&fresh)?
@@ -365,7 +365,7 @@ fn snapshot(directory: &Directory, owner: Owner, index: u64) -> Result<Vec<u8>, 
     Ok(payload.to_vec())
 }
 
-fn check_owner(path: &Path, peer: PeerId, found: Owner) -> Result<(), FilesError> {
+fn check_owner(path: &Path, peer: PeerId, found: JournalOwner) -> Result<(), FilesError> {
     if found.peer == peer {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use crate::journal::{HEADER_LEN, RECORD_HEADER_LEN};
 
 const PEER: PeerId = PeerId(1);
 
-fn open(directory: &Path) -> Result<(Files, Recovered), FilesError> {
+fn open(directory: &Path) -> Result<(Files, DirectoryContents), FilesError> {
     Files::open(directory, PEER, [5; 16])
 }
 
@@ -233,7 +233,7 @@ fn copy(from: &Path) -> tempfile::TempDir {
 
 type Held = (Option<String>, Vec<Vec<u8>>);
 
-fn held(recovered: Recovered) -> Held {
+fn held(recovered: DirectoryContents) -> Held {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (recovered.snapshot.map(text), recovered.records)
 }
@@ -302,7 +302,7 @@ fn a_directory_that_was_begun_and_not_finished_is_begun_anew() {
     let work = |path: &Path| Files::open(path, PEER, [1; 16]).map(drop);
     kill_everywhere(empty.path(), work, |bytes, left, through| {
         let (files, recovered) = Files::open(left, PEER, [2; 16]).unwrap();
-        assert_eq!(recovered, Recovered::default());
+        assert_eq!(recovered, DirectoryContents::default());
         let kept = files.incarnation() == [1; 16];
         assert!(kept || !through, "killed after {bytes} bytes");
     });
@@ -318,7 +318,7 @@ fn a_wiped_directory_is_another_one() {
     let (files, recovered) = Files::open(directory.path(), PEER, [6; 16]).unwrap();
     assert_eq!(
         (files.incarnation(), recovered),
-        ([6; 16], Recovered::default())
+        ([6; 16], DirectoryContents::default())
     );
 }
 

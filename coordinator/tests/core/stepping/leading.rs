@@ -44,7 +44,7 @@ fn a_coordinator_whose_ballot_was_overtaken_says_nothing_more() {
     let server = world.up(1);
     let waits = world.create("t");
     let ours = world.core(ALONE).ballot();
-    world.tell(server, &Command::Probe, OrderReply::StaleBallot(ours));
+    world.tell(server, &OrderCommand::Probe, OrderReply::StaleBallot(ours));
     assert!(
         world.core(ALONE).leads(),
         "an old order met this very leader"
@@ -53,7 +53,11 @@ fn a_coordinator_whose_ballot_was_overtaken_says_nothing_more() {
         round: ours.round + 5,
         peer: PeerId(2),
     };
-    world.tell(server, &Command::Probe, OrderReply::StaleBallot(higher));
+    world.tell(
+        server,
+        &OrderCommand::Probe,
+        OrderReply::StaleBallot(higher),
+    );
     let told = world.given(waits);
     assert!(
         matches!(told, Some(Answer::Refused(Refused::NotLeader { .. }))),
@@ -77,7 +81,11 @@ fn no_server_deposes_a_leader_by_itself() {
         peer: PeerId(2),
     };
     for (server, leads) in [(servers[0], true), (servers[0], true), (servers[1], false)] {
-        world.tell(server, &Command::Probe, OrderReply::StaleBallot(higher));
+        world.tell(
+            server,
+            &OrderCommand::Probe,
+            OrderReply::StaleBallot(higher),
+        );
         assert_eq!(world.core(ALONE).leads(), leads, "{server}");
     }
 }

@@ -11,7 +11,7 @@ use ramkeep_wire::coordinator::{
     Answer, Enlist, Heartbeat, Refused, Request, ServerState, Symptom, TabletState,
 };
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_REPLICAS, MAX_TABLE_NAME};
-use ramkeep_wire::order::{Command, OrderReply};
+use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{
     Ballot, ListVersion, LogPosition, MapVersion, Micros, Party, PeerId, ReplicationEpoch,
     SegmentId, ServerId, TableId,
@@ -20,7 +20,7 @@ use ramkeep_wire::{
 use crate::world::*;
 
 impl World {
-    fn orders(&mut self, kind: fn(&Command) -> bool) -> Vec<(ServerId, Command)> {
+    fn orders(&mut self, kind: fn(&OrderCommand) -> bool) -> Vec<(ServerId, OrderCommand)> {
         let orders = self.orders_of(ALONE, kind).into_iter();
         orders
             .map(|(server, order)| (server, order.command))
@@ -31,11 +31,11 @@ impl World {
         self.machine(ALONE)
     }
 
-    fn tell(&mut self, server: ServerId, command: &Command, reply: OrderReply) {
+    fn tell(&mut self, server: ServerId, command: &OrderCommand, reply: OrderReply) {
         self.reply(ALONE, server, command, reply);
     }
 
-    fn obey_alone(&mut self, (server, command): &(ServerId, Command)) {
+    fn obey_alone(&mut self, (server, command): &(ServerId, OrderCommand)) {
         self.tell(*server, command, done(command));
     }
 
@@ -55,12 +55,12 @@ fn heartbeat(server: ServerId, list: ListVersion) -> Heartbeat {
     }
 }
 
-fn is_probe(command: &Command) -> bool {
-    *command == Command::Probe
+fn is_probe(command: &OrderCommand) -> bool {
+    *command == OrderCommand::Probe
 }
 
-fn is_update(command: &Command) -> bool {
-    matches!(command, Command::UpdateServers(_))
+fn is_update(command: &OrderCommand) -> bool {
+    matches!(command, OrderCommand::UpdateServers(_))
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn a_take_that_comes_after_the_drop_is_undone() {
     world.drop_table("t");
     world.tell(
         server,
-        &Command::DropTables(vec![TableId(1)]),
+        &OrderCommand::DropTables(vec![TableId(1)]),
         OrderReply::Done,
     );
     assert!(world.state().table(TableId(1)).is_none());
@@ -317,7 +317,7 @@ fn a_take_that_comes_after_the_drop_is_undone() {
     world.tell(server, &take, done(&take));
     assert_eq!(
         world.orders(is_drop),
-        [(server, Command::DropTables(vec![TableId(1)]))]
+        [(server, OrderCommand::DropTables(vec![TableId(1)]))]
     );
 }
 

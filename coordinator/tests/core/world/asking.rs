@@ -2,9 +2,9 @@
 
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{
-    Answer, ClusterStatus, Enlist, Once, RecoveryReport, Refused, Request, ServerState, Table,
+    Answer, ClusterStatus, Enlist, MappedTable, Once, RecoveryReport, Refused, Request, ServerState,
 };
-use ramkeep_wire::order::{Command, Order, OrderReply};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{ClientLease, LogPosition, Party, ServerId};
 
 use super::*;
@@ -107,13 +107,23 @@ impl World {
     }
 
     /// The orders that `peer` gave since the last call; those of other kinds are forgotten.
-    pub fn orders_of(&mut self, peer: u32, kind: fn(&Command) -> bool) -> Vec<(ServerId, Order)> {
+    pub fn orders_of(
+        &mut self,
+        peer: u32,
+        kind: fn(&OrderCommand) -> bool,
+    ) -> Vec<(ServerId, Order)> {
         let mut orders = std::mem::take(&mut self.machine(peer).orders);
         orders.retain(|(_, order)| kind(&order.command));
         orders
     }
 
-    pub fn reply(&mut self, peer: u32, server: ServerId, command: &Command, reply: OrderReply) {
+    pub fn reply(
+        &mut self,
+        peer: u32,
+        server: ServerId,
+        command: &OrderCommand,
+        reply: OrderReply,
+    ) {
         self.input(peer, |core, now| {
             core.handle_order_reply(now, server, command, reply);
         });
@@ -125,7 +135,7 @@ impl World {
     }
 
     /// Servers do what `peer` ordered of some kind; who was ordered what.
-    pub fn obey(&mut self, peer: u32, kind: fn(&Command) -> bool) -> Vec<(ServerId, Order)> {
+    pub fn obey(&mut self, peer: u32, kind: fn(&OrderCommand) -> bool) -> Vec<(ServerId, Order)> {
         let orders = self.orders_of(peer, kind);
         for order in &orders {
             self.obey_one(peer, order);
@@ -135,12 +145,12 @@ impl World {
 }
 
 /// What a server replies that does as it is told.
-pub fn done(command: &Command) -> OrderReply {
+pub fn done(command: &OrderCommand) -> OrderReply {
     match command {
-        Command::TakeTablets(grants) => {
+        OrderCommand::TakeTablets(grants) => {
             OrderReply::Taken(grants.iter().map(|_| Some(LogPosition(42))).collect())
         }
-        Command::TakeRecovered(recovered) => {
+        OrderCommand::TakeRecovered(recovered) => {
             OrderReply::Taken(recovered.iter().map(|one| Some(one.takeover)).collect())
         }
         _ => OrderReply::Done,
@@ -175,7 +185,7 @@ pub fn drop_table(name: &str, once: Option<Once>) -> Request {
     }
 }
 
-pub fn table_of(answer: Option<Answer>) -> Table {
+pub fn table_of(answer: Option<Answer>) -> MappedTable {
     match answer {
         Some(Answer::Table(table)) => table,
         other => panic!("{other:?}"),
@@ -186,10 +196,10 @@ pub fn is_not_leader(answer: Option<&Answer>) -> bool {
     matches!(answer, Some(Answer::Refused(Refused::NotLeader { .. })))
 }
 
-pub fn is_take(command: &Command) -> bool {
-    matches!(command, Command::TakeTablets(_))
+pub fn is_take(command: &OrderCommand) -> bool {
+    matches!(command, OrderCommand::TakeTablets(_))
 }
 
-pub fn is_drop(command: &Command) -> bool {
-    matches!(command, Command::DropTables(_))
+pub fn is_drop(command: &OrderCommand) -> bool {
+    matches!(command, OrderCommand::DropTables(_))
 }

@@ -1,6 +1,6 @@
 //! What coordinators say is carried out, and time passes.
 
-use ramkeep_coordinator::{Coordinator, Output};
+use ramkeep_coordinator::{Coordinator, CoreOutput};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
 
@@ -27,17 +27,17 @@ impl World {
         self.check_ends(peer);
     }
 
-    fn take(&mut self, peer: u32, output: Output) {
+    fn take(&mut self, peer: u32, output: CoreOutput) {
         let (now, alone) = (self.now, self.is_alone());
         let cut = self.cut.contains(&peer);
         let machine = self.machines.get_mut(&peer).unwrap();
         let core = machine.core.as_ref().expect("it runs");
         match output {
-            Output::Persist { seq, records } => {
+            CoreOutput::Persist { seq, records } => {
                 machine.persists += 1;
                 machine.held.push_back((seq, Write::Records(records)));
             }
-            Output::SaveSnapshot {
+            CoreOutput::SaveSnapshot {
                 seq,
                 snapshot,
                 records,
@@ -45,14 +45,14 @@ impl World {
                 let write = Write::Snapshot(snapshot, records);
                 machine.held.push_back((seq, write));
             }
-            Output::Send { addresses, message } => {
+            CoreOutput::Send { addresses, message } => {
                 assert!(!alone, "{message:?} of one that is alone");
                 assert_eq!(addresses.first(), Some(&address(message.to.0)));
                 if !cut {
                     self.wire.push_back((Micros(now.0 + TRIP), message));
                 }
             }
-            Output::Reply {
+            CoreOutput::Reply {
                 token,
                 response,
                 until,
@@ -62,19 +62,19 @@ impl World {
                 assert!(self.answered.insert(token), "answered twice");
                 machine.answers.insert(token, (response, until));
             }
-            Output::ReplyMap { token, until } => {
+            CoreOutput::ReplyMap { token, until } => {
                 assert!(!alone || until.is_none_or(|until| until > now), "alone");
                 assert!(self.answered.insert(token), "answered twice");
                 machine.answers.insert(token, (core.map_response(), until));
             }
-            Output::Order { server, order, .. } => {
+            CoreOutput::Order { server, order, .. } => {
                 assert_eq!(order.ballot, core.ballot());
                 match &mut self.mail {
                     Some(mail) => mail.push_back(Mail::Order(server, order)),
                     None => machine.orders.push((server, order)),
                 }
             }
-            Output::Ask {
+            CoreOutput::Ask {
                 server,
                 token,
                 request,
@@ -85,11 +85,11 @@ impl World {
                     mail.push_back(Mail::Question(server, token, request));
                 }
             }
-            Output::Removed => {
+            CoreOutput::Removed => {
                 assert!(!alone, "nobody takes its place");
                 machine.removed = true;
             }
-            Output::Stop(why) => panic!("{why}"),
+            CoreOutput::Stop(why) => panic!("{why}"),
         }
     }
 

@@ -7,7 +7,7 @@ use ramkeep_wire::coordinator::{
     Answer, BackupStats, Enlist, Heartbeat, MasterStats, Request, ServerList, ServerState, Tablet,
     TabletState,
 };
-use ramkeep_wire::order::{Command, LogEnd, LostTablet, Order, OrderReply, Recovery};
+use ramkeep_wire::order::{LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder};
 use ramkeep_wire::{BootId, ListVersion, LogPosition, Micros, SegmentId, ServerId, TableId};
 
 use super::*;
@@ -47,7 +47,7 @@ pub struct Fake {
     /// What became of tries that it could not replay.
     failed: BTreeMap<(ServerId, u32), OrderReply>,
     /// All that it was ordered to replay.
-    pub recoveries: Vec<Recovery>,
+    pub recoveries: Vec<RecoveryOrder>,
     pub free: u64,
     /// Bytes of its log that count.
     pub live: u64,
@@ -96,7 +96,7 @@ impl Fake {
 }
 
 /// What the tablets take if a quarter of all hashes takes so much.
-fn needs(recovery: &Recovery, quarter: u64) -> u64 {
+fn needs(recovery: &RecoveryOrder, quarter: u64) -> u64 {
     let width = |lost: &LostTablet| u128::from(lost.range.last.0 - lost.range.first.0) + 1;
     let width: u128 = recovery.tablets.iter().map(width).sum();
     ((u128::from(quarter) * width) >> 62) as u64
@@ -141,8 +141,8 @@ impl World {
             return;
         };
         let reply = match &order.command {
-            Command::Recover(recovery) => self.recover(server, recovery),
-            Command::UpdateServers(list) => {
+            OrderCommand::Recover(recovery) => self.recover(server, recovery),
+            OrderCommand::UpdateServers(list) => {
                 fake.learn(list, now);
                 OrderReply::Done
             }
@@ -151,7 +151,7 @@ impl World {
         self.reply(ALONE, server, &order.command, reply);
     }
 
-    fn recover(&mut self, server: ServerId, recovery: &Recovery) -> OrderReply {
+    fn recover(&mut self, server: ServerId, recovery: &RecoveryOrder) -> OrderReply {
         let holders = self.servers.iter().filter(|(id, fake)| {
             let mut replicas = fake.replicas.iter();
             !self.killed.contains(id) && replicas.any(|(info, _)| info.master == recovery.master)
@@ -341,7 +341,7 @@ impl World {
         let (server, list) = self.join(nonce, replaces);
         let order = Order {
             ballot: self.core(ALONE).ballot(),
-            command: Command::UpdateServers(list),
+            command: OrderCommand::UpdateServers(list),
         };
         self.order(server, &order);
         server

@@ -8,7 +8,7 @@ use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Certificate, Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{Aim, AskId, Asked, Fetched, Gather, Inventory, MAX_BYTES, Needed};
+use super::{Aim, AskId, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES, Needed};
 
 /// Bytes asked for at a time. With its header the answer fits the buffers of connections as they are,
 /// and a backup has others to answer in between.
@@ -45,7 +45,7 @@ impl Gather {
             length: (fetch.length - offset).min(FETCH_BYTES),
         };
         let (from, segment) = (fetch.from, fetch.segment);
-        Some(self.ask(from, Asked::Bytes(segment, offset), request))
+        Some(self.ask(from, FetchTarget::Bytes(segment, offset), request))
     }
 
     /// Begins to fetch the newest segment that has a copy within reach, if there is room.
@@ -111,8 +111,8 @@ impl Gather {
         }
     }
 
-    pub(super) fn ask_again(&mut self, asked: Asked) {
-        if let Asked::Bytes(segment, _) = asked
+    pub(super) fn ask_again(&mut self, asked: FetchTarget) {
+        if let FetchTarget::Bytes(segment, _) = asked
             && let Some(fetch) = self
                 .fetches
                 .iter_mut()

@@ -4,7 +4,7 @@ use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
 use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, SegmentId};
 
-use super::{Aim, Failure, Gather, Needed};
+use super::{Aim, Gather, GatherFailure, Needed};
 
 impl Gather {
     /// Once everybody has been asked: what is to be had from nobody is lost, or left out if it may be
@@ -47,7 +47,7 @@ impl Gather {
     }
 
     /// Goes over to the replay when all is proved; fails when all is that can be.
-    pub(super) fn judge(&mut self, now: Micros) -> Result<(), Failure> {
+    pub(super) fn judge(&mut self, now: Micros) -> Result<(), GatherFailure> {
         if self.end.length as usize > SEGMENT_SIZE {
             return Err(format!("an end of {} bytes can't be", self.end.length).into());
         }
@@ -73,7 +73,7 @@ impl Gather {
         Ok(())
     }
 
-    fn failure(&self) -> Failure {
+    fn failure(&self) -> GatherFailure {
         let mut lost = self.lost.keys().copied();
         let mut why = lost
             .next()
@@ -82,7 +82,7 @@ impl Gather {
             0 => {}
             more => why += &format!("; nor {more} more segments"),
         }
-        Failure {
+        GatherFailure {
             why,
             unproved: self.lost.keys().copied().take(MAX_GIVEN_UP).collect(),
             no_room: None,

@@ -22,7 +22,7 @@ use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList};
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::limits::SEGMENT_SIZE;
-use ramkeep_wire::order::{LogEnd, OrderReply, Recovery};
+use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
 use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
 
 use super::inventory::Inventory;
@@ -52,7 +52,7 @@ pub struct Fetched {
 
 /// Work for a replayer.
 #[derive(Clone, Debug)]
-pub enum Job {
+pub enum ReplayJob {
     /// Prove the end, tell its digest, and keep it.
     End(Fetched),
     /// All is proved: is there memory for what counts?
@@ -80,7 +80,7 @@ enum Aim {
 
 /// Why it can't be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct GatherFailure {
     /// For people.
     pub(super) why: String,
     /// The segments of which no copy proves itself, in order, if it is for those.
@@ -89,7 +89,7 @@ pub(super) struct Failure {
     pub(super) no_room: Option<(u64, u64)>,
 }
 
-impl Failure {
+impl GatherFailure {
     pub(super) fn no_room(needs: u64, room: u64) -> Self {
         Self {
             no_room: Some((needs, room)),
@@ -110,7 +110,7 @@ impl Failure {
     }
 }
 
-impl From<String> for Failure {
+impl From<String> for GatherFailure {
     fn from(why: String) -> Self {
         Self {
             why,
@@ -132,7 +132,7 @@ struct Needed {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum FetchTarget {
     Inventory,
     /// From this offset on.
     Bytes(SegmentId, u32),
@@ -159,7 +159,7 @@ pub(super) struct Gather {
     /// The end is proved, and not replayed.
     end_waits: bool,
     fetches: Vec<Fetch>,
-    asks: BTreeMap<AskId, (ServerId, Asked)>,
+    asks: BTreeMap<AskId, (ServerId, FetchTarget)>,
     last_ask: u64,
     /// Whole segments for the replayer.
     fetched: VecDeque<Fetched>,
@@ -173,7 +173,7 @@ pub(super) struct Gather {
 }
 
 impl Gather {
-    pub(super) fn new(cluster: ClusterId, order: &Recovery) -> Self {
+    pub(super) fn new(cluster: ClusterId, order: &RecoveryOrder) -> Self {
         let end = Needed {
             length: order.end.length,
             certificate: order.end.certificate,
@@ -239,27 +239,27 @@ impl Gather {
         std::mem::take(&mut self.bad)
     }
 
-    pub(super) fn next_job(&mut self) -> Option<Job> {
+    pub(super) fn next_job(&mut self) -> Option<ReplayJob> {
         if self.aim == Aim::Admit {
             let asked = std::mem::replace(&mut self.asked_admission, true);
-            return (!asked).then_some(Job::Admit);
+            return (!asked).then_some(ReplayJob::Admit);
         }
         let replays = self.aim == Aim::Replay;
         if replays && std::mem::take(&mut self.end_waits) {
-            return Some(Job::ReplayEnd);
+            return Some(ReplayJob::ReplayEnd);
         }
         let done = self.has_digest && self.needed.is_empty() && self.lost.is_empty();
         if done && !self.finishing {
             self.finishing = true;
-            return Some(Job::Finish);
+            return Some(ReplayJob::Finish);
         }
         let fetched = self.fetched.pop_front()?;
         Some(if fetched.claim.segment == self.end.segment {
-            Job::End(fetched)
+            ReplayJob::End(fetched)
         } else if replays {
-            Job::Segment(fetched)
+            ReplayJob::Segment(fetched)
         } else {
-            Job::Proof(fetched)
+            ReplayJob::Proof(fetched)
         })
     }
 
@@ -267,7 +267,7 @@ impl Gather {
     pub(super) fn poll_ask(
         &mut self,
         now: Micros,
-    ) -> Result<Option<(ServerId, AskId, BackupRequest)>, Failure> {
+    ) -> Result<Option<(ServerId, AskId, BackupRequest)>, GatherFailure> {
         self.leave_lost();
         self.note_missing(now);
         self.judge(now)?;
@@ -284,7 +284,7 @@ impl Gather {
     fn ask(
         &mut self,
         to: ServerId,
-        asked: Asked,
+        asked: FetchTarget,
         request: BackupRequest,
     ) -> (ServerId, AskId, BackupRequest) {
         self.last_ask += 1;
@@ -306,7 +306,7 @@ impl Gather {
         let (server, after, master) = (*server, backup.after, self.master);
         Some(self.ask(
             server,
-            Asked::Inventory,
+            FetchTarget::Inventory,
             BackupRequest::Inventory { master, after },
         ))
     }
@@ -333,7 +333,7 @@ impl Gather {
             return;
         };
         backup.in_flight = backup.in_flight.saturating_sub(1);
-        if let Asked::Inventory = asked {
+        if let FetchTarget::Inventory = asked {
             backup.asked = false;
         }
         match (asked, answer) {
@@ -341,7 +341,7 @@ impl Gather {
                 backup.puts_off(now, Duration::from_micros(wait_us));
                 self.ask_again(asked);
             }
-            (Asked::Inventory, Some((BackupResponse::Inventory(page), _))) => {
+            (FetchTarget::Inventory, Some((BackupResponse::Inventory(page), _))) => {
                 if self.inventory.take_page(from, self.master, &page) {
                     self.answered(from);
                     self.reject_misfits();
@@ -350,20 +350,20 @@ impl Gather {
                 }
             }
             (
-                Asked::Bytes(segment, offset),
+                FetchTarget::Bytes(segment, offset),
                 Some((BackupResponse::Bytes { replica, .. }, bytes)),
             ) => {
                 self.answered(from);
                 self.handle_bytes((segment, offset), from, &replica, bytes);
             }
-            (Asked::Bytes(segment, _), Some((BackupResponse::Unknown, _))) => {
+            (FetchTarget::Bytes(segment, _), Some((BackupResponse::Unknown, _))) => {
                 self.answered(from);
                 self.inventory.put_aside(segment, from);
                 self.give_up_fetch(segment);
             }
             _ => {
                 self.failed(now, from);
-                if let Asked::Bytes(segment, _) = asked {
+                if let FetchTarget::Bytes(segment, _) = asked {
                     self.give_up_fetch(segment);
                 }
             }

@@ -11,8 +11,8 @@ use super::super::*;
 const ME: ServerId = ServerId(100);
 pub(super) const HEADER: u32 = 10;
 
-fn config(replicas: usize) -> Config {
-    Config {
+fn config(replicas: usize) -> ReplicationConfig {
+    ReplicationConfig {
         me: ME,
         replicas,
         slow_backup_us: 1_000,
@@ -245,15 +245,17 @@ impl World {
         let (sent, records) = (&mut self.sent, &mut self.records);
         self.replication
             .pump(self.now, &mut self.log, &mut |output| match output {
-                Output::Replicate { to, message } => {
+                ReplicationOutput::Replicate { to, message } => {
                     let queue = sent.entry(to).or_default();
                     queue.push_back(Sent::Replicate(message));
                 }
-                Output::RecordEpoch { segment, epoch, .. } => records.push_back((segment, epoch)),
-                Output::Free { to, segments } => {
+                ReplicationOutput::RecordEpoch { segment, epoch, .. } => {
+                    records.push_back((segment, epoch))
+                }
+                ReplicationOutput::Free { to, segments } => {
                     sent.entry(to).or_default().push_back(Sent::Free(segments));
                 }
-                Output::Keep { to, segments } => {
+                ReplicationOutput::Keep { to, segments } => {
                     sent.entry(to).or_default().push_back(Sent::Keep(segments));
                 }
             });

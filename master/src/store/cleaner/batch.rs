@@ -13,7 +13,7 @@ use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, 
 
 use crate::index::{Index, Reference};
 use crate::store::Store;
-use crate::store::log::{Choice, OpenSegment};
+use crate::store::log::{CleanableSegment, OpenSegment};
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
 
@@ -24,7 +24,7 @@ pub(super) const BYTES: usize = 64 << 10;
 
 /// An entry that counted when it was looked up.
 #[derive(Clone, Copy, Debug)]
-struct Candidate {
+struct LiveEntry {
     at: usize,
     len: usize,
     hash: KeyHash,
@@ -41,7 +41,7 @@ enum What {
 
 /// How far a batch came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Moved {
+pub(super) enum RelocationProgress {
     /// To its end.
     All,
     /// The survivor is full.
@@ -52,8 +52,8 @@ pub(super) enum Moved {
 
 /// Entries of a source. Kept to save allocations.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    candidates: Vec<Candidate>,
+pub(super) struct RelocationBatch {
+    candidates: Vec<LiveEntry>,
     /// So many of them are done with.
     done: usize,
     /// Where the first entry stands, and where those after them begin.
@@ -61,7 +61,7 @@ pub(super) struct Batch {
     next: usize,
 }
 
-impl Batch {
+impl RelocationBatch {
     /// Where the entries after this batch begin.
     pub(super) fn next(&self) -> usize {
         self.next
@@ -76,7 +76,7 @@ impl Batch {
     pub(super) fn collect(
         &mut self,
         store: &Store,
-        source: &Choice,
+        source: &CleanableSegment,
         contents: &[u8],
         first: usize,
     ) {
@@ -87,7 +87,7 @@ impl Batch {
             let (entry, len) = read.expect("all of it was verified before its first entry moves");
             if let Some((hash, what)) = place(store.hasher(), &entry) {
                 store.index().prefetch(hash);
-                let candidate = Candidate {
+                let candidate = LiveEntry {
                     at,
                     len,
                     hash,
@@ -100,7 +100,7 @@ impl Batch {
         let index = store.index();
         let hashes = self.candidates.iter().map(|one| one.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
-        let is_dead = |one: &Candidate| {
+        let is_dead = |one: &LiveEntry| {
             matches!(one.what, What::Object(None)) && !source.is_shown(index, one)
         };
         self.candidates.retain(|one| !is_dead(one));
@@ -112,10 +112,10 @@ impl Batch {
         &mut self,
         writer: &mut Writer,
         tablets: &Tablets,
-        source: &Choice,
+        source: &CleanableSegment,
         contents: &[u8],
         survivor: &mut Option<OpenSegment>,
-    ) -> Moved {
+    ) -> RelocationProgress {
         for one in &self.candidates[self.done..] {
             let entry = &contents[one.at..one.at + one.len];
             if let Some(entry) = writer.what_counts(tablets, source, one, entry) {
@@ -124,17 +124,17 @@ impl Batch {
                     *survivor = writer.log.open_survivor(segments);
                 }
                 let Some(survivor) = survivor else {
-                    return Moved::NoSurvivor;
+                    return RelocationProgress::NoSurvivor;
                 };
                 let len = entry.encoded_len();
                 if len > survivor.left() {
-                    return Moved::Full;
+                    return RelocationProgress::Full;
                 }
                 writer.relocate(source, one, &entry, survivor);
             }
             self.done += 1;
         }
-        Moved::All
+        RelocationProgress::All
     }
 }
 
@@ -151,10 +151,10 @@ fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
     Some((hash, what))
 }
 
-impl Choice {
+impl CleanableSegment {
     /// Whether the index shows an object of this segment.
     #[inline]
-    fn is_shown(&self, index: &Index, one: &Candidate) -> bool {
+    fn is_shown(&self, index: &Index, one: &LiveEntry) -> bool {
         let own = Reference::new(self.slot, one.at);
         let found = index.lookup(one.hash, |reference| reference == own);
         found.is_some()
@@ -167,8 +167,8 @@ impl Writer {
     fn what_counts<'e>(
         &self,
         tablets: &Tablets,
-        source: &Choice,
-        one: &Candidate,
+        source: &CleanableSegment,
+        one: &LiveEntry,
         entry: &'e [u8],
     ) -> Option<NewEntry<'e>> {
         let after_takeover = |table| {
@@ -218,8 +218,8 @@ impl Writer {
     #[inline]
     fn relocate(
         &mut self,
-        source: &Choice,
-        one: &Candidate,
+        source: &CleanableSegment,
+        one: &LiveEntry,
         entry: &NewEntry<'_>,
         survivor: &mut OpenSegment,
     ) {

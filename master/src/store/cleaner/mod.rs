@@ -16,9 +16,9 @@ use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{SegmentId, segment};
 
 use super::Store;
-use super::log::{Choice, Frames, OpenSegment};
+use super::log::{CleanableSegment, FrameBudget, OpenSegment};
 use super::writer::Writer;
-use batch::{Batch, Moved};
+use batch::{RelocationBatch, RelocationProgress};
 
 /// So many sources are kept waiting by a survivor that is not full, at most; in a larger log one part in
 /// [`WAITING_PART`] of its segments.
@@ -56,12 +56,12 @@ pub enum Cleaned {
 /// What is being cleaned, and into what.
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
-    source: Option<Choice>,
+    source: Option<CleanableSegment>,
     /// What was written to the source, or is to the next one, if memory does not have it any more.
     copy: Option<(SegmentId, Vec<u8>)>,
     survivor: Option<OpenSegment>,
     /// What is relocated next.
-    batch: Batch,
+    batch: RelocationBatch,
     /// There was nothing to do, and so much help was not wanted since.
     spared: Option<u64>,
 }
@@ -162,7 +162,7 @@ impl Cleaner {
             let clients = writer.segments_of_clients();
             let free = free.unwrap_or_else(|| writer.usually_free(clients));
             let is_enough = writer.log.clients_segments() + free <= clients;
-            let may_be_full = matches!(writer.log.frames, Frames::Full { .. });
+            let may_be_full = matches!(writer.log.frames, FrameBudget::Full { .. });
             if is_enough && !may_be_full {
                 return Cleaned::Rests;
             }
@@ -230,7 +230,7 @@ impl Cleaner {
     }
 
     /// Relocates what was collected of a segment, and collects the next entries.
-    fn go_on(&mut self, store: &Store, source: &Choice) -> Cleaned {
+    fn go_on(&mut self, store: &Store, source: &CleanableSegment) -> Cleaned {
         let guard = store.pin();
         let whole = 0..source.length as usize;
         let contents = match &self.copy {
@@ -243,22 +243,22 @@ impl Cleaner {
         let (tablets, survivor) = (store.tablets(), &mut self.survivor);
         let moved = (self.batch).relocate(&mut writer, &tablets, source, contents, survivor);
         let next = self.batch.next();
-        if moved == Moved::All && next == contents.len() {
+        if moved == RelocationProgress::All && next == contents.len() {
             writer.log.emptied();
             writer.account.cleaning.emptied += u64::from(source.length);
             self.source = None;
         }
         parking_lot::MutexGuard::unlock_fair(writer);
         match moved {
-            Moved::All => {
+            RelocationProgress::All => {
                 self.batch.collect(store, source, contents, next);
                 if self.source.is_none() {
                     self.copy.take_if(|(id, _)| *id == source.id);
                 }
                 Cleaned::Worked
             }
-            Moved::Full => self.seal(store),
-            Moved::NoSurvivor => Cleaned::Waits,
+            RelocationProgress::Full => self.seal(store),
+            RelocationProgress::NoSurvivor => Cleaned::Waits,
         }
     }
 

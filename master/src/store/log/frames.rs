@@ -9,7 +9,7 @@
 
 /// What is known of the backups' frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) enum Frames {
+pub(in crate::store) enum FrameBudget {
     /// There are enough.
     #[default]
     Enough,
@@ -19,7 +19,7 @@ pub(in crate::store) enum Frames {
     Full { recovering: bool },
 }
 
-impl Frames {
+impl FrameBudget {
     /// Backups run short, or do not, and the log has so many segments.
     pub(in crate::store) fn follow(&mut self, are_short: bool, recovering: bool, segments: usize) {
         *self = match *self {

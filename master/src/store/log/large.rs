@@ -11,12 +11,12 @@ const CLASSES: usize = OF_OCTAVE * SMALL.ilog2() as usize;
 
 /// What is large in segments of one size.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Scale {
+pub(in crate::store) struct SizeClasses {
     /// The longest entry that is small.
     small: u64,
 }
 
-impl Scale {
+impl SizeClasses {
     pub(super) fn of_segments(size: usize) -> Self {
         Self {
             small: (size / SMALL).max(1) as u64,
@@ -64,7 +64,7 @@ impl Large {
 
     /// One more; of small ones nothing is noted.
     #[inline]
-    pub(in crate::store) fn add(&mut self, scale: Scale, len: u64) {
+    pub(in crate::store) fn add(&mut self, scale: SizeClasses, len: u64) {
         if let Some(class) = scale.class(len) {
             self.count += 1;
             self.counts[class] += 1;
@@ -74,7 +74,7 @@ impl Large {
 
     /// One less. False if there was none.
     #[inline]
-    pub(in crate::store) fn remove(&mut self, scale: Scale, len: u64) -> bool {
+    pub(in crate::store) fn remove(&mut self, scale: SizeClasses, len: u64) -> bool {
         let class = scale.class(len).filter(|class| self.counts[*class] > 0);
         if let Some(class) = class {
             self.count -= 1;
@@ -99,7 +99,7 @@ impl Large {
 
     /// What may be unused at the ends of so many segments. `small` is the longest object that is small.
     #[inline]
-    pub(super) fn waste(&self, scale: Scale, segments: usize, small: u64) -> u64 {
+    pub(super) fn waste(&self, scale: SizeClasses, segments: usize, small: u64) -> u64 {
         let (mut left, mut waste) = (segments as u64, 0);
         if self.count > 0 {
             for class in (0..CLASSES).rev() {
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn no_object_is_longer_than_its_class_and_few_are_much_shorter() {
-        let scale = Scale::of_segments(SEGMENT);
+        let scale = SizeClasses::of_segments(SEGMENT);
         for len in (0..=SEGMENT as u64).step_by(97) {
             let class = scale.class(len);
             assert_eq!(class.is_some(), scale.is_large(len), "{len}");
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn one_large_object_wastes_its_size_once_and_only_while_it_is_there() {
-        let scale = Scale::of_segments(SEGMENT);
+        let scale = SizeClasses::of_segments(SEGMENT);
         let mut large = Large::default();
         let before = large.waste(scale, 20, 100);
         large.add(scale, 1_000_000);

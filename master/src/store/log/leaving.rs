@@ -25,7 +25,7 @@ pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
 
 /// A segment that is emptied, or was.
 #[derive(Clone, Copy, Debug)]
-struct Source {
+struct SourceSegment {
     id: SegmentId,
     /// The last survivor that took something of it.
     within: Option<SegmentId>,
@@ -58,7 +58,7 @@ pub(super) struct Leaving {
     /// Survivors that are sealed, but not closed on all their backups yet.
     unsafe_yet: BTreeSet<SegmentId>,
     /// In the order in which they were begun.
-    sources: VecDeque<Source>,
+    sources: VecDeque<SourceSegment>,
     /// So many sources are not in the last digest, which ends there.
     left_out: Option<(usize, LogPosition)>,
     /// Not to be touched: what stands there is not what was written.
@@ -71,13 +71,13 @@ pub(super) struct Leaving {
 
 /// A segment that can be cleaned.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Choice {
+pub(in crate::store) struct CleanableSegment {
     pub(in crate::store) id: SegmentId,
     pub(in crate::store) slot: Slot,
     pub(in crate::store) length: u32,
 }
 
-impl Choice {
+impl CleanableSegment {
     fn of(id: SegmentId, closed: &ClosedSegment) -> Self {
         let info = closed.info();
         Self {
@@ -117,7 +117,7 @@ impl Leaving {
         let filling = self.filling.map(|(id, _)| id);
         let not_safe = self.unsafe_yet.first().copied().into_iter().chain(filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
-        let is_ready = |source: &&Source| {
+        let is_ready = |source: &&SourceSegment| {
             let early = mutants::active(Mutant::LeaveBeforeSurvivors);
             source.is_empty && (source.within < Some(first) || early)
         };
@@ -207,7 +207,7 @@ impl Log {
         &self,
         left: usize,
         results: impl Fn(Slot) -> u64,
-    ) -> Option<Choice> {
+    ) -> Option<CleanableSegment> {
         let below = self.leaving.filling.map_or(self.head.id, |(id, _)| id);
         let size = self.segment_size() as u64;
         let (mut best, mut oldest) = (None, None);
@@ -229,7 +229,7 @@ impl Log {
             if *id >= below && !mutants::active(Mutant::SurvivorBelowSource) {
                 continue;
             }
-            let choice = Choice::of(*id, closed);
+            let choice = CleanableSegment::of(*id, closed);
             oldest = oldest.or(Some(choice));
             let gain = free.saturating_sub(self.usage.waste_of(slot));
             // Of the segment: with that of its contents more is copied, by half where all is overwritten alike.
@@ -274,10 +274,10 @@ impl Log {
     }
 
     /// Begins to empty a rotten segment, of which there is a copy; none if it has left the log.
-    pub(in crate::store) fn mend(&mut self, id: SegmentId) -> Option<Choice> {
+    pub(in crate::store) fn mend(&mut self, id: SegmentId) -> Option<CleanableSegment> {
         let was_rotten = self.leaving.rotten.remove(&id);
         let closed = self.closed.get(&id).filter(|_| was_rotten)?;
-        let choice = Choice::of(id, closed);
+        let choice = CleanableSegment::of(id, closed);
         self.begin_source(id);
         Some(choice)
     }
@@ -285,7 +285,7 @@ impl Log {
     /// A segment is going to be emptied.
     pub(in crate::store) fn begin_source(&mut self, id: SegmentId) {
         self.leaving.steps.begun += 1;
-        self.leaving.sources.push_back(Source {
+        self.leaving.sources.push_back(SourceSegment {
             id,
             within: None,
             is_empty: false,
@@ -316,7 +316,7 @@ impl Log {
     pub(in crate::store) fn waiting_sources(&self) -> (usize, usize) {
         let sources = &self.leaving.sources;
         let filling = self.leaving.filling.map(|(id, _)| id);
-        let is_held = |one: &&Source| filling.is_some() && one.within == filling;
+        let is_held = |one: &&SourceSegment| filling.is_some() && one.within == filling;
         (sources.len(), sources.iter().filter(is_held).count())
     }
 

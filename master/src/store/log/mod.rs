@@ -41,9 +41,9 @@ use leaving::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
 use usage::Usage;
 
-pub(super) use frames::Frames;
-pub(super) use large::{Large, Scale};
-pub(super) use leaving::Choice;
+pub(super) use frames::FrameBudget;
+pub(super) use large::{Large, SizeClasses};
+pub(super) use leaving::CleanableSegment;
 pub use leaving::CleanerSteps;
 pub(super) use segment::OpenSegment;
 pub use segment::SegmentInfo;
@@ -142,7 +142,7 @@ pub struct Log {
     safe_version: Version,
     usage: Usage,
     leaving: Leaving,
-    pub(super) frames: Frames,
+    pub(super) frames: FrameBudget,
 }
 
 /// The most segments of `size` bytes that a log can have: a digest names them all.
@@ -195,7 +195,7 @@ impl Log {
             safe_version: Version(1),
             usage: Usage::new(slots, size),
             leaving: Leaving::new(first),
-            frames: Frames::default(),
+            frames: FrameBudget::default(),
         };
         log.begin_head();
         log.append_active(SegmentId(0));

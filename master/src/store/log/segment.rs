@@ -1,7 +1,7 @@
 //! One segment of the log as its writer has it: its slot, and while it may be the log's end, the
 //! hash of its bytes so far.
 
-use ramkeep_memory::{Appender, Closed, SegmentMemory, Slot};
+use ramkeep_memory::{Appender, ClosedSlot, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{CertificateKey, Certifier, Claim};
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::{Certificate, SegmentId, SegmentKind};
@@ -43,7 +43,7 @@ pub(in crate::store) struct OpenSegment {
 pub(super) struct ClosedSegment {
     pub(super) kind: SegmentKind,
     /// Freed when it leaves the log; until then the token says that the slot is in use.
-    pub(super) slot: Closed,
+    pub(super) slot: ClosedSlot,
     pub(super) certificate: Certificate,
 }
 

@@ -7,7 +7,7 @@
 
 use ramkeep_memory::Slot;
 
-use super::large::{Large, Scale};
+use super::large::{Large, SizeClasses};
 use crate::store::account::Need;
 
 /// What counts in one slot. Bytes.
@@ -26,7 +26,7 @@ pub(in crate::store) struct Usage {
     slots: Box<[SlotUsage]>,
     /// Bytes of tombstones, by their slot and the slot of what they kill.
     tombstones: Box<[u32]>,
-    scale: Scale,
+    scale: SizeClasses,
     /// Of all live objects those that are not small.
     large: Large,
     /// The longest of the small objects that there ever were.
@@ -38,7 +38,7 @@ impl Usage {
         Self {
             slots: vec![SlotUsage::default(); slots].into(),
             tombstones: vec![0; slots * slots].into(),
-            scale: Scale::of_segments(segment),
+            scale: SizeClasses::of_segments(segment),
             large: Large::default(),
             small: 0,
         }
@@ -46,7 +46,7 @@ impl Usage {
 
     /// What is large here.
     #[inline]
-    pub(in crate::store) fn scale(&self) -> Scale {
+    pub(in crate::store) fn scale(&self) -> SizeClasses {
         self.scale
     }
 

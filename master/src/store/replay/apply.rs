@@ -11,11 +11,11 @@ use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
 use super::calls;
 use super::measure::Chosen;
-use super::registry::Phase;
+use super::registry::ReplayPhase;
 use super::{Replay, ReplayError, Tombstones};
 use crate::store::Store;
 use crate::store::account;
-use crate::store::answer::Refused;
+use crate::store::answer::RefusedOp;
 use crate::store::tablets::{Owned, Tablets};
 use crate::store::writer::Writer;
 
@@ -26,7 +26,7 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// An entry that counts here.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct WantedEntry {
     offset: u32,
     len: u32,
     hash: KeyHash,
@@ -36,13 +36,13 @@ struct Wanted {
 /// Entries taken from a segment. Objects are applied first, so that the tombstone of an object that
 /// was overwritten finds the newer one and need not be remembered.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    wanted: Vec<Wanted>,
+pub(super) struct ReplayBatch {
+    wanted: Vec<WantedEntry>,
     /// Versions of new keys must be at least this, after what was collected.
     safe: Version,
 }
 
-impl Batch {
+impl ReplayBatch {
     /// Collects what counts from `offset` on, and has completions noted; returns where to go on.
     fn collect(
         &mut self,
@@ -90,7 +90,7 @@ impl Batch {
             store.index().prefetch(hash);
             let len = entry::entry_len(&contents[at..]).unwrap_or(0);
             bytes += len;
-            self.wanted.push(Wanted {
+            self.wanted.push(WantedEntry {
                 offset: at as u32,
                 len: len as u32,
                 hash,
@@ -128,7 +128,7 @@ impl Replay {
     pub(super) fn apply(&mut self, store: &Store, contents: &[u8]) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
-        if !matches!(writer.replay_phase(self.id)?, Phase::Replaying(_)) {
+        if !matches!(writer.replay_phase(self.id)?, ReplayPhase::Replaying(_)) {
             return Err(ReplayError::Ended);
         }
         let entries = store.entries(&guard);
@@ -158,9 +158,9 @@ impl Replay {
         guard: &Guard,
         writer: &mut Writer,
         contents: &[u8],
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RefusedOp> {
         let (tablets, tombstones) = (&self.tablets, &mut self.tombstones);
-        let bytes = |wanted: &Wanted| {
+        let bytes = |wanted: &WantedEntry| {
             let (at, len) = (wanted.offset as usize, wanted.len as usize);
             &contents[at..at + len]
         };
@@ -207,7 +207,7 @@ impl Writer {
         entry: NewEntry<'_>,
         object: &Object<'_>,
         tombstones: &mut Tombstones,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, RefusedOp> {
         let version = object.version;
         let dead = tombstones.of(owned);
         if dead.is_some_and(|dead| dead >= version) {
@@ -230,7 +230,7 @@ impl Writer {
         owned: Owned<'_>,
         version: Version,
         tombstones: &mut Tombstones,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RefusedOp> {
         if mutants::active(Mutant::ReplayForgetsTombstones) {
             return Ok(());
         }
@@ -266,7 +266,7 @@ pub(super) fn append_safe_version(
 
 /// Whether a refusal passes by itself.
 #[cold]
-pub(super) fn waits(Refused(status): Refused) -> Result<(), ReplayError> {
+pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
     match status {
         Status::RetryLater => Ok(()),
         Status::TooLarge => Err(ReplayError::TooLarge),

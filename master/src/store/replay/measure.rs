@@ -20,7 +20,7 @@ use super::{Replay, ReplayError, calls};
 use crate::index;
 use crate::store::Store;
 use crate::store::account::{self, Need};
-use crate::store::log::Scale;
+use crate::store::log::SizeClasses;
 
 /// One part in so many of a master's memory is not risked for the time that measuring first takes: it stays
 /// for what the master serves.
@@ -89,7 +89,7 @@ impl Winners {
         chosen
     }
 
-    fn need(&self, calls: u64, scale: Scale) -> Need {
+    fn need(&self, calls: u64, scale: SizeClasses) -> Need {
         // Results go where those of clients do, into what is not filled: who had them has no more room for objects.
         let mut need = Need {
             beside: calls * calls::CALL_BYTES,

@@ -33,9 +33,9 @@ use ramkeep_wire::{LogPosition, Version};
 use super::Store;
 use super::completions::Completions;
 use super::tablets::Tablets;
-use apply::Batch;
+use apply::ReplayBatch;
 use measure::{Chosen, Winners};
-use registry::Phase;
+use registry::ReplayPhase;
 pub use registry::{ReplayId, Replays};
 use tombstones::Tombstones;
 
@@ -82,7 +82,7 @@ pub enum ReplayError {
 
 /// How a step went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ReplayStep {
     /// Go on at this offset.
     At(usize),
     /// The log is rolling over; go on at this offset in a while.
@@ -111,7 +111,7 @@ pub struct Replay {
     safe: Version,
     /// And so much more, for those that are lost.
     skipped: u64,
-    batch: Batch,
+    batch: ReplayBatch,
     /// What clients may still ask for again.
     calls: Completions,
     /// What wins of each key, while that is found out before anything is replayed.
@@ -146,7 +146,7 @@ impl Store {
             tombstones: Tombstones::default(),
             safe: Version(1),
             skipped: 0,
-            batch: Batch::default(),
+            batch: ReplayBatch::default(),
             calls,
             winners: None,
             chosen: None,
@@ -180,7 +180,7 @@ impl Replay {
     pub fn purge(&mut self, store: &Store) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
-        if writer.replay_phase(self.id)? != Phase::Purging {
+        if writer.replay_phase(self.id)? != ReplayPhase::Purging {
             return Ok(false);
         }
         if writer.begin_replaying(self.id).is_some() {
@@ -206,17 +206,17 @@ impl Replay {
         store: &Store,
         segment: &VerifiedSegment<'_>,
         offset: usize,
-    ) -> Result<Step, ReplayError> {
+    ) -> Result<ReplayStep, ReplayError> {
         let contents = segment.contents();
         let next = self.collect(store, segment, offset);
         self.safe = self.safe.max(self.batch.safe());
         if !self.batch.is_empty() && !self.apply(store, contents)? {
-            return Ok(Step::Wait(offset));
+            return Ok(ReplayStep::Wait(offset));
         }
         Ok(if next < contents.len() {
-            Step::At(next)
+            ReplayStep::At(next)
         } else {
-            Step::Done
+            ReplayStep::Done
         })
     }
 
@@ -228,8 +228,8 @@ impl Replay {
     pub fn finish(&mut self, store: &Store) -> Result<Option<Finished>, ReplayError> {
         let mut writer = store.writer();
         let takeover = match writer.replay_phase(self.id)? {
-            Phase::Purging => return Err(ReplayError::Ended),
-            Phase::Replaying(takeover) | Phase::Finished(takeover) => takeover,
+            ReplayPhase::Purging => return Err(ReplayError::Ended),
+            ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => takeover,
         };
         // No object comes any more that they could kill; what is still to be appended may need their memory.
         self.tombstones = Tombstones::default();

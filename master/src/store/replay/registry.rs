@@ -22,7 +22,7 @@ pub struct ReplayId(u64);
 
 /// How far a replay is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ReplayPhase {
     /// What the index holds of its ranges is being swept.
     Purging,
     /// Entries are taken in; the log stood here when that began.
@@ -32,12 +32,12 @@ pub(super) enum Phase {
 }
 
 #[derive(Debug)]
-struct Known {
+struct RegisteredReplay {
     id: ReplayId,
     ranges: Vec<TabletGrant>,
     /// Tables that were dropped since it began: what it has of them is swept when it is finished.
     dropped: BTreeSet<TableId>,
-    phase: Phase,
+    phase: ReplayPhase,
     /// It may have put something into the index.
     has_placed: bool,
     /// Bytes that it keeps beside the log.
@@ -50,7 +50,7 @@ struct Known {
 #[derive(Debug, Default)]
 pub struct Replays {
     last: u64,
-    known: Vec<Known>,
+    known: Vec<RegisteredReplay>,
 }
 
 impl Replays {
@@ -60,11 +60,12 @@ impl Replays {
         &self,
         grant: &TabletGrant,
     ) -> Result<Option<LogPosition>, Overlap> {
-        let overlapping = |known: &&Known| known.ranges.iter().any(|one| overlap(one, grant));
+        let overlapping =
+            |known: &&RegisteredReplay| known.ranges.iter().any(|one| overlap(one, grant));
         match self.known.iter().find(overlapping) {
             None => Ok(None),
-            Some(Known {
-                phase: Phase::Finished(at),
+            Some(RegisteredReplay {
+                phase: ReplayPhase::Finished(at),
                 ranges,
                 ..
             }) if ranges.contains(grant) => Ok(Some(*at)),
@@ -72,7 +73,7 @@ impl Replays {
         }
     }
 
-    fn known_mut(&mut self, id: ReplayId) -> Option<&mut Known> {
+    fn known_mut(&mut self, id: ReplayId) -> Option<&mut RegisteredReplay> {
         self.known.iter_mut().find(|known| known.id == id)
     }
 }
@@ -89,7 +90,7 @@ impl Writer {
                 return Err(ReplayError::Served(*range));
             }
         }
-        let overlapping = |known: &&Known| {
+        let overlapping = |known: &&RegisteredReplay| {
             let mine = |one: &TabletGrant| ranges.iter().any(|range| overlap(one, range));
             known.ranges.iter().any(mine)
         };
@@ -105,11 +106,11 @@ impl Writer {
         self.completions.forget_where(ranges);
         self.replays.last += 1;
         let id = ReplayId(self.replays.last);
-        self.replays.known.push(Known {
+        self.replays.known.push(RegisteredReplay {
             id,
             ranges: ranges.to_vec(),
             dropped: BTreeSet::new(),
-            phase: Phase::Purging,
+            phase: ReplayPhase::Purging,
             has_placed: false,
             kept: 0,
             promised: Need::default(),
@@ -127,13 +128,13 @@ impl Writer {
             |one: &TabletGrant| one.table == table && (one.first..=one.last).contains(&hash);
         let mut known = self.replays.known.iter();
         match known.find(|known| known.ranges.iter().any(of_range))?.phase {
-            Phase::Purging => None,
-            Phase::Replaying(takeover) | Phase::Finished(takeover) => Some(takeover),
+            ReplayPhase::Purging => None,
+            ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => Some(takeover),
         }
     }
 
     /// How far a replay is that was not ended.
-    pub(super) fn replay_phase(&self, id: ReplayId) -> Result<Phase, ReplayError> {
+    pub(super) fn replay_phase(&self, id: ReplayId) -> Result<ReplayPhase, ReplayError> {
         let known = self.replays.known.iter().find(|known| known.id == id);
         known.map(|known| known.phase).ok_or(ReplayError::Ended)
     }
@@ -149,16 +150,16 @@ impl Writer {
         {
             return None;
         }
-        known.phase = Phase::Replaying(now);
+        known.phase = ReplayPhase::Replaying(now);
         Some(now)
     }
 
     /// The replay has appended all.
     pub(super) fn finish_replaying(&mut self, id: ReplayId) {
         if let Some(known) = self.replays.known_mut(id)
-            && let Phase::Replaying(takeover) = known.phase
+            && let ReplayPhase::Replaying(takeover) = known.phase
         {
-            known.phase = Phase::Finished(takeover);
+            known.phase = ReplayPhase::Finished(takeover);
             known.promised = Need::default();
             self.sum_promised();
             self.sweep_dropped(id);
@@ -276,7 +277,8 @@ impl Writer {
 
     /// A range is a tablet from now on, if its replay is finished.
     pub(in crate::store) fn replay_taken(&mut self, range: &TabletGrant) {
-        let finished = |known: &&mut Known| matches!(known.phase, Phase::Finished(_));
+        let finished =
+            |known: &&mut RegisteredReplay| matches!(known.phase, ReplayPhase::Finished(_));
         for known in self.replays.known.iter_mut().filter(finished) {
             known.ranges.retain(|one| one != range);
         }
@@ -285,7 +287,8 @@ impl Writer {
 
     /// A table is dropped. Replays keep what they have of other tables, and go on with them.
     pub(in crate::store) fn drop_replays(&mut self, table: TableId) {
-        let of_table = |known: &&mut Known| known.ranges.iter().any(|range| range.table == table);
+        let of_table =
+            |known: &&mut RegisteredReplay| known.ranges.iter().any(|range| range.table == table);
         let mut concerned = Vec::new();
         for known in self.replays.known.iter_mut().filter(of_table) {
             known.dropped.insert(table);
@@ -297,15 +300,15 @@ impl Writer {
         for (id, is_over, phase) in concerned {
             match phase {
                 _ if is_over => self.end_replay(id),
-                Phase::Finished(_) => self.sweep_dropped(id),
-                Phase::Purging | Phase::Replaying(_) => {}
+                ReplayPhase::Finished(_) => self.sweep_dropped(id),
+                ReplayPhase::Purging | ReplayPhase::Replaying(_) => {}
             }
         }
     }
 
     /// A finished replay does without the tables that were dropped.
     fn sweep_dropped(&mut self, id: ReplayId) {
-        let Some(Known {
+        let Some(RegisteredReplay {
             ranges, dropped, ..
         }) = self.replays.known_mut(id)
         else {

@@ -4,11 +4,11 @@ use ramkeep_wire::coordinator::{Answer, Request, Roles, ServerState, TabletState
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{LogPosition, ServerId, Version};
 
-use super::{Played, SEGMENT, Stage, ensure};
-use crate::history::{Action, Outcome};
-use crate::node::Node;
+use super::{Played, SEGMENT, ScenarioStage, ensure};
+use crate::history::{Invocation, Observed};
+use crate::node::SimNode;
 
-impl Stage {
+impl ScenarioStage {
     /// Another master begins to join; gives its machine.
     pub fn begin_master(&mut self) -> usize {
         let (master, backup) = (true, false);
@@ -89,32 +89,32 @@ impl Stage {
         })
     }
 
-    fn answer(&mut self, key: &str, action: Action) -> Result<Outcome, String> {
+    fn answer(&mut self, key: &str, action: Invocation) -> Result<Observed, String> {
         self.begin(0, key, action);
-        self.until("it is answered", Stage::idle)?;
+        self.until("it is answered", ScenarioStage::idle)?;
         Ok(self.last(key).outcome.clone())
     }
 
     /// A key has this value.
     pub fn reads(&mut self, key: &str, wanted: &str) -> Played {
-        match self.answer(key, Action::Read)? {
-            Outcome::Found { value, .. } if value == wanted.as_bytes() => Ok(()),
+        match self.answer(key, Invocation::Read)? {
+            Observed::Found { value, .. } if value == wanted.as_bytes() => Ok(()),
             other => Err(format!("{key}, which is {wanted}, was read as {other:?}")),
         }
     }
 
     /// A key can be read.
     pub fn is_readable(&mut self, key: &str) -> Played {
-        match self.answer(key, Action::Read)? {
-            Outcome::Found { .. } | Outcome::Absent => Ok(()),
+        match self.answer(key, Invocation::Read)? {
+            Observed::Found { .. } | Observed::Absent => Ok(()),
             other => Err(format!("{key} was read as {other:?}")),
         }
     }
 
     /// There is no object of this key.
     pub fn is_absent(&mut self, key: &str) -> Played {
-        match self.answer(key, Action::Read)? {
-            Outcome::Absent => Ok(()),
+        match self.answer(key, Invocation::Read)? {
+            Observed::Absent => Ok(()),
             other => Err(format!("{key}, which was removed, was read as {other:?}")),
         }
     }
@@ -122,8 +122,8 @@ impl Stage {
     /// A key is removed.
     pub fn remove(&mut self, key: &str) -> Played {
         let rules = RejectRules::default();
-        match self.answer(key, Action::Remove { rules })? {
-            Outcome::Removed { version: Some(_) } => Ok(()),
+        match self.answer(key, Invocation::Remove { rules })? {
+            Observed::Removed { version: Some(_) } => Ok(()),
             other => Err(format!("the removal of {key} was answered {other:?}")),
         }
     }
@@ -135,7 +135,7 @@ impl Stage {
             .operations(key)
             .iter()
             .filter_map(|o| match &o.outcome {
-                Outcome::Written { version } | Outcome::Found { version, .. } => Some(*version),
+                Observed::Written { version } | Observed::Found { version, .. } => Some(*version),
                 _ => None,
             });
         versions.max()
@@ -146,7 +146,7 @@ impl Stage {
         let machine = self.add_admin(0, 0);
         let process = self.process(machine);
         self.world.with(process, |node, context| {
-            if let Node::Admin(node) = node {
+            if let SimNode::Admin(node) = node {
                 node.books.ask_for(request);
                 node.poke(context);
             }
@@ -164,8 +164,8 @@ impl Stage {
         for number in 0..times {
             let (value, rules) = ("x".repeat(800).into_bytes(), RejectRules::default());
             let key = format!("k{}", number % keys);
-            match self.answer(&key, Action::Write { value, rules })? {
-                Outcome::Written { .. } => {}
+            match self.answer(&key, Invocation::Write { value, rules })? {
+                Observed::Written { .. } => {}
                 other => return Err(format!("write {number} was answered {other:?}")),
             }
         }
@@ -178,9 +178,9 @@ impl Stage {
         loop {
             let key = format!("k{}", keys.len());
             let (value, rules) = ("x".repeat(800).into_bytes(), RejectRules::default());
-            match self.answer(&key, Action::Write { value, rules })? {
-                Outcome::Written { .. } => keys.push(key),
-                Outcome::Failed | Outcome::Unknown => return Ok(keys),
+            match self.answer(&key, Invocation::Write { value, rules })? {
+                Observed::Written { .. } => keys.push(key),
+                Observed::Failed | Observed::Unknown => return Ok(keys),
                 other => return Err(format!("a write was answered {other:?}")),
             }
             ensure(keys.len() < 10_000, "memory is bounded")?;

@@ -12,17 +12,17 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId, TableId};
 
-use super::Outcome as Played;
+use super::Played;
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
-use crate::history::{Action, Operation, Outcome, Place};
-use crate::inspect::{self, Held};
+use crate::history::{Invocation, Observed, RecordedOp, TableKey};
+use crate::inspect::{self, HeldSegments};
 use crate::network::{Delays, Direction, ProcessId};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::trace::Lines;
 use crate::workload::client::ClientConfig;
 use crate::workload::tables::AdminConfig;
-use crate::workload::{Step, Workload};
+use crate::workload::{ClientStep, Workload};
 use crate::world::{World, WorldConfig};
 
 /// Replicas of each segment.
@@ -33,7 +33,7 @@ const FRAMES: u32 = 256;
 
 /// A cluster with one master and a script.
 #[derive(Debug)]
-pub struct Stage {
+pub struct ScenarioStage {
     /// The cluster.
     pub world: World,
     /// The machines of the coordinators.
@@ -47,7 +47,7 @@ pub struct Stage {
     clients: Vec<usize>,
 }
 
-impl Stage {
+impl ScenarioStage {
     /// A cluster with so many backups and two clients, ready to serve.
     pub fn new(backups: usize, lines: Lines) -> Result<Self, String> {
         Self::build(REPLICAS, 1, backups, FRAMES, lines)
@@ -186,12 +186,12 @@ impl Stage {
     }
 
     /// A client begins something.
-    pub fn begin(&mut self, client: usize, key: &str, action: Action) {
+    pub fn begin(&mut self, client: usize, key: &str, action: Invocation) {
         let process = self.process(self.clients[client]);
         let key = key.as_bytes().to_vec();
         self.world.with(process, |node, context| {
-            if let Node::Client(node) = node {
-                node.books.workload_mut().add(Step::Key(key, action));
+            if let SimNode::Client(node) = node {
+                node.books.workload_mut().add(ClientStep::Key(key, action));
                 node.poke(context);
             }
         });
@@ -201,7 +201,7 @@ impl Stage {
     pub fn begin_write(&mut self, client: usize, key: &str, value: &str) {
         let rules = RejectRules::default();
         let value = value.as_bytes().to_vec();
-        self.begin(client, key, Action::Write { value, rules });
+        self.begin(client, key, Invocation::Write { value, rules });
     }
 
     /// A client writes and is answered.
@@ -209,7 +209,7 @@ impl Stage {
         self.begin_write(0, key, value);
         self.until("a write is answered", |stage| stage.idle())?;
         match &self.last(key).outcome {
-            Outcome::Written { .. } => Ok(()),
+            Observed::Written { .. } => Ok(()),
             other => Err(format!("the write of {key} was answered {other:?}")),
         }
     }
@@ -222,13 +222,13 @@ impl Stage {
 
     /// The last operation on a key.
     #[must_use]
-    pub fn last(&self, key: &str) -> &Operation {
+    pub fn last(&self, key: &str) -> &RecordedOp {
         self.operations(key).last().expect("the script began one")
     }
 
     /// All operations on a key.
     #[must_use]
-    pub fn operations(&self, key: &str) -> &[Operation] {
+    pub fn operations(&self, key: &str) -> &[RecordedOp] {
         let place = (self.table(), key.as_bytes().to_vec());
         self.world.history.of(&place)
     }
@@ -320,7 +320,7 @@ impl Stage {
     }
 
     /// What the backups hold of the master's segments.
-    pub fn held(&mut self) -> Vec<Held> {
+    pub fn held(&mut self) -> Vec<HeldSegments> {
         let master = self.master_id();
         inspect::held(&mut self.world, master)
     }
@@ -349,7 +349,7 @@ impl Stage {
         let held = inspect::held(&mut self.world, record.master);
         let down: BTreeSet<usize> = down.iter().copied().collect();
         // Every key is the master's, and nobody had it before.
-        let owned = |_: &Place| Some(LogPosition::ZERO);
+        let owned = |_: &TableKey| Some(LogPosition::ZERO);
         inspect::check_master(&self.world, &held, record, &owned, &down, more)
             .map(|_| ())
             .map_err(|why| why.to_string())
@@ -421,7 +421,7 @@ impl Stage {
                 self.world.start(machine);
             }
         }
-        self.until("everybody is answered", Stage::idle)?;
+        self.until("everybody is answered", ScenarioStage::idle)?;
         self.innocent()?;
         self.group_is_sound()?;
         let violations = check_history(&self.world.history);

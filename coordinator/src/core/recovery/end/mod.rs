@@ -35,7 +35,7 @@ const NAMED: usize = 4;
 
 /// What the replicated state says of a crashed master's log.
 #[derive(Clone, Debug)]
-pub(super) struct Dead {
+pub(super) struct CrashedLog {
     pub(super) cluster: ClusterId,
     pub(super) master: ServerId,
     pub(super) key: CertificateKey,
@@ -51,7 +51,7 @@ pub(super) struct Dead {
 
 /// A replica where a living backup holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct HeldReplica {
     pub(super) by: ServerId,
     /// The boot of that backup's machine.
     pub(super) boot: BootId,
@@ -60,13 +60,13 @@ pub(super) struct Held {
 
 /// What is to be done to know the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum FinderStep {
     /// Give [`Finder::read`] the bytes of this replica.
-    Read(Held),
+    Read(HeldReplica),
     /// Give [`Finder::prove`] the bytes of this replica.
-    Prove(Held),
+    Prove(HeldReplica),
     /// It is known.
-    Found(Found),
+    Found(FoundEnd),
     /// It can't be known from what is there.
     Stuck(Stuck),
 }
@@ -91,7 +91,7 @@ impl From<&str> for Stuck {
 
 /// The end of a log, all of which is there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct FoundEnd {
     pub(super) end: LogEnd,
     /// Bytes of all segments.
     pub(super) bytes: u64,
@@ -99,7 +99,7 @@ pub(super) struct Found {
 
 /// What a head's proved bytes say.
 #[derive(Debug)]
-struct Facts {
+struct HeadFacts {
     active: bool,
     digest: Option<Vec<DigestItem>>,
 }
@@ -108,17 +108,17 @@ struct Facts {
 #[derive(Debug, Default)]
 pub(super) struct Finder {
     /// By the claim and the certificate that prove them.
-    facts: BTreeMap<Proved, Facts>,
+    facts: BTreeMap<HeadClaim, HeadFacts>,
     /// Replicas whose certificate does not fit their bytes.
-    aside: BTreeMap<(ServerId, SegmentId), Proved>,
+    aside: BTreeMap<(ServerId, SegmentId), HeadClaim>,
     /// Segments that a recovery master could not prove.
     pub(super) suspects: Suspects,
 }
 
 /// An open head's claim, but for what all of a log have in common, and its certificate.
-type Proved = (SegmentId, ReplicationEpoch, u32, [u8; 32]);
+type HeadClaim = (SegmentId, ReplicationEpoch, u32, [u8; 32]);
 
-fn proved(replica: &ReplicaInfo) -> Proved {
+fn proved(replica: &ReplicaInfo) -> HeadClaim {
     let hash = replica.certificate.hash;
     (replica.segment, replica.epoch, replica.length, hash)
 }
@@ -132,7 +132,7 @@ pub(super) struct Gone {
     pub(super) backups: Vec<ServerId>,
 }
 
-impl Dead {
+impl CrashedLog {
     /// Whether an operator has given up all of it. Without the tail the fence is complete, and it does
     /// not matter who has crashed since.
     fn has_given_up(&self, loss: &Loss) -> bool {
@@ -152,7 +152,7 @@ impl Dead {
         accepted.is_some_and(|loss| loss.segments.contains(&segment))
     }
 
-    fn counts(&self, held: &Held) -> bool {
+    fn counts(&self, held: &HeldReplica) -> bool {
         let replica = &held.replica;
         let recorded = self.epochs.get(&replica.segment);
         is_certified_head(replica)
@@ -183,7 +183,7 @@ impl Dead {
     }
 }
 
-impl Held {
+impl HeldReplica {
     fn is_from_before_boot(&self) -> bool {
         self.replica.inherited
             && self.replica.boot != self.boot
@@ -193,15 +193,15 @@ impl Held {
 
 impl Finder {
     /// The next step, given all that every living backup shows.
-    pub(super) fn step(&self, dead: &Dead, shown: &[Held], gone: &Gone) -> Step {
+    pub(super) fn step(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, shown, gone));
         still.unwrap_or_else(|| self.choose(dead, shown, gone))
     }
 
     /// An end that nothing is decided about.
-    fn choose(&self, dead: &Dead, shown: &[Held], gone: &Gone) -> Step {
-        let mut heads: BTreeMap<SegmentId, Vec<&Held>> = BTreeMap::new();
+    fn choose(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
+        let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
         for held in shown.iter().filter(|held| dead.counts(held)) {
             if self.may_be_proved(held) {
                 heads.entry(held.replica.segment).or_default().push(held);
@@ -217,7 +217,7 @@ impl Finder {
                 continue;
             };
             match self.facts.get(&proved(&longest.replica)) {
-                None => return Step::Read(*longest),
+                None => return FinderStep::Read(*longest),
                 Some(facts) if facts.active => {
                     last = segment;
                     break;
@@ -235,7 +235,7 @@ impl Finder {
             return self.without_head(dead, shown, gone);
         };
         match self.facts.get(&proved(&longest.replica)) {
-            None => Step::Read(*longest),
+            None => FinderStep::Read(*longest),
             Some(facts) => {
                 let last = Some((&longest.replica, facts));
                 self.complete(dead, last, shown, gone, None)
@@ -245,13 +245,13 @@ impl Finder {
 
     /// Takes the bytes of a replica that was asked for. Whether its certificate fits them; if not,
     /// the replica is set aside.
-    pub(super) fn read(&mut self, dead: &Dead, held: &Held, contents: &[u8]) -> bool {
+    pub(super) fn read(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) -> bool {
         let replica = &held.replica;
         let claim = dead.claim(replica);
         let unverified = UnverifiedSegment::new(claim, replica.certificate, contents);
         match unverified.verify(&dead.key) {
             Ok(verified) => {
-                let mut facts = Facts {
+                let mut facts = HeadFacts {
                     active: false,
                     digest: None,
                 };
@@ -276,7 +276,7 @@ impl Finder {
     }
 
     /// Takes the bytes of a closed replica of a suspect.
-    pub(super) fn prove(&mut self, dead: &Dead, held: &Held, contents: &[u8]) {
+    pub(super) fn prove(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) {
         let replica = &held.replica;
         let unverified = UnverifiedSegment::new(dead.claim(replica), replica.certificate, contents);
         let is_sound = unverified.verify(&dead.key).is_ok();
@@ -298,19 +298,19 @@ impl Finder {
     }
 
     /// Whether a closed replica counts as what it is said to be: none if it must be read first.
-    fn is_sound(&self, dead: &Dead, held: &Held) -> Option<bool> {
+    fn is_sound(&self, dead: &CrashedLog, held: &HeldReplica) -> Option<bool> {
         match dead.gave_up(held.replica.segment) || mutants::active(Mutant::BelieveInventories) {
             true => Some(true),
             false => self.suspects.is_sound(held),
         }
     }
 
-    fn is_aside(&self, held: &Held) -> bool {
+    fn is_aside(&self, held: &HeldReplica) -> bool {
         let known = self.aside.get(&(held.by, held.replica.segment));
         known == Some(&proved(&held.replica))
     }
 
-    fn may_be_proved(&self, held: &Held) -> bool {
+    fn may_be_proved(&self, held: &HeldReplica) -> bool {
         !self.is_aside(held) && self.may_have_digest(&held.replica)
     }
 
@@ -322,11 +322,17 @@ impl Finder {
     }
 
     /// Whether all of a log is still there whose end is decided; `None` if nobody holds that end.
-    fn check(&self, dead: &Dead, end: &LogEnd, shown: &[Held], gone: &Gone) -> Option<Step> {
+    fn check(
+        &self,
+        dead: &CrashedLog,
+        end: &LogEnd,
+        shown: &[HeldReplica],
+        gone: &Gone,
+    ) -> Option<FinderStep> {
         if *end == LogEnd::NOTHING {
-            return Some(Step::Found(found(*end, &[])));
+            return Some(FinderStep::Found(found(*end, &[])));
         }
-        let is_end = |held: &&Held| {
+        let is_end = |held: &&HeldReplica| {
             let replica = &held.replica;
             let fits = match end.is_closed() {
                 true => replica.closed && replica.certificate == end.certificate,
@@ -339,11 +345,13 @@ impl Finder {
         let mut copies = shown.iter().filter(|held| !self.is_aside(held));
         let held = copies.find(is_end)?;
         Some(match self.facts.get(&proved(&held.replica)) {
-            None => Step::Read(*held),
+            None => FinderStep::Read(*held),
             Some(facts) => {
                 match self.complete(dead, Some((&held.replica, facts)), shown, gone, None) {
                     // This copy may be longer.
-                    Step::Found(Found { bytes, .. }) => Step::Found(Found { end: *end, bytes }),
+                    FinderStep::Found(FoundEnd { bytes, .. }) => {
+                        FinderStep::Found(FoundEnd { end: *end, bytes })
+                    }
                     step => step,
                 }
             }
@@ -352,11 +360,11 @@ impl Finder {
 
     /// No head counts: what was written last is lost, unless a backup comes back. What is left then
     /// ends with the newest head, open or closed, that can be proved.
-    fn without_head(&self, dead: &Dead, shown: &[Held], gone: &Gone) -> Step {
+    fn without_head(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let left = shown
             .iter()
             .filter(|held| is_certified_head(&held.replica) && self.may_be_proved(held));
-        let rank = |held: &&Held| {
+        let rank = |held: &&HeldReplica| {
             let ReplicaInfo {
                 segment,
                 closed,
@@ -369,7 +377,7 @@ impl Finder {
         let newest = left.max_by_key(rank);
         let facts = newest.map(|held| self.facts.get(&proved(&held.replica)));
         let last = match (newest, facts) {
-            (Some(held), Some(None)) => return Step::Read(*held),
+            (Some(held), Some(None)) => return FinderStep::Read(*held),
             (Some(held), Some(Some(facts))) => Some((&held.replica, facts)),
             _ => None,
         };
@@ -381,12 +389,12 @@ impl Finder {
     /// why nothing proves that it is the last, that, too.
     fn complete(
         &self,
-        dead: &Dead,
-        last: Option<(&ReplicaInfo, &Facts)>,
-        shown: &[Held],
+        dead: &CrashedLog,
+        last: Option<(&ReplicaInfo, &HeadFacts)>,
+        shown: &[HeldReplica],
         gone: &Gone,
         no_end: Option<String>,
-    ) -> Step {
+    ) -> FinderStep {
         let closed = shown
             .iter()
             .filter(|held| held.replica.closed && !self.is_aside(held));
@@ -409,7 +417,7 @@ impl Finder {
         let (there, missing): (Vec<&DigestItem>, Vec<_>) = others.partition(|item| is_there(item));
         let mut unproved = missing.iter().filter_map(|item| unread.get(&named(item)));
         if let Some(held) = unproved.next() {
-            return Step::Prove(**held);
+            return FinderStep::Prove(**held);
         }
         let missing = match mutants::active(Mutant::MissingSegmentIgnored) {
             true => Vec::new(),
@@ -417,7 +425,7 @@ impl Finder {
         };
         let end = last.map_or(LogEnd::NOTHING, |(replica, _)| end_of(replica));
         if missing.is_empty() && no_end.is_none() {
-            return Step::Found(found(end, &there));
+            return FinderStep::Found(found(end, &there));
         }
         // What is given up stays so: who accepts names all of it.
         let forgets = mutants::active(Mutant::NameWhatIsNew);
@@ -432,7 +440,7 @@ impl Finder {
             tail: no_end.is_some(),
         };
         if dead.has_given_up(&loss) {
-            return Step::Found(found(end, &there));
+            return FinderStep::Found(found(end, &there));
         }
         let mut whys: Vec<String> = no_end.into_iter().collect();
         if !missing.is_empty() {
@@ -442,14 +450,14 @@ impl Finder {
         }
         let can_be_named =
             loss.segments.len() <= MAX_GIVEN_UP && loss.dead.len() <= MAX_ASSERTED_DEAD;
-        Step::Stuck(Stuck {
+        FinderStep::Stuck(Stuck {
             why: whys.join("; "),
             missing: can_be_named.then_some(loss),
         })
     }
 
     /// Names the first of the missing segments, and who may have it.
-    fn name_missing(&self, missing: &[&DigestItem], shown: &[Held], gone: &Gone) -> String {
+    fn name_missing(&self, missing: &[&DigestItem], shown: &[HeldReplica], gone: &Gone) -> String {
         let Some(first) = missing.first() else {
             return String::new();
         };
@@ -463,7 +471,7 @@ impl Finder {
         if missing.len() > 1 {
             why += &format!(", with {} more", missing.len() - 1);
         }
-        let damaged = |held: &Held| self.aside().any(|one| one == (held.by, first.segment));
+        let damaged = |held: &HeldReplica| self.aside().any(|one| one == (held.by, first.segment));
         let other = shown
             .iter()
             .find(|held| held.replica.segment == first.segment && !damaged(held));
@@ -484,10 +492,11 @@ impl Finder {
         why
     }
 
-    fn no_head(&self, dead: &Dead, shown: &[Held]) -> String {
+    fn no_head(&self, dead: &CrashedLog, shown: &[HeldReplica]) -> String {
         let mut why =
             String::from("no backup that is there holds an open head of its log that counts");
-        let open = |held: &&Held| !held.replica.closed && held.replica.kind == SegmentKind::Head;
+        let open =
+            |held: &&HeldReplica| !held.replica.closed && held.replica.kind == SegmentKind::Head;
         let old = shown.iter().filter(open).find(|held| !dead.counts(held));
         if let Some(held) = old {
             let (segment, by) = (held.replica.segment, held.by);
@@ -507,7 +516,7 @@ fn is_certified_head(replica: &ReplicaInfo) -> bool {
 }
 
 /// The one with the most bytes; of several, an open one, under whose certificate others serve, too.
-fn longest<'a>(replicas: impl Iterator<Item = &'a Held>) -> Option<&'a Held> {
+fn longest<'a>(replicas: impl Iterator<Item = &'a HeldReplica>) -> Option<&'a HeldReplica> {
     if mutants::active(Mutant::ShortestEnd) {
         return replicas.min_by_key(|held| held.replica.length);
     }
@@ -535,10 +544,10 @@ fn end_of(replica: &ReplicaInfo) -> LogEnd {
     }
 }
 
-fn found(end: LogEnd, others: &[&DigestItem]) -> Found {
+fn found(end: LogEnd, others: &[&DigestItem]) -> FoundEnd {
     let others = others.iter().map(|item| u64::from(item.length));
     let bytes = u64::from(end.length) + others.sum::<u64>();
-    Found { end, bytes }
+    FoundEnd { end, bytes }
 }
 
 fn maybe_with(gone: &Gone) -> String {

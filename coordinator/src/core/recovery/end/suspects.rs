@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{Held, Proved, proved};
+use super::{HeadClaim, HeldReplica, proved};
 
 #[derive(Debug, Default)]
 pub(in crate::core::recovery) struct Suspects {
     segments: BTreeSet<SegmentId>,
     /// Replicas that were read in this search, and whether they are what they should be.
-    judged: BTreeMap<(ServerId, SegmentId), (Proved, bool)>,
+    judged: BTreeMap<(ServerId, SegmentId), (HeadClaim, bool)>,
 }
 
 impl Suspects {
@@ -33,13 +33,13 @@ impl Suspects {
         self.judged.clear();
     }
 
-    pub(super) fn judge(&mut self, held: &Held, is_sound: bool) {
+    pub(super) fn judge(&mut self, held: &HeldReplica, is_sound: bool) {
         let name = (held.by, held.replica.segment);
         self.judged.insert(name, (proved(&held.replica), is_sound));
     }
 
     /// Whether a replica is what it should be, unless it must be read first.
-    pub(super) fn is_sound(&self, held: &Held) -> Option<bool> {
+    pub(super) fn is_sound(&self, held: &HeldReplica) -> Option<bool> {
         let segment = held.replica.segment;
         if !self.segments.contains(&segment) {
             return Some(true);

@@ -38,13 +38,13 @@ fn active(previous: u64) -> NewEntry<'static> {
 /// A replica with its bytes.
 #[derive(Clone)]
 struct Stored {
-    held: Held,
+    held: HeldReplica,
     bytes: Vec<u8>,
 }
 
 impl Stored {
     fn new(by: ServerId, (replica, bytes): Replica) -> Self {
-        let held = Held {
+        let held = HeldReplica {
             by,
             boot: BOOT,
             replica,
@@ -77,8 +77,8 @@ fn closed_at(segment: &Segment, by: ServerId) -> Stored {
     Stored::new(by, segment.closed())
 }
 
-fn dead() -> Dead {
-    Dead {
+fn dead() -> CrashedLog {
+    CrashedLog {
         cluster: CLUSTER,
         master: M,
         key: KEY,
@@ -89,8 +89,8 @@ fn dead() -> Dead {
     }
 }
 
-fn recorded(segment: u64, epoch: u32) -> Dead {
-    Dead {
+fn recorded(segment: u64, epoch: u32) -> CrashedLog {
+    CrashedLog {
         epochs: BTreeMap::from([(SegmentId(segment), ReplicationEpoch(epoch))]),
         ..dead()
     }
@@ -99,13 +99,13 @@ fn recorded(segment: u64, epoch: u32) -> Dead {
 /// What comes of a search in which these backups are gone, and no recovery master could prove these segments; from
 /// whom replicas were read for their end, and from whom to prove them.
 fn search_with(
-    dead: &Dead,
+    dead: &CrashedLog,
     stored: &[Stored],
     gone: &[ServerId],
     suspects: &[u64],
-) -> (Result<Found, Stuck>, [Vec<ServerId>; 2]) {
+) -> (Result<FoundEnd, Stuck>, [Vec<ServerId>; 2]) {
     let suspects: Vec<_> = suspects.iter().copied().map(SegmentId).collect();
-    let shown: Vec<Held> = stored.iter().map(|stored| stored.held).collect();
+    let shown: Vec<HeldReplica> = stored.iter().map(|stored| stored.held).collect();
     let gone = Gone {
         held: BTreeMap::new(),
         backups: gone.to_vec(),
@@ -119,13 +119,13 @@ fn search_with(
             &stored.find(|stored| stored.held == held).unwrap().bytes
         };
         match finder.step(dead, &shown, &gone) {
-            Step::Found(found) => return (Ok(found), [read, proved]),
-            Step::Stuck(stuck) => return (Err(stuck), [read, proved]),
-            Step::Read(held) => {
+            FinderStep::Found(found) => return (Ok(found), [read, proved]),
+            FinderStep::Stuck(stuck) => return (Err(stuck), [read, proved]),
+            FinderStep::Read(held) => {
                 finder.read(dead, &held, bytes(held));
                 read.push(held.by);
             }
-            Step::Prove(held) => {
+            FinderStep::Prove(held) => {
                 assert!(!suspects.is_empty(), "nothing is suspected: {held:?}");
                 finder.prove(dead, &held, bytes(held));
                 proved.push(held.by);
@@ -136,12 +136,12 @@ fn search_with(
 }
 
 /// What comes of a search with all these replicas there; which of them were read.
-fn search(dead: &Dead, stored: &[Stored]) -> (Result<Found, String>, Vec<ServerId>) {
+fn search(dead: &CrashedLog, stored: &[Stored]) -> (Result<FoundEnd, String>, Vec<ServerId>) {
     let (found, [read, _]) = search_with(dead, stored, &[], &[]);
     (found.map_err(|stuck| stuck.why), read)
 }
 
-fn end(dead: &Dead, stored: &[Stored]) -> Result<(u64, u32), String> {
+fn end(dead: &CrashedLog, stored: &[Stored]) -> Result<(u64, u32), String> {
     let (found, _) = search(dead, stored);
     found.map(|found| (found.end.segment.0, found.end.length))
 }
@@ -208,8 +208,8 @@ fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_
     let (long, short) = (open_at(&s1, A, 1, 0), open_at(&s1, B, 1, 2));
     let all = [long.clone(), short.clone(), closed_at(&s0, B)];
     let (found, _) = search(&dead(), &all);
-    let end_of = |found: Result<Found, String>| found.unwrap().end;
-    let decided = |end| Dead {
+    let end_of = |found: Result<FoundEnd, String>| found.unwrap().end;
+    let decided = |end| CrashedLog {
         decided: Some(end),
         ..dead()
     };
@@ -320,7 +320,7 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
         held: BTreeMap::new(),
         backups: vec![D],
     };
-    let Step::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
+    let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
         panic!("found");
     };
     assert!(
@@ -328,7 +328,7 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
         "{why}"
     );
     gone.held.insert(SegmentId(S0), C);
-    let Step::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
+    let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
         panic!("found");
     };
     assert!(why.contains("server-4, which crashed, held it"), "{why}");
@@ -362,7 +362,7 @@ fn a_replica_of_an_epoch_below_the_recorded_one_does_not_count() {
 fn an_open_replica_below_the_floor_does_not_count() {
     // 13: the floor stands for epochs that are not kept any more.
     let (s0, s1, s2) = log();
-    let dead = Dead {
+    let dead = CrashedLog {
         floor: Some((SegmentId(S2), ReplicationEpoch(1))),
         ..dead()
     };
@@ -374,7 +374,7 @@ fn an_open_replica_below_the_floor_does_not_count() {
         closed_at(&s0, B),
     ];
     assert_eq!(end(&dead, &stored), is(&open));
-    let higher = Dead {
+    let higher = CrashedLog {
         floor: Some((SegmentId(S2), ReplicationEpoch(2))),
         ..dead
     };
@@ -409,7 +409,7 @@ fn a_replica_whose_certificate_does_not_fit_is_set_aside() {
     assert_eq!(found.unwrap().end.length as usize, good.bytes.len());
     assert_eq!(read, [A, B]);
     // With another master's key, or for another cluster, none of it fits.
-    let other = Dead {
+    let other = CrashedLog {
         key: CertificateKey([8; 32]),
         ..dead()
     };
@@ -442,7 +442,7 @@ fn a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is() {
     );
     assert_eq!(proved.len(), 2);
     // What is given up is not read.
-    let accepting = Dead {
+    let accepting = CrashedLog {
         accepted: Some(loss(&[], &[5], false)),
         ..dead()
     };
@@ -493,8 +493,8 @@ fn search_after_loss(
     stored: &[Stored],
     gone: &[ServerId],
     accepted: Option<Loss>,
-) -> Result<Found, Option<Loss>> {
-    let dead = Dead { accepted, ..dead() };
+) -> Result<FoundEnd, Option<Loss>> {
+    let dead = CrashedLog { accepted, ..dead() };
     let (found, _) = search_with(&dead, stored, gone, &[]);
     found.map_err(|stuck| stuck.missing)
 }
