@@ -10,11 +10,11 @@ use std::fmt::Display;
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::core::Backup;
+use crate::mutants;
 use crate::store::FrameStore;
 
 /// The kinds of envelopes that a backup answers.
@@ -36,7 +36,7 @@ impl<S: FrameStore> Backup<S> {
         let header = &envelope.header;
         let own = self.server().map_or(Party::NONE, Party::server);
         let is_meant = own != Party::NONE && header.to == own;
-        if !is_meant && !mutants::active(Mutant::IgnoreServerId) {
+        if !is_meant && !mutants::IGNORE_SERVER_ID.is_planted() {
             return Err(Refusal::Party(own));
         }
         match header.kind {

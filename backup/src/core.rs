@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::BackupStats;
 use ramkeep_wire::limits::KEPT_OF_FRAMES;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{BootId, ClusterId, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
 use crate::frames::{FrameId, Frames, FramesError, ReplicaIdentity};
 use crate::layout::CertificateSlot;
 use crate::masters::Masters;
+use crate::mutants;
 use crate::replica::{StoredReplica, WriteVerdict};
 use crate::store::{Area, FrameStore};
 
@@ -289,7 +289,7 @@ impl<S: FrameStore> Backup<S> {
         };
         let name = (master, message.segment);
         let fenced = self.masters.is_fenced(master);
-        if fenced && !mutants::active(Mutant::HearFenced) {
+        if fenced && !mutants::HEAR_FENCED.is_planted() {
             ack.status = ReplicateStatus::Fenced;
         } else if self.masters.is_listed(master) && self.well_formed(master, message) {
             ack.status = self.replicate(name, message, &mut ack);

@@ -9,7 +9,6 @@
 //! 4. As long as there is room for them, some free frames have theirs before they are needed. So it is known that the file
 //!    system is full while cleaning can still be given some.
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
 };
@@ -18,6 +17,7 @@ use crate::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, Geometry, HEADER, LayoutError, MAX_SEQUENCE,
     SLOT_SEQUENCE, SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Superblock,
 };
+use crate::mutants;
 use crate::store::{Area, FrameStore};
 
 /// One frame in so many is free and has its room before it is needed: at least, and at most, so many. Of few frames a
@@ -389,12 +389,12 @@ impl<S: FrameStore> Frames<S> {
             closed: certified.closed,
             certificate: certified.certificate,
         };
-        if mutants::active(Mutant::AckBeforeCertificate) {
+        if mutants::ACK_BEFORE_CERTIFICATE.is_planted() {
             return;
         }
         let bytes = slot.to_bytes();
         let active = &mut self.active[frame.0 as usize];
-        if !mutants::active(Mutant::CertificateInPlace) {
+        if !mutants::CERTIFICATE_IN_PLACE.is_planted() {
             *active = 1 - *active;
         }
         let (area, at) = (

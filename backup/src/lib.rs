@@ -12,6 +12,7 @@ pub mod layout;
 mod lists;
 mod mapped;
 mod masters;
+pub mod mutants;
 mod replica;
 mod requests;
 #[cfg(feature = "shell")]

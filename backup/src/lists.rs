@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{SegmentId, ServerId};
 
 use crate::core::Backup;
+use crate::mutants;
 use crate::store::FrameStore;
 
 impl<S: FrameStore> Backup<S> {
@@ -33,7 +33,7 @@ impl<S: FrameStore> Backup<S> {
             let listed = list.servers.iter().find(|entry| entry.server == master);
             let is_over = match listed {
                 Some(entry) => {
-                    let recovered = entry.recovered || mutants::active(Mutant::FreeTheCrashed);
+                    let recovered = entry.recovered || mutants::FREE_THE_CRASHED.is_planted();
                     recovered && is_crashed(&entry)
                 }
                 None => master < highest,

@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::limits::{CLOCK_RATE_PARTS, MAX_SERVERS};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, ServerId};
+
+use crate::mutants;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct KnownMaster {
@@ -39,7 +40,7 @@ pub(crate) struct Masters {
 /// A lease as its grantor must wait for it.
 fn waited_out(lease_us: u32) -> Duration {
     let lease = u64::from(lease_us);
-    if mutants::active(Mutant::NoClockMargin) {
+    if mutants::NO_CLOCK_MARGIN.is_planted() {
         return Duration::from_micros(lease);
     }
     Duration::from_micros(lease + lease.div_ceil(CLOCK_RATE_PARTS))
@@ -107,12 +108,12 @@ impl Masters {
     /// How long the master may still hold a lease granted here.
     pub(crate) fn lease_left(&self, now: Micros, master: ServerId) -> Duration {
         let mut forgotten = self.started + waited_out(self.longest_us);
-        if mutants::active(Mutant::ForgetGrants) {
+        if mutants::FORGET_GRANTS.is_planted() {
             forgotten = Micros::default();
         }
         let known = self.known.get(&master);
         let mut granted = known.map_or(Micros::default(), |known| known.granted_until);
-        if mutants::active(Mutant::InventoryBeforeWaiting) {
+        if mutants::INVENTORY_BEFORE_WAITING.is_planted() {
             granted = Micros::default();
         }
         granted.max(forgotten).since(now)

@@ -6,10 +6,10 @@
 //! 3. A closed replica never changes but for its epoch.
 
 use ramkeep_wire::ReplicationEpoch;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
 
 use crate::frames::{Certified, FrameId, ReplicaIdentity};
+use crate::mutants;
 
 /// A replica in a frame.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ impl StoredReplica {
         if message.kind != self.identity.kind {
             return WriteVerdict::Refuse(Refused);
         }
-        if message.epoch < self.epoch && !mutants::active(Mutant::AcceptStaleEpoch) {
+        if message.epoch < self.epoch && !mutants::ACCEPT_STALE_EPOCH.is_planted() {
             return WriteVerdict::Refuse(StaleEpoch);
         }
         if let Some(closed) = self.certified.filter(|state| state.closed) {

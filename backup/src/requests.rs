@@ -4,11 +4,11 @@ use std::ops::Bound;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Certificate, Micros, Party, SegmentId, ServerId};
 
 use crate::core::{Backup, Inherited, ReplicaName};
 use crate::frames::{Certified, FrameId};
+use crate::mutants;
 use crate::replica::StoredReplica;
 use crate::store::FrameStore;
 
@@ -164,7 +164,7 @@ impl<S: FrameStore> Backup<S> {
             closed: false,
             certificate: Certificate::NONE,
         };
-        let shown = mutants::active(Mutant::ShowIncomplete).then_some(under_way);
+        let shown = mutants::SHOW_INCOMPLETE.is_planted().then_some(under_way);
         let Certified {
             epoch,
             length,

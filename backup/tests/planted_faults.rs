@@ -4,16 +4,15 @@
 mod common;
 
 use common::*;
-use ramkeep_wire::mutants::{self, Mutant};
+use planted::Mutant;
+use ramkeep_backup::mutants;
 use ramkeep_wire::replicate::ReplicateStatus;
 use ramkeep_wire::*;
 
 /// What `story` says with `mutant` planted, and without.
 fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
     let without = story();
-    let before = mutants::plant(Some(mutant));
-    let with = story();
-    mutants::plant(before);
+    let with = planted::with(mutant, story);
     (with, without)
 }
 
@@ -32,7 +31,7 @@ fn a_certificate_rewritten_in_place_is_lost_by_a_kill() {
             inventory(&mut restart(killed), MASTER).is_empty()
         })
     }
-    let found = with_and_without(Mutant::CertificateInPlace, some_kill_loses_the_replica);
+    let found = with_and_without(mutants::CERTIFICATE_IN_PLACE, some_kill_loses_the_replica);
     assert_eq!(found, (true, false));
 }
 
@@ -43,7 +42,7 @@ fn an_early_acknowledgement_is_lost_by_a_kill() {
         let ack = send(&mut running, segment.grow(40), 0, OPEN);
         ack.status == ReplicateStatus::Done && inventory(&mut restart(running), MASTER).is_empty()
     }
-    let found = with_and_without(Mutant::AckBeforeCertificate, acknowledged_is_lost);
+    let found = with_and_without(mutants::ACK_BEFORE_CERTIFICATE, acknowledged_is_lost);
     assert_eq!(found, (true, false));
 }
 
@@ -56,7 +55,7 @@ fn a_stale_epoch_is_taken() {
         segment.epoch = ReplicationEpoch(1);
         send(&mut running, segment.grow(40), 40, MORE).status == ReplicateStatus::Done
     }
-    let found = with_and_without(Mutant::AcceptStaleEpoch, takes_stale);
+    let found = with_and_without(mutants::ACCEPT_STALE_EPOCH, takes_stale);
     assert_eq!(found, (true, false));
 }
 
@@ -67,7 +66,7 @@ fn a_copy_under_way_is_shown() {
         send(&mut running, segment.grow(40), 0, COPY);
         !inventory(&mut running, MASTER).is_empty()
     }
-    let found = with_and_without(Mutant::ShowIncomplete, shows_copy);
+    let found = with_and_without(mutants::SHOW_INCOMPLETE, shows_copy);
     assert_eq!(found, (true, false));
 }
 
@@ -79,6 +78,6 @@ fn a_fenced_master_is_heard() {
         running.fence(MASTER);
         send(&mut running, segment.grow(40), 40, MORE).status == ReplicateStatus::Done
     }
-    let found = with_and_without(Mutant::HearFenced, hears_the_dead);
+    let found = with_and_without(mutants::HEAR_FENCED, hears_the_dead);
     assert_eq!(found, (true, false));
 }

@@ -57,6 +57,8 @@
 mod core;
 mod error;
 pub mod limits;
+#[doc(hidden)]
+pub mod mutants;
 mod position;
 pub mod session;
 mod types;

@@ -8,6 +8,7 @@
 mod asking;
 mod conversation;
 pub mod limits;
+pub mod mutants;
 pub mod peers;
 mod rpc_ids;
 #[cfg(feature = "shell")]

@@ -16,8 +16,9 @@ use std::time::Duration;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response};
 use ramkeep_wire::limits::MAX_COORDINATORS;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClusterId, Micros};
+
+use crate::mutants;
 
 /// A coordinator that owes an answer, or a connection, for this long is given up for the next.
 pub const PATIENCE: Duration = Duration::from_millis(500);
@@ -247,7 +248,7 @@ impl Peers {
         };
         let ours = match response.answer {
             Answer::Refused(Refused::NotLeader { .. })
-                if !mutants::active(Mutant::JoinOnAnyWord) =>
+                if !mutants::JOIN_ON_ANY_WORD.is_planted() =>
             {
                 self.identity.may_join(cluster)
             }
@@ -263,7 +264,7 @@ impl Peers {
     /// leader's; else the request is to be made again.
     pub fn judge(&mut self, now: Micros, peer: usize, response: &Response) -> bool {
         let older = response.ballot < self.ballot;
-        let stale = older && !mutants::active(Mutant::TakeOldBallot);
+        let stale = older && !mutants::TAKE_OLD_BALLOT.is_planted();
         if let Some(peer) = self.get_mut(peer) {
             peer.silent = false;
         }
@@ -323,7 +324,7 @@ impl Peers {
         self.all
             .iter_mut()
             .for_each(|peer| peer.member = named(peer));
-        if !mutants::active(Mutant::OnlyLearnCoordinators) {
+        if !mutants::ONLY_LEARN_COORDINATORS.is_planted() {
             let gone = self.all.extract_if(.., |peer| {
                 !peer.member && !peer.configured && peer.number != current
             });
@@ -394,7 +395,7 @@ impl Peers {
         self.left += 1;
         let wide = self.none_answers();
         let in_turn = self.all.iter().filter(|peer| wide || self.counts(peer));
-        if self.left >= in_turn.count() && !mutants::active(Mutant::RedirectWithoutRest) {
+        if self.left >= in_turn.count() && !mutants::REDIRECT_WITHOUT_REST.is_planted() {
             self.left = 0;
             self.rests += 1;
             let longest = if self.answered {

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use paxos::limits::Timing;
 use paxos::{Ballot, Entry, Group, GroupId, Member, Record, Slot, Snapshot, Stored};
 use ramkeep_wire::coordinator::ServerState;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, Micros, PeerId, postcards};
 
 use crate::core::{Config, Coordinator, RecoverError, default_settings};
 use crate::journal::JournalOwner;
+use crate::mutants;
 
 /// More changes of members than lost coordinators can have made without this one.
 const GENERATIONS: u32 = 1 << 10;
@@ -129,7 +129,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
     let survivor = places.first().ok_or(RescueError::Group)?;
     let accepted = AcceptedTail::of(&stored);
     let (decided, mut last) = (accepted.decided, accepted.last());
-    if mutants::active(Mutant::RescueForgets) {
+    if mutants::RESCUE_FORGETS.is_planted() {
         last = decided;
     }
     let unknown = (decided.0 + 1..last.0).map(Slot);
@@ -157,7 +157,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
         round: u64::from(group.generation) << ROUND_BITS,
         peer: paxos::PeerId(0),
     };
-    if !mutants::active(Mutant::RescueKeepsVersions) {
+    if !mutants::RESCUE_KEEPS_VERSIONS.is_planted() {
         state.skip_versions(SKIPPED);
     }
     let living = state.servers().entries();
@@ -213,7 +213,7 @@ fn new_group(
     });
     let mut members: Vec<Member> = members.collect();
     members.sort_by_key(|member| member.id);
-    let step = if mutants::active(Mutant::RescueKeepsGeneration) {
+    let step = if mutants::RESCUE_KEEPS_GENERATION.is_planted() {
         0
     } else {
         GENERATIONS

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 use ramkeep_wire::Micros;
-use ramkeep_wire::mutants::{self, Mutant};
 
+use crate::mutants;
 use crate::store::MasterLease;
 
 /// The end of the lease, shared with readers. Written by who holds the control lock.
@@ -30,7 +30,7 @@ impl LeaseEnd {
     #[inline]
     pub(crate) fn at(&self, now: Micros) -> MasterLease {
         let held = now.0 < self.until.load(Ordering::Acquire) && !self.is_fenced();
-        if held || mutants::active(Mutant::ReadWithoutLease) {
+        if held || mutants::READ_WITHOUT_LEASE.is_planted() {
             MasterLease::Held
         } else if now.0 < self.patience.load(Ordering::Acquire) && !self.is_fenced() {
             MasterLease::Lost

@@ -1,11 +1,11 @@
 //! The checks bite: with a fault planted, what must hold does not hold.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
+use ramkeep_master::mutants;
 use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, ScanCursor, Status};
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
     ClientLease, ClusterId, KeyHash, KeyHasher, Party, RpcId, Secrets, SegmentId, ServerId, Spot,
@@ -83,9 +83,7 @@ fn judged_after_looking() -> bool {
 #[test]
 fn a_lease_judged_before_looking_shows() {
     assert!(judged_after_looking());
-    let before = mutants::plant(Some(Mutant::LeaseBeforeLooking));
-    let with = judged_after_looking();
-    mutants::plant(before);
+    let with = planted::with(mutants::LEASE_BEFORE_LOOKING, judged_after_looking);
     assert!(
         !with,
         "what was looked up after the lease was judged went out"

@@ -1,107 +1,45 @@
-//! Planted faults: each is a step that the code skips or does wrongly when a test asks for it, so
-//! that a check can be shown to bite. Without the feature `mutants`, [`active`] is constant `false`
-//! and the hooks compile away.
+//! The faults that tests can plant in this crate; see [`planted`].
 
-/// A planted fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Mutant {
+planted::mutants! {
     /// A leader counts its own vote before its disk has it.
-    VoteBeforeDisk,
+    VOTE_BEFORE_DISK = "paxos-vote-before-disk",
     /// Promises and votes leave before the disk has them.
-    AnswerBeforeDisk,
+    ANSWER_BEFORE_DISK = "paxos-answer-before-disk",
     /// A restart forgets what was promised.
-    ForgetPromise,
+    FORGET_PROMISE = "paxos-forget-promise",
     /// A restart forgets that it may have granted a lease.
-    ForgetGrant,
+    FORGET_GRANT = "paxos-forget-grant",
     /// A new leader adopts the entry of the lowest ballot reported.
-    AdoptLowestBallot,
+    ADOPT_LOWEST_BALLOT = "paxos-adopt-lowest-ballot",
     /// Entries are trimmed up to what is decided, not to what the last saved snapshot has.
-    TrimPastSnapshot,
+    TRIM_PAST_SNAPSHOT = "paxos-trim-past-snapshot",
     /// An entry is applied before those of lower slots.
-    ApplyOutOfOrder,
+    APPLY_OUT_OF_ORDER = "paxos-apply-out-of-order",
     /// A new leader serves reads before a slot of its own is decided.
-    SkipOpening,
+    SKIP_OPENING = "paxos-skip-opening",
     /// A new leader skips slots that nobody reported instead of filling them.
-    SkipNoop,
+    SKIP_NOOP = "paxos-skip-noop",
     /// A retried command is applied again.
-    DoubleApply,
+    DOUBLE_APPLY = "paxos-double-apply",
     /// A member with a wiped disk votes as if it remembered.
-    CountWipedMember,
+    COUNT_WIPED_MEMBER = "paxos-count-wiped-member",
     /// A leader counts its lease from when the grant arrived.
-    LeaseFromReceipt,
+    LEASE_FROM_RECEIPT = "paxos-lease-from-receipt",
     /// A member promises another ballot while its grant runs.
-    PromiseInGrant,
+    PROMISE_IN_GRANT = "paxos-promise-in-grant",
     /// Half of the members decide.
-    HalfIsEnough,
+    HALF_IS_ENOUGH = "paxos-half-is-enough",
     /// A follower takes whatever it accepted for decided, whatever ballot it is of.
-    CommitAnyBallot,
+    COMMIT_ANY_BALLOT = "paxos-commit-any-ballot",
     /// An acceptor takes part in lower ballots than it promised.
-    AcceptLower,
+    ACCEPT_LOWER = "paxos-accept-lower",
     /// A ballot is used before the disk has it.
-    BallotBeforeDisk,
+    BALLOT_BEFORE_DISK = "paxos-ballot-before-disk",
     /// Slots above one that changes the group, another change among them, are proposed before that
     /// one is decided.
-    SkipBarrier,
+    SKIP_BARRIER = "paxos-skip-barrier",
     /// A leader answers reads without a lease.
-    ReadWithoutLease,
+    READ_WITHOUT_LEASE = "paxos-read-without-lease",
     /// A leader goes on after a change of the group without promises of the new one.
-    SkipPrepareOfNewGroup,
-}
-
-impl Mutant {
-    /// All of them.
-    pub const ALL: [Self; 20] = [
-        Self::VoteBeforeDisk,
-        Self::AnswerBeforeDisk,
-        Self::ForgetPromise,
-        Self::ForgetGrant,
-        Self::AdoptLowestBallot,
-        Self::TrimPastSnapshot,
-        Self::ApplyOutOfOrder,
-        Self::SkipOpening,
-        Self::SkipNoop,
-        Self::DoubleApply,
-        Self::CountWipedMember,
-        Self::LeaseFromReceipt,
-        Self::PromiseInGrant,
-        Self::HalfIsEnough,
-        Self::CommitAnyBallot,
-        Self::AcceptLower,
-        Self::BallotBeforeDisk,
-        Self::SkipBarrier,
-        Self::ReadWithoutLease,
-        Self::SkipPrepareOfNewGroup,
-    ];
-}
-
-#[cfg(feature = "mutants")]
-mod registry {
-    use super::Mutant;
-    use std::cell::Cell;
-
-    thread_local! {
-        static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
-    }
-
-    /// Whether this thread runs with the fault planted.
-    #[must_use]
-    pub fn active(mutant: Mutant) -> bool {
-        ACTIVE.get() == Some(mutant)
-    }
-
-    /// Plants a fault in this thread, or none; returns the one before.
-    pub fn plant(mutant: Option<Mutant>) -> Option<Mutant> {
-        ACTIVE.replace(mutant)
-    }
-}
-
-#[cfg(feature = "mutants")]
-pub use registry::{active, plant};
-
-/// Whether the fault is planted: never, in this build.
-#[cfg(not(feature = "mutants"))]
-#[inline]
-#[must_use]
-pub const fn active(_: Mutant) -> bool {
-    false
+    SKIP_PREPARE_OF_NEW_GROUP = "paxos-skip-prepare-of-new-group",
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_RESULTS;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 
 /// What is to be done with a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl<K: Ord, R: Clone> Sessions<K, R> {
     /// Looks at a command before it runs. `acked`: the client has the results of all lower
     /// numbers.
     pub fn admit(&mut self, client: K, sequence: u64, acked: u64) -> Admission<R> {
-        if mutants::active(Mutant::DoubleApply) {
+        if mutants::DOUBLE_APPLY.is_planted() {
             return Admission::Run;
         }
         let empty = || ClientResults {

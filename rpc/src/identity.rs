@@ -12,9 +12,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::hello::{Refusal, SharedKey};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, Party, ServerId};
 
+use crate::mutants;
 use crate::proved::Proved;
 
 #[cfg(feature = "sockets")]
@@ -228,7 +228,7 @@ pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) ->
         };
     }
     let asks = accepting.party.as_coordinator().is_some() && connecting.party.as_server().is_none();
-    if asks || mutants::active(Mutant::HelloUnknownCluster) {
+    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() {
         Ok(())
     } else {
         Err(Apart::Unknown)
@@ -256,5 +256,5 @@ impl Apart {
 
 /// Whether what is meant for `to` is for `me`: by name, or for whoever is there (SAFETY 6).
 pub(crate) fn is_for(me: Party, to: Party) -> bool {
-    to == Party::NONE || to == me || mutants::active(Mutant::IgnoreServerId)
+    to == Party::NONE || to == me || mutants::IGNORE_SERVER_ID.is_planted()
 }

@@ -24,6 +24,7 @@ pub mod hello;
 pub mod identity;
 #[cfg(feature = "sockets")]
 mod link;
+pub mod mutants;
 #[cfg(feature = "sockets")]
 pub mod polling;
 #[cfg(feature = "sockets")]

@@ -312,12 +312,7 @@ mod tests {
         assert!(judge(ours, Party::NONE, true));
     }
 
-    #[test]
-    fn a_planted_ear_for_everybody_shows() {
-        use ramkeep_wire::mutants::{Mutant, fails};
-        assert!(fails(
-            Mutant::IgnoreServerId,
-            only_the_peer_that_said_hello_is_heard
-        ));
+    planted::caught! {
+        crate::mutants::IGNORE_SERVER_ID => only_the_peer_that_said_hello_is_heard,
     }
 }

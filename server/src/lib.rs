@@ -6,5 +6,6 @@
 #![forbid(unsafe_code)]
 
 pub mod core;
+pub mod mutants;
 #[cfg(feature = "shell")]
 pub mod shell;

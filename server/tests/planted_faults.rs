@@ -5,11 +5,12 @@ mod stage;
 
 use std::time::Duration;
 
+use planted::Mutant;
 use ramkeep_rpc::wires::WireEnd;
 use ramkeep_server::core::WirePurpose;
+use ramkeep_server::mutants;
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::ServerState;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{
     LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder, TabletGrant,
 };
@@ -27,9 +28,7 @@ const DEAD: ServerId = ServerId(3);
 /// What `story` says with `mutant` planted, and without.
 fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
     let without = story();
-    let before = mutants::plant(Some(mutant));
-    let with = story();
-    mutants::plant(before);
+    let with = planted::with(mutant, story);
     (with, without)
 }
 
@@ -43,7 +42,7 @@ fn an_order_under_an_old_ballot_is_carried_out() {
         };
         obeys(BOTH) && obeys(ONLY_BACKUP)
     }
-    let found = with_and_without(Mutant::ObeyOldBallots, obeys);
+    let found = with_and_without(ramkeep_master::mutants::OBEY_OLD_BALLOTS, obeys);
     assert_eq!(found, (true, false));
 }
 
@@ -59,7 +58,7 @@ fn a_link_of_an_older_life_is_kept() {
         stage.up(asked.wire, asked.to);
         stage.carriers[1].sent.lock().is_empty()
     }
-    let found = with_and_without(Mutant::KeepOldLink, takes_the_place_of_the_next);
+    let found = with_and_without(mutants::KEEP_OLD_LINK, takes_the_place_of_the_next);
     assert_eq!(found, (true, false));
 }
 
@@ -72,7 +71,7 @@ fn a_list_is_known_before_the_backup_has_fenced() {
         assert_eq!(reply, OrderReply::Done);
         !stage.core.backup().unwrap().lock().has_fenced(DEAD)
     }
-    let found = with_and_without(Mutant::KnowBeforeFencing, is_late);
+    let found = with_and_without(mutants::KNOW_BEFORE_FENCING, is_late);
     assert_eq!(found, (true, false));
 }
 
@@ -90,13 +89,15 @@ fn waits(time: Duration) -> bool {
 
 #[test]
 fn a_recovery_waits_for_a_fetch_that_was_lost() {
-    let found = with_and_without(Mutant::ForgetLostFetch, || waits(Duration::from_secs(10)));
+    let found = with_and_without(mutants::FORGET_LOST_FETCH, || {
+        waits(Duration::from_secs(10))
+    });
     assert_eq!(found, (true, false));
 }
 
 #[test]
 fn who_called_over_a_wire_that_has_ended_waits_as_long_as_for_an_answer() {
-    let found = with_and_without(Mutant::ForgetLostCalls, || {
+    let found = with_and_without(ramkeep_rpc::mutants::FORGET_LOST_CALLS, || {
         waits(Duration::from_millis(500))
     });
     assert_eq!(found, (true, false));
@@ -137,7 +138,7 @@ fn a_server_goes_on_after_it_was_decided_crashed() {
         stage.run(Duration::from_secs(1));
         stage.ends.is_empty() && !stage.requests.is_empty()
     }
-    let found = with_and_without(Mutant::OutliveTheDecision, goes_on);
+    let found = with_and_without(mutants::OUTLIVE_THE_DECISION, goes_on);
     assert_eq!(found, (true, false));
 }
 
@@ -151,6 +152,6 @@ fn a_broken_wire_to_a_backup_is_kept() {
         stage.run(Duration::from_secs(1));
         stage.take_connects(WirePurpose::Links).is_empty()
     }
-    let found = with_and_without(Mutant::KeepBrokenWire, is_kept);
+    let found = with_and_without(ramkeep_rpc::mutants::KEEP_BROKEN_WIRE, is_kept);
     assert_eq!(found, (true, false));
 }

@@ -24,3 +24,19 @@ pub mod trace;
 pub mod watch;
 pub mod workload;
 pub mod world;
+
+/// The faults that can be planted in a simulated cluster.
+#[must_use]
+pub fn mutants() -> std::collections::BTreeSet<planted::Mutant> {
+    let lists = [
+        ramkeep_backup::mutants::ALL,
+        ramkeep_client::mutants::ALL,
+        ramkeep_control::mutants::ALL,
+        ramkeep_coordinator::mutants::ALL,
+        ramkeep_master::mutants::ALL,
+        ramkeep_rpc::mutants::ALL,
+        ramkeep_server::mutants::ALL,
+        ramkeep_wire::mutants::ALL,
+    ];
+    lists.concat().into_iter().collect()
+}

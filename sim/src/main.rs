@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
-use ramkeep_wire::mutants::Mutant;
+use planted::Mutant;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Dying, Fault};
 use sim::run::{Options, RunReport, run};
@@ -60,7 +60,8 @@ fn parse_point(name: &str) -> Result<CrashPoint, String> {
 }
 
 fn parse_mutant(name: &str) -> Result<Mutant, String> {
-    Mutant::from_name(name).ok_or_else(|| format!("no planted fault is called {name}"))
+    let found = sim::mutants().into_iter().find(|mutant| mutant.0 == name);
+    found.ok_or_else(|| format!("no planted fault is called {name}"))
 }
 
 fn main() -> ExitCode {
@@ -72,8 +73,8 @@ fn main() -> ExitCode {
         for point in CrashPoint::ALL {
             println!("crash-at {}", point.name());
         }
-        for mutant in Mutant::ALL {
-            println!("mutant {}", mutant.name());
+        for mutant in sim::mutants() {
+            println!("mutant {}", mutant.0);
         }
         return ExitCode::SUCCESS;
     }

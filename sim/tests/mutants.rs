@@ -4,7 +4,13 @@
 use std::sync::Mutex;
 use std::thread::{self, available_parallelism};
 
-use ramkeep_wire::mutants::Mutant;
+use planted::Mutant;
+use ramkeep_backup::mutants as backup;
+use ramkeep_control::mutants as control;
+use ramkeep_coordinator::mutants as coordinator;
+use ramkeep_master::mutants as master;
+use ramkeep_rpc::mutants as rpc;
+use ramkeep_server::mutants as server;
 use sim::run::{Options, RunReport, run};
 use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
@@ -15,241 +21,265 @@ const SEEDS: u64 = 300;
 /// Faults that whole runs don't show, with where they are caught instead.
 const ELSEWHERE: &[(Mutant, &str)] = &[
     (
-        Mutant::StaleReply,
+        coordinator::STALE_REPLY,
         "coordinator/src/desk/tests: a simulated process does not stop while it handles something",
     ),
     (
-        Mutant::AnswerTheNewest,
+        coordinator::ANSWER_THE_NEWEST,
         "coordinator/src/desk/tests: who gets another's answer asks again",
     ),
     (
-        Mutant::KeepOldSessions,
+        coordinator::KEEP_OLD_SESSIONS,
         "coordinator/src/desk/tests: as above; all simulated coordinators are of one cluster",
     ),
     (
-        Mutant::HelloUnknownCluster,
+        rpc::HELLO_UNKNOWN_CLUSTER,
         "rpc/src/hello/tests.rs: in whole runs all are of one cluster",
     ),
     (
-        Mutant::KillTheOriginal,
+        coordinator::KILL_THE_ORIGINAL,
         "coordinator/tests/core/claims.rs: no seed starts a copy beside its original, a story does",
     ),
     (
-        Mutant::StartCopies,
+        coordinator::START_COPIES,
         "coordinator/src/desk/tests/moved.rs: as above",
     ),
     (
-        Mutant::DropLiveCompletions,
+        master::DROP_LIVE_COMPLETIONS,
         "master/tests/store/calls.rs: a client rarely asks again for so old a result",
     ),
     (
-        Mutant::LeaveBeforeSurvivors,
+        master::LEAVE_BEFORE_SURVIVORS,
         "master/tests/store/cleaning.rs: every possible end of a log is recovered there",
     ),
-    (Mutant::FreeBeforeDurable, "master/tests/store/cleaning.rs"),
     (
-        Mutant::RelocateOverTakeover,
+        master::FREE_BEFORE_DURABLE,
         "master/tests/store/cleaning.rs",
     ),
-    (Mutant::RelocateTheDead, "master/tests/store/cleaning.rs"),
-    (Mutant::DropLiveTombstones, "master/tests/store/cleaning.rs"),
-    (Mutant::FirstDigestCounts, "master/tests/recovery/main.rs"),
-    (Mutant::ForgetNewSurvivors, "master/tests/store/cleaning.rs"),
     (
-        Mutant::DigestForgetsSurvivor,
+        master::RELOCATE_OVER_TAKEOVER,
         "master/tests/store/cleaning.rs",
     ),
-    (Mutant::ShowCopiesUnasked, "master/tests/store/cleaning.rs"),
+    (master::RELOCATE_THE_DEAD, "master/tests/store/cleaning.rs"),
     (
-        Mutant::SurvivorBelowSource,
+        master::DROP_LIVE_TOMBSTONES,
         "master/tests/store/cleaning.rs",
     ),
-    (Mutant::SurvivorAboveHead, "master/tests/store/cleaning.rs"),
+    (master::FIRST_DIGEST_COUNTS, "master/tests/recovery/main.rs"),
     (
-        Mutant::SurvivorMovesDurable,
+        master::FORGET_NEW_SURVIVORS,
         "master/tests/store/cleaning.rs",
     ),
-    (Mutant::RelocateUnverified, "master/tests/store/cleaning.rs"),
-    (Mutant::FillTheReserve, "master/tests/store/cleaning.rs"),
-    (Mutant::SurvivorIsHead, "master/src/replication/tests"),
-    (Mutant::KeepNoNewSurvivors, "master/src/replication/tests"),
-    (Mutant::FreeOnlyOnce, "master/src/replication/tests"),
     (
-        Mutant::RelocateRot,
+        master::DIGEST_FORGETS_SURVIVOR,
+        "master/tests/store/cleaning.rs",
+    ),
+    (
+        master::SHOW_COPIES_UNASKED,
+        "master/tests/store/cleaning.rs",
+    ),
+    (
+        master::SURVIVOR_BELOW_SOURCE,
+        "master/tests/store/cleaning.rs",
+    ),
+    (
+        master::SURVIVOR_ABOVE_HEAD,
+        "master/tests/store/cleaning.rs",
+    ),
+    (
+        master::SURVIVOR_MOVES_DURABLE,
+        "master/tests/store/cleaning.rs",
+    ),
+    (
+        master::RELOCATE_UNVERIFIED,
+        "master/tests/store/cleaning.rs",
+    ),
+    (master::FILL_THE_RESERVE, "master/tests/store/cleaning.rs"),
+    (master::SURVIVOR_IS_HEAD, "master/src/replication/tests"),
+    (
+        master::KEEP_NO_NEW_SURVIVORS,
+        "master/src/replication/tests",
+    ),
+    (master::FREE_ONLY_ONCE, "master/src/replication/tests"),
+    (
+        master::RELOCATE_ROT,
         "master/tests/store/cleaning.rs: no memory rots here",
     ),
     (
-        Mutant::GrowWithoutFrames,
+        master::GROW_WITHOUT_FRAMES,
         "master/tests/store/cleaning.rs: few runs fill their frames with what is dead",
     ),
     (
-        Mutant::RescueForgets,
+        coordinator::RESCUE_FORGETS,
         "coordinator/tests/core/rescue.rs: no run loses most coordinators for good",
     ),
     (
-        Mutant::RescueKeepsGeneration,
+        coordinator::RESCUE_KEEPS_GENERATION,
         "coordinator/tests/core/rescue.rs: as above",
     ),
     (
-        Mutant::RescueKeepsVersions,
+        coordinator::RESCUE_KEEPS_VERSIONS,
         "coordinator/tests/core/rescue.rs: as above",
     ),
     (
-        Mutant::FoundUnasked,
+        coordinator::FOUND_UNASKED,
         "coordinator/tests/core/lost_disks.rs: no run loses the disks of all coordinators",
     ),
     (
-        Mutant::HideTheGroup,
+        coordinator::HIDE_THE_GROUP,
         "coordinator/src/desk/tests: no seed replaces coordinators, a story does",
     ),
     (
-        Mutant::HearAnyPeer,
+        coordinator::HEAR_ANY_PEER,
         "coordinator/src/desk/tests: no simulated coordinator lies",
     ),
     (
-        Mutant::PromiseNothing,
+        master::PROMISE_NOTHING,
         "master/tests/recovery/main.rs: few logs of few objects are replayed side by side",
     ),
     (
-        Mutant::LoseQuestions,
+        coordinator::LOSE_QUESTIONS,
         "coordinator/src/desk/tests: few questions are lost in the moment of a recovery",
     ),
     (
-        Mutant::ForgetLostCalls,
+        rpc::FORGET_LOST_CALLS,
         "server/tests/planted_faults.rs: they are late a second later, and told then",
     ),
     (
-        Mutant::AcceptStaleEpoch,
+        backup::ACCEPT_STALE_EPOCH,
         "backup/tests/planted_faults.rs: late bytes are refused by their connection already",
     ),
     (
-        Mutant::ShowIncomplete,
+        backup::SHOW_INCOMPLETE,
         "backup/tests/planted_faults.rs: small segments are copied in one message",
     ),
     (
-        Mutant::LeaseBeforeLooking,
+        master::LEASE_BEFORE_LOOKING,
         "master/tests/planted_faults.rs: a simulated process does not stop while it handles something",
     ),
     (
-        Mutant::EndIgnoresEpoch,
+        coordinator::END_IGNORES_EPOCH,
         "coordinator/src/core/recovery/end/tests.rs: within the promise a longer replica is there, too",
     ),
     (
-        Mutant::NameWhatIsNew,
+        coordinator::NAME_WHAT_IS_NEW,
         "coordinator/src/core/recovery/end/tests.rs: few runs lose two segments one after the other",
     ),
     (
-        Mutant::EndIgnoresFloor,
+        coordinator::END_IGNORES_FLOOR,
         "coordinator/src/core/recovery/end/tests.rs: as above",
     ),
     (
-        Mutant::TakeLateRecovered,
+        coordinator::TAKE_LATE_RECOVERED,
         "coordinator/tests/apply: who is given up seldom answers once more",
     ),
     (
-        Mutant::ReplayIgnoresTakeover,
+        master::REPLAY_IGNORES_TAKEOVER,
         "master/tests/store/replay.rs: tablets seldom come back to a master that had them",
     ),
     (
-        Mutant::DropEndsReplay,
+        master::DROP_ENDS_REPLAY,
         "master/tests/store/replay.rs: few seeds drop a table at that moment",
     ),
     (
-        Mutant::BelieveInventories,
+        coordinator::BELIEVE_INVENTORIES,
         "coordinator/tests/core/damage.rs: what all copies lack is beyond the promise of a seed",
     ),
-    (Mutant::FirstDamageOnly, "master/tests/recovery: as above"),
-    (Mutant::ReplayBeforeProof, "master/tests/recovery: as above"),
+    (master::FIRST_DAMAGE_ONLY, "master/tests/recovery: as above"),
     (
-        Mutant::PlansOfOthersAreUnknown,
-        "coordinator/tests/core/budgets.rs: a simulated recovery comes to its end, or everything is mended",
-    ),
-    (
-        Mutant::StuckPlansTakeFrames,
-        "coordinator/tests/core/budgets.rs: as above",
-    ),
-    (
-        Mutant::UnwantedTriesStay,
-        "coordinator/tests/apply/tries.rs: what stays does no harm but for the memory that it takes",
-    ),
-    (
-        Mutant::DecidedTriesAreOver,
-        "coordinator/tests/apply/tries.rs: a report seldom comes between",
-    ),
-    (
-        Mutant::OldVerdictsEndTries,
+        master::REPLAY_BEFORE_PROOF,
         "master/tests/recovery: as above",
     ),
     (
-        Mutant::NewcomersHaveHeardNothing,
+        coordinator::PLANS_OF_OTHERS_ARE_UNKNOWN,
+        "coordinator/tests/core/budgets.rs: a simulated recovery comes to its end, or everything is mended",
+    ),
+    (
+        coordinator::STUCK_PLANS_TAKE_FRAMES,
+        "coordinator/tests/core/budgets.rs: as above",
+    ),
+    (
+        coordinator::UNWANTED_TRIES_STAY,
+        "coordinator/tests/apply/tries.rs: what stays does no harm but for the memory that it takes",
+    ),
+    (
+        coordinator::DECIDED_TRIES_ARE_OVER,
+        "coordinator/tests/apply/tries.rs: a report seldom comes between",
+    ),
+    (
+        master::OLD_VERDICTS_END_TRIES,
+        "master/tests/recovery: as above",
+    ),
+    (
+        coordinator::NEWCOMERS_HAVE_HEARD_NOTHING,
         "coordinator/tests/core/newcomers.rs: a simulated server that dies is not back before it is found dead",
     ),
     (
-        Mutant::RecoveredBeforeTold,
+        master::RECOVERED_BEFORE_TOLD,
         "master/tests/recovery: few clients of a simulated cluster live at a time",
     ),
     (
-        Mutant::FirstClientsOnly,
+        coordinator::FIRST_CLIENTS_ONLY,
         "coordinator/tests/apply/clients.rs: as above",
     ),
     (
-        Mutant::RestartOnNews,
+        master::RESTART_ON_NEWS,
         "master/tests/recovery: few leases end while a simulated log is replayed",
     ),
     (
-        Mutant::FailedTryBeginsAnew,
+        master::FAILED_TRY_BEGINS_ANEW,
         "master/tests/recovery: what a failed try leaves does no harm but for the memory that it takes",
     ),
     (
-        Mutant::CrowdedOrdersAreLost,
+        coordinator::CROWDED_ORDERS_ARE_LOST,
         "coordinator/src/desk/tests: a simulated server has few orders on their way, and what is lost comes again",
     ),
     (
-        Mutant::RefusedIsTaken,
+        coordinator::REFUSED_IS_TAKEN,
         "coordinator/tests/core/orders.rs: no simulated server refuses a tablet",
     ),
     (
-        Mutant::OrdersOneByOne,
+        coordinator::ORDERS_ONE_BY_ONE,
         "coordinator/tests/core/orders.rs: what comes one by one comes later, and not wrong",
     ),
     (
-        Mutant::ServeEndedClients,
+        master::SERVE_ENDED_CLIENTS,
         "master/tests/store/calls.rs: no simulated client outlives its lease",
     ),
     (
-        Mutant::HelloAnyCluster,
+        rpc::HELLO_ANY_CLUSTER,
         "sim/src/strangers/tests.rs: in whole runs all are of one cluster",
     ),
     (
-        Mutant::ForgetLostFetch,
+        server::FORGET_LOST_FETCH,
         "server/tests/planted_faults.rs: another try mostly hides it, and no seed below 300 shows it",
     ),
     (
-        Mutant::JoinOnAnyWord,
+        control::JOIN_ON_ANY_WORD,
         "control/tests/planted_faults.rs: a story",
     ),
     (
-        Mutant::OnlyLearnCoordinators,
+        control::ONLY_LEARN_COORDINATORS,
         "control/tests/planted_faults.rs: a story",
     ),
     (
-        Mutant::RedirectWithoutRest,
+        control::REDIRECT_WITHOUT_REST,
         "control/tests/planted_faults.rs: random groups and a story",
     ),
     (
-        Mutant::ForgetEarlierSend,
+        control::FORGET_EARLIER_SEND,
         "control/tests/planted_faults.rs: as above",
     ),
     (
-        Mutant::TakeOldBallot,
+        control::TAKE_OLD_BALLOT,
         "control/tests/planted_faults.rs: as above",
     ),
     (
-        Mutant::ResendAsAnother,
+        control::RESEND_AS_ANOTHER,
         "control/tests/planted_faults.rs: as above",
     ),
     (
-        Mutant::TakeOldCorrelation,
+        control::TAKE_OLD_CORRELATION,
         "control/tests/planted_faults.rs: as above",
     ),
 ];
@@ -270,25 +300,22 @@ fn seed_that_finds(mutant: Mutant, end: u64) -> Option<u64> {
 }
 
 fn story_that_finds(mutant: Mutant) -> Option<&'static Scenario> {
-    let found = ALL.iter().find(|scenario| {
+    ALL.iter().find(|scenario| {
         let played = std::panic::catch_unwind(|| scenario.play(Some(mutant), Lines::No));
         !matches!(played, Ok(Ok(())))
-    });
-    // A story that panicked has left the fault planted.
-    ramkeep_wire::mutants::plant(None);
-    found
+    })
 }
 
 fn is_caught(mutant: Mutant) {
     let story = story_that_finds(mutant);
     // Story and seed are clean without the fault: it is the fault that was found.
     if let Some(story) = story {
-        println!("{}: {}", mutant.name(), story.name);
+        println!("{}: {}", mutant.0, story.name);
         assert_eq!(story.play(None, Lines::No), Ok(()), "{}", story.name);
         return;
     }
     let seed = seed_that_finds(mutant, SEEDS);
-    println!("{}: seed {seed:?}", mutant.name());
+    println!("{}: seed {seed:?}", mutant.0);
     let seed = seed.unwrap_or_else(|| panic!("{mutant:?} is not caught"));
     assert_eq!(
         play(seed, None).findings,
@@ -301,7 +328,8 @@ fn is_caught(mutant: Mutant) {
 fn every_planted_fault_is_caught() {
     let is_elsewhere =
         |mutant: &&Mutant| ELSEWHERE.iter().any(|(elsewhere, _)| elsewhere == *mutant);
-    let here = Mutant::ALL.iter().filter(|mutant| !is_elsewhere(mutant));
+    let all = sim::mutants();
+    let here = all.iter().filter(|mutant| !is_elsewhere(mutant));
     // A fault is planted in one thread.
     let left = Mutex::new(here);
     let take = || left.lock().ok()?.next();
@@ -320,27 +348,27 @@ fn every_planted_fault_is_caught() {
 /// Faults of the coordinators, each with the story that is about it.
 const OF_COORDINATORS: &[(Mutant, &str)] = &[
     (
-        Mutant::BelievePeers,
+        coordinator::BELIEVE_PEERS,
         "detection_a_cut_between_two_servers_kills_neither",
     ),
     (
-        Mutant::AnswerWithoutLease,
+        coordinator::ANSWER_WITHOUT_LEASE,
         "group_a_leader_that_wakes_up_answers_nothing_stale",
     ),
     (
-        Mutant::ForgetOnce,
+        coordinator::FORGET_ONCE,
         "group_a_retried_drop_does_not_hit_the_table_made_since",
     ),
     (
-        Mutant::TimersNotAfresh,
+        coordinator::TIMERS_NOT_AFRESH,
         "safety_08_nobody_is_dead_for_silence_while_there_was_no_leader",
     ),
     (
-        Mutant::HearTheDead,
+        coordinator::HEAR_THE_DEAD,
         "safety_04_nothing_is_taken_from_the_dead",
     ),
     (
-        Mutant::RecordAnyEpoch,
+        coordinator::RECORD_ANY_EPOCH,
         "safety_03_a_record_that_comes_late_is_refused",
     ),
 ];
@@ -350,7 +378,7 @@ fn faults_of_coordinators_are_caught_by_their_own_story() {
     for (mutant, name) in OF_COORDINATORS {
         let story = Scenario::named(name).expect("the list above names scenarios that exist");
         let played = story.play(Some(*mutant), Lines::No);
-        println!("{}: {played:?}", mutant.name());
+        println!("{}: {played:?}", mutant.0);
         assert!(played.is_err(), "{mutant:?} is not caught by {name}");
         assert_eq!(story.play(None, Lines::No), Ok(()), "{name}");
     }
@@ -359,15 +387,15 @@ fn faults_of_coordinators_are_caught_by_their_own_story() {
 #[test]
 fn seeds_alone_catch_what_loses_or_shows_too_much() {
     for mutant in [
-        Mutant::AckEarly,
-        Mutant::ShowNotDurable,
-        Mutant::LoseTombstone,
-        Mutant::ReuseVersion,
-        Mutant::SkipEpochRecord,
-        Mutant::OneAckIsEnough,
-        Mutant::AnswerBeforeSync,
-        Mutant::AnswerWithoutLease,
-        Mutant::ForgetOnce,
+        master::ACK_EARLY,
+        master::SHOW_NOT_DURABLE,
+        master::LOSE_TOMBSTONE,
+        master::REUSE_VERSION,
+        master::SKIP_EPOCH_RECORD,
+        master::ONE_ACK_IS_ENOUGH,
+        coordinator::ANSWER_BEFORE_SYNC,
+        coordinator::ANSWER_WITHOUT_LEASE,
+        coordinator::FORGET_ONCE,
     ] {
         assert!(seed_that_finds(mutant, SEEDS).is_some(), "{mutant:?}");
     }

@@ -6,7 +6,7 @@
 
 use crate::certificate::{Certificate, CertificateKey, Claim, verify};
 use crate::entry::{self, Entry, EntryError};
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 
 /// Bytes that claim to be a segment's, from a backup or a file.
 #[derive(Clone, Copy, Debug)]
@@ -141,7 +141,7 @@ impl ProvedSegment {
         key: &CertificateKey,
     ) -> Result<Self, SegmentError> {
         match UnverifiedSegment::new(claim, certificate, &contents).verify(key) {
-            Err(SegmentError::Certificate) if mutants::active(Mutant::NotProved) => {}
+            Err(SegmentError::Certificate) if mutants::NOT_PROVED.is_planted() => {}
             verified => drop(verified?),
         }
         Ok(Self { claim, contents })

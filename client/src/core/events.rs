@@ -3,7 +3,6 @@
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::coordinator::Response;
 use ramkeep_wire::data::{ResponseItem, Status};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientLease, ClusterId, Micros, ServerId};
 
 use super::control::ControlEvent;
@@ -12,6 +11,7 @@ use super::slots::{Awaited, OpId, OperationPhase};
 use super::{Core, Target, answers};
 use crate::error::Error;
 use crate::limits::{BUSY_LAST, MAP_PATIENCE, backoff};
+use crate::mutants;
 use crate::types::Outcome;
 
 const MAYBE: Error = Error::Timeout {
@@ -223,7 +223,7 @@ impl Core {
             }
             if let Some(slot) = self.slots.get_mut(op) {
                 slot.uncertain = mutates;
-                if mutates && mutants::active(Mutant::RetryAsAnotherCall) {
+                if mutates && mutants::RETRY_AS_ANOTHER_CALL.is_planted() {
                     slot.call_anew(self.rpcs.give());
                 }
             }

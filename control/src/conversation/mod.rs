@@ -24,13 +24,13 @@ use std::collections::VecDeque;
 
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Once, Request};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClientLease, ClusterId, MapVersion, Micros, postcards};
 
 use self::ask::{OpenRequest, Requester, Sent, once_of};
 pub use self::ask::{is_mutation, is_slow};
 pub use self::outcome::{Answered, Sequencing, Unanswered};
 use crate::limits::{MAX_ASKS, backoff};
+use crate::mutants;
 use crate::peers::{PATIENCE, Peers};
 use crate::rpc_ids::RpcIds;
 
@@ -227,7 +227,7 @@ impl<O: PartialEq> Conversation<O> {
     /// Says in a mutation as what it runs once.
     fn number(&mut self, at: usize) {
         let ask = &mut self.asks[at];
-        if mutants::active(Mutant::ResendAsAnother) {
+        if mutants::RESEND_AS_ANOTHER.is_planted() {
             ask.once = None;
         }
         let Some(once) = once_of(&mut ask.request) else {
@@ -302,7 +302,7 @@ impl<O: PartialEq> Conversation<O> {
         self.asks.retain(|ask| ask.asker != Requester::Probe);
         for ask in &mut self.asks {
             ask.sent = None;
-            if mutants::active(Mutant::ForgetEarlierSend) {
+            if mutants::FORGET_EARLIER_SEND.is_planted() {
                 ask.unsettled = 0;
             }
         }

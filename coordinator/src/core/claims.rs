@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::{Enlist, Refused, Request};
 use ramkeep_wire::limits::MAX_SERVERS;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Micros, ServerId};
 
 use super::{Coordinator, CoreOutput};
+use crate::mutants;
 use crate::state::check_enlist;
 
 /// Claims that are looked into at the same time, each no larger than an enlistment may be: all may come back at once, each elsewhere.
@@ -76,7 +76,7 @@ impl Coordinator {
         let is_retry = self.state.servers().by_nonce(&request.nonce).is_some();
         let mut elsewhere = found.addresses.clone();
         elsewhere.retain(|address| !request.addresses.contains(address));
-        let nowhere = elsewhere.is_empty() || is_retry || mutants::active(Mutant::KillTheOriginal);
+        let nowhere = elsewhere.is_empty() || is_retry || mutants::KILL_THE_ORIGINAL.is_planted();
         (!nowhere).then_some((original, elsewhere))
     }
 

@@ -3,7 +3,6 @@
 
 use paxos::PeerId as GroupPeer;
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClusterId, HashSeed, LeaseSecret, Secrets, postcards};
 
 use super::damaged::DamageReports;
@@ -13,6 +12,7 @@ use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin, Replacing};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::consensus::{ConsensusEvent, Decided, Unreadable, peer, time};
 use crate::limits::{CLIENT_LEASE, MAX_REPLACING};
+use crate::mutants;
 use crate::state::State;
 
 impl Coordinator {
@@ -42,7 +42,7 @@ impl Coordinator {
             ConsensusEvent::Persist(seq, records) => {
                 self.backlog.add(seq, &records);
                 self.outputs.push_back(CoreOutput::Persist { seq, records });
-                if mutants::active(Mutant::AnswerBeforeSync) {
+                if mutants::ANSWER_BEFORE_SYNC.is_planted() {
                     let now = time(self.now);
                     self.consensus.node_mut().handle_persisted(now, seq);
                 }

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::TabletState;
 use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{OrderCommand, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, ListVersion, LogPosition, Micros, ServerId, TableId, TryId};
 
 use super::lot::Lot;
 use super::recovery::{self, Recoveries};
 use crate::limits::{RECOVER_POLL, RECOVER_SOON, RETRY_FIRST, RETRY_MOST, UPDATE_SPACING};
+use crate::mutants;
 use crate::state::{State, grant};
 
 /// Something a server must do.
@@ -274,7 +274,7 @@ impl Duties {
             Duty::Take | Duty::TakeRecovered | Duty::Drop => {}
         }
         let lot = self.lots.get_mut(&(server, duty))?;
-        let most = match mutants::active(Mutant::OrdersOneByOne) {
+        let most = match mutants::ORDERS_ONE_BY_ONE.is_planted() {
             true => 1,
             false => MAX_TABLETS_PER_ORDER,
         };

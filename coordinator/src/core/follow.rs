@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand, TabletGrant};
 use ramkeep_wire::{ListVersion, LogPosition, Micros, ServerId, TableId};
 
@@ -13,6 +12,7 @@ use super::waiting::Settled;
 use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin};
 use crate::command::Command;
 use crate::limits::{EXPIRED_AT_ONCE, LEASE_CHECK, PAUSE_SEEN};
+use crate::mutants;
 
 const CLOCK_RATE_PARTS: u32 = ramkeep_wire::limits::CLOCK_RATE_PARTS as u32;
 
@@ -99,7 +99,7 @@ impl Coordinator {
         for (server, found) in state.servers().iter() {
             if !found.is_crashed() {
                 let watch = self.watches.entry(server).or_insert(Liveness::new(now));
-                if begins && mutants::active(Mutant::TimersNotAfresh) {
+                if begins && mutants::TIMERS_NOT_AFRESH.is_planted() {
                     *watch = Liveness::long_silent();
                 }
             }
@@ -166,7 +166,7 @@ impl Coordinator {
         let (mut taken, mut refused) = (BTreeMap::new(), 0);
         for (tablet, position) in tablets {
             let position = match position {
-                None if mutants::active(Mutant::RefusedIsTaken) => Some(LogPosition::ZERO),
+                None if mutants::REFUSED_IS_TAKEN.is_planted() => Some(LogPosition::ZERO),
                 position => position,
             };
             match position {
@@ -282,7 +282,7 @@ impl Coordinator {
     pub(super) fn known_to_backups(&self) -> Option<ListVersion> {
         let heard = self.watches.iter().filter_map(|(server, watch)| {
             let found = self.state.servers().by_id(*server)?;
-            let since = match mutants::active(Mutant::NewcomersHaveHeardNothing) {
+            let since = match mutants::NEWCOMERS_HAVE_HEARD_NOTHING.is_planted() {
                 true => ListVersion(0),
                 false => found.enlisted_in,
             };

@@ -33,7 +33,6 @@ use paxos::{Record, RestoreError, Setup, Snapshot, Stored};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response, Settings, SuspicionCounts};
 use ramkeep_wire::limits::MAX_COORDINATORS;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{
     Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ReplicationEpoch, SegmentId,
@@ -44,6 +43,7 @@ use crate::command::{Command, Principal};
 use crate::consensus::{Consensus, Unreadable, peer, time};
 use crate::entropy::Entropy;
 use crate::limits::{PAUSE_SEEN, STARVED};
+use crate::mutants;
 use crate::state::State;
 use audit::Audit;
 use backlog::Backlog;
@@ -282,7 +282,7 @@ impl Coordinator {
             address: config.address.clone(),
             peers: peers.map(|(id, at)| (peer(*id), at.clone())).collect(),
             timing: config.timing,
-            founds: config.founds || mutants::active(Mutant::FoundUnasked),
+            founds: config.founds || mutants::FOUND_UNASKED.is_planted(),
             seed: entropy.draw(),
         };
         let mut core = Self {
@@ -347,7 +347,7 @@ impl Coordinator {
         let member = group.member(setup.me)?;
         let own = member.incarnation == setup.incarnation;
         let elsewhere = own && member.address != setup.address;
-        let asks = elsewhere && !mutants::active(Mutant::StartCopies);
+        let asks = elsewhere && !mutants::START_COPIES.is_planted();
         asks.then(|| member.address.clone())
     }
 
@@ -522,7 +522,7 @@ impl Coordinator {
     /// Until when an answer from the state counts.
     fn leased(&self) -> Option<Micros> {
         let until = Some(self.consensus.lease_until());
-        until.filter(|_| !mutants::active(Mutant::AnswerWithoutLease))
+        until.filter(|_| !mutants::ANSWER_WITHOUT_LEASE.is_planted())
     }
 
     /// The answer with the tablet map.

@@ -6,13 +6,13 @@ use ramkeep_wire::coordinator::{
     ServerReport, ServerState, Symptom,
 };
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientId, Micros, Party, PeerId, Secrets, ServerId, TableId};
 
 use super::waiting::Wanted;
 use super::{Coordinator, Origin, Replacing};
 use crate::command::{Command, Principal};
 use crate::limits::CLIENT_LEASE;
+use crate::mutants;
 use crate::state::{check_change, check_enlist, check_loss, check_name};
 
 impl Coordinator {
@@ -247,7 +247,7 @@ impl Coordinator {
     fn suspect(&mut self, token: u64, server: ServerId, by: ServerId, symptom: Symptom) {
         match self.state.living(by) {
             Ok(_) => {
-                if mutants::active(Mutant::BelievePeers) {
+                if mutants::BELIEVE_PEERS.is_planted() {
                     let crashed = Command::DeclareCrashed { server };
                     self.propose(&crashed, Origin::Crash(server));
                 } else if let Some(watch) = self.watches.get_mut(&server)

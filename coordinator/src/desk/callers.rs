@@ -12,10 +12,10 @@ use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::limits::{MAX_ACCESS_BYTES, MAX_PAYLOAD, MAX_UNSENT};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Ballot, ClusterId, Party, ServerId, postcards};
 
 use crate::limits::MAX_LIST_BYTES;
+use crate::mutants;
 
 /// Requests of one session that are answered at the same time; more are left unread.
 pub const MAX_UNANSWERED: usize = 48;
@@ -129,14 +129,14 @@ impl Callers {
         facts: Option<GroupFacts>,
     ) -> Option<(SessionId, Vec<u8>)> {
         let UnansweredRequest { mut by, header } = self.asked.remove(&token)?;
-        if mutants::active(Mutant::AnswerTheNewest) {
+        if mutants::ANSWER_THE_NEWEST.is_planted() {
             by = *self.sessions.last_key_value()?.0;
         }
         let session = self.sessions.get_mut(&by)?;
         session.unanswered = session.unanswered.saturating_sub(1);
         let told = session.told.as_ref().map(|(told, _)| told);
         let untold =
-            facts.filter(|facts| told != Some(facts) && !mutants::active(Mutant::HideTheGroup));
+            facts.filter(|facts| told != Some(facts) && !mutants::HIDE_THE_GROUP.is_planted());
         let telling = untold.map(|facts| (Response::telling(payload, &facts), facts));
         let mut payload = payload;
         if let Some((told, facts)) = &telling

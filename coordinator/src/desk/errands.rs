@@ -13,12 +13,12 @@ use std::time::Duration;
 use ramkeep_rpc::wires::{CallLost, CallRules, Calls, WireEnd, WireId, WireRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::postcards::Malformed;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use super::Desk;
+use crate::mutants;
 
 /// The room of wires to servers.
 const ROOM: u8 = 1;
@@ -90,7 +90,7 @@ impl Desk {
             return;
         };
         if let Errand::Order(command) = &errand
-            && !mutants::active(Mutant::CrowdedOrdersAreLost)
+            && !mutants::CROWDED_ORDERS_ARE_LOST.is_planted()
         {
             self.crowded.insert(server);
             self.core.handle_no_room(now, server, command);
@@ -187,7 +187,7 @@ impl Desk {
     /// An errand has no answer.
     fn comes_to_nothing(&mut self, now: Micros, server: ServerId, errand: &Errand) {
         if let Errand::Ask(token) = errand
-            && !mutants::active(Mutant::LoseQuestions)
+            && !mutants::LOSE_QUESTIONS.is_planted()
         {
             self.core.handle_backup_answer(now, server, *token, None);
         }

@@ -37,11 +37,11 @@ use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, PeerId, ServerId, postcards};
 
 use crate::consensus::Unreadable;
 use crate::core::{Coordinator, CoreOutput};
+use crate::mutants;
 use callers::Callers;
 pub use callers::{MAX_UNANSWERED, SessionId};
 use errands::Errand;
@@ -219,7 +219,7 @@ impl Desk {
         let ours = (self.core.state().constants()).map_or(unknown, |constants| constants.cluster);
         let theirs = self.callers.cluster(session).unwrap_or(unknown);
         let differ = ours != unknown && theirs != unknown && ours != theirs;
-        if differ && !mutants::active(Mutant::KeepOldSessions) {
+        if differ && !mutants::KEEP_OLD_SESSIONS.is_planted() {
             return Err(Refusal::Cluster(ours));
         }
         Ok(())
@@ -262,7 +262,7 @@ impl Desk {
         let message: paxos::Envelope = read(envelope)?;
         let party = self.callers.party(session).unwrap_or(Party::NONE);
         let itself = party == Party::coordinator(PeerId(message.from.0));
-        if !itself && !mutants::active(Mutant::HearAnyPeer) {
+        if !itself && !mutants::HEAR_ANY_PEER.is_planted() {
             let why = format!("{party:?} speaks for coordinator {}", message.from);
             return Err(Refusal::Malformed(why));
         }
@@ -493,7 +493,7 @@ impl Desk {
 
     /// Whether an answer that counts until then may be given.
     fn counts(&self, now: Micros, until: Option<Micros>) -> bool {
-        until.is_none_or(|until| now < until) || mutants::active(Mutant::StaleReply)
+        until.is_none_or(|until| now < until) || mutants::STALE_REPLY.is_planted()
     }
 
     fn reply(&mut self, token: u64, mut response: Response) -> Option<DeskOutput> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Refused;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientId, EndedClients};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_CLIENTS, MAX_CLIENTS_PER_USER};
+use crate::mutants;
 
 /// The clients that hold a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ impl ClientLeases {
     #[must_use]
     pub fn ended_from(&self, from: ClientId) -> EndedClients {
         let next = ClientId(self.last + 1);
-        let from = match mutants::active(Mutant::FirstClientsOnly) {
+        let from = match mutants::FIRST_CLIENTS_ONLY.is_planted() {
             true => ClientId(0),
             false => from.min(next),
         };

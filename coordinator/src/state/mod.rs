@@ -19,13 +19,13 @@ use paxos::sessions::{Admission, Sessions};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
 use ramkeep_wire::coordinator::{Refused, ServerList, Settings, TabletMap};
 use ramkeep_wire::limits::MAX_NAME;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, Secrets, ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, CommandOutcome, Principal};
+use crate::mutants;
 pub use clients::ClientLeases;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
@@ -143,7 +143,7 @@ impl State {
         kept: bool,
         run: impl FnOnce(&mut Self) -> CommandOutcome,
     ) -> CommandOutcome {
-        let once = by.once.filter(|_| !mutants::active(Mutant::ForgetOnce));
+        let once = by.once.filter(|_| !mutants::FORGET_ONCE.is_planted());
         let Some(once) = once else { return run(self) };
         let client = once.lease.client;
         if !self.clients.holds(client) {

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{LogEnd, LostTablet, TabletGrant};
 use ramkeep_wire::{HeldTry, LogPosition, ServerId, TableId, TryId};
 use serde::{Deserialize, Serialize};
@@ -24,6 +23,7 @@ use super::State;
 use super::tables::{Tables, grant};
 use crate::command::{Applied, CommandOutcome};
 use crate::limits::MAX_PLANNED_TABLETS;
+use crate::mutants;
 
 /// One recovery master's share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,7 +138,7 @@ impl State {
         record.attempts = last;
         record.partitions.extend(partitions);
         self.recoveries.changes += 1;
-        if mutants::active(Mutant::FreedEarly) {
+        if mutants::FREED_EARLY.is_planted() {
             self.recovered(master);
         }
         self.map_changed();
@@ -227,7 +227,7 @@ impl State {
         let record = self.recoveries.by_master.get(&master);
         let part = record.and_then(|record| record.partition(attempt));
         let part = part.filter(|part| part.by == by);
-        let late = record.filter(|_| mutants::active(Mutant::TakeLateRecovered));
+        let late = record.filter(|_| mutants::TAKE_LATE_RECOVERED.is_planted());
         let part = part.or_else(|| late.and_then(|record| record.partitions.first()));
         let Some(part) = part else {
             return Err(invalid(format!("try {attempt} is not {by:?}'s, or over")));
@@ -269,11 +269,9 @@ impl State {
                 (tablet.owner, tablet.takeover) == (by, takeover)
                     && tablet.state == TabletState::Assigning
             });
-            given && !mutants::active(Mutant::DecidedTriesAreOver)
+            given && !mutants::DECIDED_TRIES_ARE_OVER.is_planted()
         };
-        is_tried
-            || held.takeover.is_some_and(is_given)
-            || mutants::active(Mutant::UnwantedTriesStay)
+        is_tried || held.takeover.is_some_and(is_given) || mutants::UNWANTED_TRIES_STAY.is_planted()
     }
 
     /// A partition's tablets are down again, to be planned anew.

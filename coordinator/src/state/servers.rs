@@ -15,7 +15,6 @@ use ramkeep_wire::access::Holder;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Enlist, Refused, Roles, ServerEntry, ServerState, TabletOwner};
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_EPOCH, MAX_REPLICAS, MAX_SERVERS, is_in_reach};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{BootId, ListVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +23,7 @@ use crate::command::{Applied, CommandOutcome};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
 };
+use crate::mutants;
 
 /// The recorded set of backups of a head.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +154,7 @@ impl Servers {
     pub fn living(&self, server: ServerId) -> Result<&Server, Refused> {
         match self.by_id.get(&server) {
             Some(found) if !found.is_crashed() => Ok(found),
-            Some(found) if mutants::active(Mutant::HearTheDead) => Ok(found),
+            Some(found) if mutants::HEAR_THE_DEAD.is_planted() => Ok(found),
             Some(_) => Err(Refused::Crashed),
             None if self.was_issued(server) => Err(Refused::Crashed),
             None => Err(Refused::Unknown),
@@ -372,7 +372,7 @@ impl State {
             if recorded.epoch == epoch && recorded.backups == backups {
                 return Ok(Applied::Done);
             }
-            if epoch <= recorded.epoch && !mutants::active(Mutant::RecordAnyEpoch) {
+            if epoch <= recorded.epoch && !mutants::RECORD_ANY_EPOCH.is_planted() {
                 return Err(Refused::Epoch);
             }
         } else if found.epochs.len() >= MAX_EPOCHS_PER_MASTER {

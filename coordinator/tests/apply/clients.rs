@@ -61,6 +61,6 @@ fn who_takes_a_quarter_of_all_leases_gets_no_more_and_others_do() {
     open(&mut state, "eve").unwrap();
 }
 
-ramkeep_wire::caught! {
-    FirstClientsOnly => the_end_of_each_lease_is_told_however_many_elder_clients_live,
+planted::caught! {
+    ramkeep_coordinator::mutants::FIRST_CLIENTS_ONLY => the_end_of_each_lease_is_told_however_many_elder_clients_live,
 }

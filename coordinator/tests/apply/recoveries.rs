@@ -258,7 +258,7 @@ fn frames_that_came_back_through_another_that_crashed_are_not_away() {
     assert!(state.servers().away().is_empty());
 }
 
-ramkeep_wire::caught! {
-    TakeLateRecovered => who_was_given_up_gets_nothing,
-    FreedEarly => nothing_is_freed_while_a_planned_tablet_waits,
+planted::caught! {
+    ramkeep_coordinator::mutants::TAKE_LATE_RECOVERED => who_was_given_up_gets_nothing,
+    ramkeep_coordinator::mutants::FREED_EARLY => nothing_is_freed_while_a_planned_tablet_waits,
 }

@@ -94,7 +94,7 @@ fn a_loss_that_is_accepted_once_more_gives_up_no_plan_that_was_made_with_it() {
     assert!(state.recoveries().by_master(dead).is_none());
 }
 
-ramkeep_wire::caught! {
-    UnwantedTriesStay => a_try_that_nobody_will_take_over_is_wanted_no_more,
-    DecidedTriesAreOver => a_try_is_wanted_until_what_it_replayed_is_taken,
+planted::caught! {
+    ramkeep_coordinator::mutants::UNWANTED_TRIES_STAY => a_try_that_nobody_will_take_over_is_wanted_no_more,
+    ramkeep_coordinator::mutants::DECIDED_TRIES_ARE_OVER => a_try_is_wanted_until_what_it_replayed_is_taken,
 }

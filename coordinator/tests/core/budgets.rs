@@ -69,7 +69,7 @@ fn what_an_earlier_leader_planned_takes_what_its_recovery_masters_say() {
     }
 }
 
-ramkeep_wire::caught! {
-    PlansOfOthersAreUnknown => what_an_earlier_leader_planned_takes_what_its_recovery_masters_say,
-    StuckPlansTakeFrames => a_recovery_that_nobody_can_finish_holds_up_no_other_whoever_leads,
+planted::caught! {
+    ramkeep_coordinator::mutants::PLANS_OF_OTHERS_ARE_UNKNOWN => what_an_earlier_leader_planned_takes_what_its_recovery_masters_say,
+    ramkeep_coordinator::mutants::STUCK_PLANS_TAKE_FRAMES => a_recovery_that_nobody_can_finish_holds_up_no_other_whoever_leads,
 }

@@ -80,6 +80,6 @@ fn what_the_original_said_before_it_died_does_not_keep_its_directory_from_going_
     assert!(matches!(world.given(token), Some(Answer::Enlisted { .. })));
 }
 
-ramkeep_wire::caught! {
-    KillTheOriginal => four_copies_of_a_living_servers_directory_are_refused_and_it_lives_on,
+planted::caught! {
+    ramkeep_coordinator::mutants::KILL_THE_ORIGINAL => four_copies_of_a_living_servers_directory_are_refused_and_it_lives_on,
 }

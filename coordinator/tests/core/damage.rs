@@ -106,6 +106,6 @@ fn who_cannot_prove_what_the_leader_can_is_not_asked_again() {
     assert!(world.status().damaged.is_empty(), "nothing is damaged");
 }
 
-ramkeep_wire::caught! {
-    BelieveInventories => damage_that_a_recovery_master_finds_is_named_and_can_be_given_up,
+planted::caught! {
+    ramkeep_coordinator::mutants::BELIEVE_INVENTORIES => damage_that_a_recovery_master_finds_is_named_and_can_be_given_up,
 }

@@ -43,6 +43,6 @@ fn one_that_lost_its_disk_is_taken_in_again_without_being_told_anything() {
     assert!(world.core(lost).node().is_member());
 }
 
-ramkeep_wire::caught! {
-    FoundUnasked => a_group_that_lost_all_its_disks_does_not_make_another_cluster_by_itself,
+planted::caught! {
+    ramkeep_coordinator::mutants::FOUND_UNASKED => a_group_that_lost_all_its_disks_does_not_make_another_cluster_by_itself,
 }

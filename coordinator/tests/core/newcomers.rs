@@ -73,7 +73,7 @@ fn one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_drop() {
     assert_eq!(world.given(drop), Some(Answer::Dropped));
 }
 
-ramkeep_wire::caught! {
-    NewcomersHaveHeardNothing => one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_recovery,
-    NewcomersHaveHeardNothing => one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_drop,
+planted::caught! {
+    ramkeep_coordinator::mutants::NEWCOMERS_HAVE_HEARD_NOTHING => one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_recovery,
+    ramkeep_coordinator::mutants::NEWCOMERS_HAVE_HEARD_NOTHING => one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_drop,
 }

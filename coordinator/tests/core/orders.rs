@@ -121,8 +121,8 @@ fn a_death_changes_the_map_as_often_with_many_tables_as_with_one() {
     assert!(versions <= 4 + 2, "{versions} maps for one death");
 }
 
-ramkeep_wire::caught! {
-    OrdersOneByOne => what_a_server_is_to_take_or_to_drop_meanwhile_is_one_order,
-    OrdersOneByOne => a_death_changes_the_map_as_often_with_many_tables_as_with_one,
-    RefusedIsTaken => a_tablet_that_its_owner_refuses_holds_up_no_other,
+planted::caught! {
+    ramkeep_coordinator::mutants::ORDERS_ONE_BY_ONE => what_a_server_is_to_take_or_to_drop_meanwhile_is_one_order,
+    ramkeep_coordinator::mutants::ORDERS_ONE_BY_ONE => a_death_changes_the_map_as_often_with_many_tables_as_with_one,
+    ramkeep_coordinator::mutants::REFUSED_IS_TAKEN => a_tablet_that_its_owner_refuses_holds_up_no_other,
 }

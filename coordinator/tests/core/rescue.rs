@@ -141,8 +141,8 @@ fn servers_and_clients_believe_one_that_is_rescued() {
     assert!(versions.iter().all(|version| *version > 1 << 32));
 }
 
-ramkeep_wire::caught! {
-    RescueForgets => one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost,
-    RescueKeepsGeneration => those_who_were_lost_can_form_no_quorum_against_it,
-    RescueKeepsVersions => servers_and_clients_believe_one_that_is_rescued,
+planted::caught! {
+    ramkeep_coordinator::mutants::RESCUE_FORGETS => one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost,
+    ramkeep_coordinator::mutants::RESCUE_KEEPS_GENERATION => those_who_were_lost_can_form_no_quorum_against_it,
+    ramkeep_coordinator::mutants::RESCUE_KEEPS_VERSIONS => servers_and_clients_believe_one_that_is_rescued,
 }

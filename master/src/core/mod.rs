@@ -22,7 +22,6 @@ use parking_lot::{Mutex, MutexGuard};
 use ramkeep_memory::Slot;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState, Settings};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
@@ -33,6 +32,7 @@ use ramkeep_wire::{
 pub use scrub::{CHUNK, ScrubAsk};
 
 use crate::lease::LeaseEnd;
+use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
@@ -338,7 +338,7 @@ impl Master {
         if is_current() {
             control.replication.handle_ack(now, from, ack);
         }
-        if ack.status == ReplicateStatus::Fenced && mutants::active(Mutant::BelieveOneBackup) {
+        if ack.status == ReplicateStatus::Fenced && mutants::BELIEVE_ONE_BACKUP.is_planted() {
             self.fence();
         }
     }

@@ -4,17 +4,17 @@ use std::sync::atomic::Ordering;
 
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 
 use super::{ControlPlane, Master, listed};
+use crate::mutants;
 use crate::store::{Gate, NotTaken};
 
 impl Master {
     /// Carries out an order of the coordinator.
     pub fn handle_order(&self, order: Order) -> OrderReply {
         let mut control = self.control.lock();
-        if order.ballot < control.ballot && !mutants::active(Mutant::ObeyOldBallots) {
+        if order.ballot < control.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
             return OrderReply::StaleBallot(control.ballot);
         }
         control.ballot = control.ballot.max(order.ballot);

@@ -32,12 +32,12 @@ use std::collections::{BTreeSet, VecDeque};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_TRIES_HELD};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
     ClusterId, EndedClients, EndedRound, HeldTry, LogPosition, Micros, ServerId, TryId,
 };
 
+use crate::mutants;
 use crate::store::{Finished, ReplayId, Store};
 pub use gather::{AskId, ReplayJob};
 use gather::{Gather, GatherFailure};
@@ -316,7 +316,7 @@ impl RecoveryMaster {
     pub fn end_over(&mut self, store: &Store, over: &[HeldTry]) {
         let is_over = |active: &mut Active| {
             let known = active.held();
-            let old = mutants::active(Mutant::OldVerdictsEndTries);
+            let old = mutants::OLD_VERDICTS_END_TRIES.is_planted();
             let mut said = over.iter();
             said.any(|said| *said == known || (old && said.id == known.id))
         };
@@ -365,8 +365,8 @@ impl Active {
     fn is_of(&self, order: &RecoveryOrder) -> bool {
         let failed = matches!(self.progress, TryState::Failed(_));
         self.order.id() == order.id()
-            && (self.order == *order || !mutants::active(Mutant::RestartOnNews))
-            && (!failed || !mutants::active(Mutant::FailedTryBeginsAnew))
+            && (self.order == *order || !mutants::RESTART_ON_NEWS.is_planted())
+            && (!failed || !mutants::FAILED_TRY_BEGINS_ANEW.is_planted())
     }
 
     /// More was told of leases that have ended. The store has learned it before.
@@ -375,11 +375,11 @@ impl Active {
     }
 
     fn report(&self, durable: LogPosition) -> OrderReply {
-        let told = self.untold.is_none() || mutants::active(Mutant::RecoveredBeforeTold);
+        let told = self.untold.is_none() || mutants::RECOVERED_BEFORE_TOLD.is_planted();
         match &self.progress {
             TryState::Finished(finished)
                 if (finished.end <= durable && told)
-                    || mutants::active(Mutant::RecoveredBeforeDurable) =>
+                    || mutants::RECOVERED_BEFORE_DURABLE.is_planted() =>
             {
                 OrderReply::Recovered(vec![finished.takeover; self.order.tablets.len()])
             }

@@ -16,12 +16,12 @@ use ramkeep_wire::SegmentId;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{LastReport, LostTablet, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
 
 use super::gather::{Fetched, ReplayJob};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
+use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
 
 /// Bytes that a replay takes in before it waits until all that it had taken in before them is durable.
@@ -370,7 +370,7 @@ impl Replayer {
         let bytes = lengths.sum::<u64>() + end.segment().contents().len() as u64;
         let last = self.last;
         let admitted = self.replay()?.admit_all(store, bytes, last);
-        self.admitted = admitted.is_ok() || mutants::active(Mutant::ReplayBeforeProof);
+        self.admitted = admitted.is_ok() || mutants::REPLAY_BEFORE_PROOF.is_planted();
         self.measure(&end)?;
         self.end = Some(end);
         let admitted = self.admitted;
@@ -407,7 +407,7 @@ fn digest_of(segment: &VerifiedSegment<'_>) -> Option<Vec<DigestItem>> {
         Entry::Digest(digest) => Some(digest),
         _ => None,
     });
-    let counts = match mutants::active(Mutant::FirstDigestCounts) {
+    let counts = match mutants::FIRST_DIGEST_COUNTS.is_planted() {
         true => digests.min_by_key(|_| 0),
         false => digests.last(),
     };

@@ -16,10 +16,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, ServerId};
 
 use super::Replication;
+use crate::mutants;
 
 /// A lease is renewed after one part in so many of its length without a message that does as well.
 pub const RENEWALS_PER_LEASE: u64 = 8;
@@ -63,7 +63,7 @@ impl Leases {
 
     /// A backup granted `lease_us` in answer to what was sent at `sent`.
     pub(super) fn granted(&mut self, now: Micros, backup: ServerId, sent: Micros, lease_us: u32) {
-        let from = if mutants::active(Mutant::LeaseFromReceipt) {
+        let from = if mutants::LEASE_FROM_RECEIPT.is_planted() {
             now
         } else {
             sent
@@ -86,10 +86,10 @@ impl Replication {
     #[must_use]
     pub fn lease_until(&self) -> Micros {
         let newest = self.active.last().copied();
-        let old = |id| mutants::active(Mutant::LeaseIgnoresOldHead) && Some(id) != newest;
+        let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
         let heads = self.heads().filter(|(id, _)| !old(*id));
         let until = heads.flat_map(|(_, head)| {
-            let gone = |backup| mutants::active(Mutant::LeaseIgnoresOldSet) && !head.is_on(backup);
+            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
             let witnesses = head.witnesses.iter().copied();
             witnesses
                 .filter(move |backup| !gone(*backup))

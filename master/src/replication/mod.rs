@@ -36,9 +36,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
+
+use crate::mutants;
 
 use damaged::DamagedReplicas;
 use healing::{HealingPace, Lacking};
@@ -274,7 +275,7 @@ impl Replication {
             self.forget(id);
         }
         for id in log.take_survivors() {
-            if mutants::active(Mutant::SurvivorIsHead) {
+            if mutants::SURVIVOR_IS_HEAD.is_planted() {
                 self.segments.insert(id, Replicated::new());
                 self.active.insert(id);
                 continue;
@@ -287,9 +288,9 @@ impl Replication {
     /// Tells who has just been connected which segments there are (invariant 9).
     fn greet(&mut self, log: &impl ReplicatedLog, send: &mut impl FnMut(ReplicationOutput)) {
         for to in std::mem::take(&mut self.greeted) {
-            if self.backups.is_connected(to) && !mutants::active(Mutant::FreeOnlyOnce) {
+            if self.backups.is_connected(to) && !mutants::FREE_ONLY_ONCE.is_planted() {
                 let mut segments = log.all();
-                if mutants::active(Mutant::KeepNoNewSurvivors) {
+                if mutants::KEEP_NO_NEW_SURVIVORS.is_planted() {
                     segments.retain(|id| !self.segments.get(id).is_some_and(|one| one.young));
                 }
                 send(ReplicationOutput::Keep { to, segments });
@@ -363,7 +364,7 @@ impl Replication {
         let least = if shrinks { 1 } else { replicas };
         let segment = self.segments.get_mut(&id).expect("looked up above");
         if let Some(record) = segment.due_record(least) {
-            if mutants::active(Mutant::SkipEpochRecord) {
+            if mutants::SKIP_EPOCH_RECORD.is_planted() {
                 segment.recorded(record);
             } else {
                 let backups = segment.backups();
@@ -381,7 +382,7 @@ impl Replication {
                 log.set_durable(id, length);
             });
         }
-        if info.sealed.is_some() && mutants::active(Mutant::ActiveTooEarly) {
+        if info.sealed.is_some() && mutants::ACTIVE_TOO_EARLY.is_planted() {
             log.predecessor_closed(id);
         }
         if info.sealed.is_some() && segment.closed_on_all(replicas) {

@@ -1,10 +1,10 @@
 //! The replication of one segment: its replicas, its epoch, and a change of its backups.
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::ReplicateAck;
 use ramkeep_wire::{ReplicationEpoch, ServerId};
 
 use super::replica::Replica;
+use crate::mutants;
 
 /// A change of an open segment's set of backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl Replicated {
     }
 
     fn new_attempt(&mut self) {
-        if !(mutants::active(Mutant::ReuseEpoch) && self.tried > FIRST_EPOCH) {
+        if !(mutants::REUSE_EPOCH.is_planted() && self.tried > FIRST_EPOCH) {
             self.tried = ReplicationEpoch(self.tried.0 + 1);
         }
         self.change = Some(Change {
@@ -212,7 +212,7 @@ impl Replicated {
         let counts = |r: &Replica| r.acked.closed || r.acked.epoch >= self.epoch;
         let acked = |r: &Replica| if counts(r) { r.acked.certified } else { 0 };
         let mut held = self.replicas.iter().map(acked).min().unwrap_or(0);
-        if mutants::active(Mutant::OneAckIsEnough) {
+        if mutants::ONE_ACK_IS_ENOUGH.is_planted() {
             held = self
                 .replicas
                 .iter()

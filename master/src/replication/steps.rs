@@ -1,12 +1,12 @@
 //! What is sent for one segment: what its replicas lack, and what renews the lease.
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
 
 use super::replica::{NextMessage, ReplicaGoal};
 use super::segment::Replicated;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
+use crate::mutants;
 
 impl Replication {
     pub(super) fn send_steps(
@@ -81,7 +81,7 @@ impl Replication {
         let next = self.heads().find(|(head, _)| *head > id);
         segment.change.is_none()
             && next.is_some_and(|(_, next)| {
-                next.open_on_all(self.config.replicas) || mutants::active(Mutant::CloseBeforeOpen)
+                next.open_on_all(self.config.replicas) || mutants::CLOSE_BEFORE_OPEN.is_planted()
             })
     }
 }

@@ -21,7 +21,6 @@ use ramkeep_memory::Slot;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{Completion, NewEntry, completion_len};
 use ramkeep_wire::limits::MAX_RPC_WINDOW;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
     ClientId, EndedClients, KeyHash, KnownEnded, LogPosition, RpcId, TableId, Version,
@@ -29,6 +28,7 @@ use ramkeep_wire::{
 
 use super::answer::MutationAnswer;
 use super::tablets::Owned;
+use crate::mutants;
 
 /// Results that one master saves at most; a client that wants more is told to try again.
 pub const MAX_SAVED: usize = 1 << 20;
@@ -238,14 +238,14 @@ impl Completions {
             Err(status) => return CallAdmission::Refused(status),
         };
         calls.acknowledge(ack, &mut self.kept);
-        if mutants::active(Mutant::ForgetUnacknowledged) {
+        if mutants::FORGET_UNACKNOWLEDGED.is_planted() {
             calls.forget(RpcId(rpc.0 - 1), &mut self.kept);
         }
         if rpc <= calls.ack {
             return CallAdmission::Refused(Status::Stale);
         }
         match calls.find(rpc) {
-            Ok(at) if !mutants::active(Mutant::ForgetCompletion) => {
+            Ok(at) if !mutants::FORGET_COMPLETION.is_planted() => {
                 CallAdmission::Known(calls.saved[at])
             }
             _ if rpc.0 - calls.ack.0 > MAX_RPC_WINDOW
@@ -305,7 +305,7 @@ impl Completions {
     fn look_up(&mut self, client: ClientId, most: usize) -> Result<usize, Status> {
         let place = match self.places.get(&client) {
             Some(place) => *place,
-            None if self.ended.has(client) && !mutants::active(Mutant::ServeEndedClients) => {
+            None if self.ended.has(client) && !mutants::SERVE_ENDED_CLIENTS.is_planted() => {
                 return Err(Status::LeaseOver);
             }
             None if self.places.len() >= most => return Err(Status::RetryLater),

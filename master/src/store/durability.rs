@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use crossbeam_utils::CachePadded;
 use ramkeep_memory::Slot;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{LogPosition, SegmentId};
+
+use crate::mutants;
 
 /// Proof that what a reply shows is on all backups of its segment. Made in this module only.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +29,7 @@ impl Durable {
     /// The planted fault of acknowledging early.
     pub(super) fn planted() -> Self {
         assert!(
-            mutants::active(Mutant::AckEarly),
+            mutants::ACK_EARLY.is_planted(),
             "only a planted fault acknowledges unproved"
         );
         Self(())
@@ -85,7 +86,7 @@ impl Durability {
     #[inline]
     pub fn entry(&self, slot: Slot, end: u32) -> Result<Durable, LogPosition> {
         let state = &self.slots[slot.0 as usize];
-        if end <= state.length.load(Ordering::Acquire) || mutants::active(Mutant::ShowNotDurable) {
+        if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
             return Ok(Durable(()));
         }
         Err(LogPosition::new(
@@ -104,7 +105,7 @@ impl Durability {
         // The writer publishes a removal here before it takes the entry out of the index: who saw
         // the index without it sees the position too.
         let removal = LogPosition(self.last_removal.load(Ordering::Acquire));
-        if mutants::active(Mutant::MissDoesNotWait) {
+        if mutants::MISS_DOES_NOT_WAIT.is_planted() {
             return Ok(Durable(()));
         }
         self.reached(removal).ok_or(removal)

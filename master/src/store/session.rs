@@ -14,7 +14,6 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientLease, KeyHash, Version};
 
 use super::Store;
@@ -26,6 +25,7 @@ use super::replies::{HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::tablets::Tablets;
 use super::writer::Writer;
+use crate::mutants;
 
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
 const WINDOW: usize = 16;
@@ -211,7 +211,7 @@ impl OperationBatch<'_> {
     /// by a clock that it reads when it is called, which is when all is looked up.
     pub fn end(mut self, lease: impl FnOnce() -> MasterLease) {
         self.writer = None;
-        let (early, late) = if mutants::active(Mutant::LeaseBeforeLooking) {
+        let (early, late) = if mutants::LEASE_BEFORE_LOOKING.is_planted() {
             (Some(lease()), None)
         } else {
             (None, Some(lease))

@@ -14,7 +14,6 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version};
 
 use super::account::{self, Account, Need};
@@ -27,6 +26,7 @@ use super::replay::{ReplayId, Replays};
 use super::sweep::Sweep;
 use super::tablets::Owned;
 use crate::index::{IndexWriter, Reference};
+use crate::mutants;
 
 /// Everything that only one may change at a time.
 #[derive(Debug)]
@@ -367,7 +367,7 @@ impl Writer {
         owned: Owned<'_>,
         old: &CurrentObject,
     ) -> Result<Shown, RefusedOp> {
-        if mutants::active(Mutant::LoseTombstone) {
+        if mutants::LOSE_TOMBSTONE.is_planted() {
             self.forget(owned.hash(), owned.key().len(), old);
             return Ok(self.appended(self.log.appended_position()));
         }
@@ -528,7 +528,7 @@ impl Writer {
         let account = &self.account;
         let beside = self.index.index().bytes() + account.kept + account.promised.beside;
         let segments = account.segments(&self.log, beside);
-        let kept = match mutants::active(Mutant::FillTheReserve) {
+        let kept = match mutants::FILL_THE_RESERVE.is_planted() {
             true => 0,
             false => account::CLEANERS,
         };
@@ -539,13 +539,13 @@ impl Writer {
     /// Whether backups run short of frames: the log does not grow then, as long as there is something to clean.
     /// While crashed masters are recovered their replicas take frames that come back.
     pub fn follow_frames(&mut self, are_short: bool, recovers: bool) {
-        let are_short = are_short && !mutants::active(Mutant::GrowWithoutFrames);
+        let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
         let segments = self.log.clients_segments();
         self.log.frames.follow(are_short, recovers, segments);
     }
 
     fn first_version(&self) -> Version {
-        if mutants::active(Mutant::ReuseVersion) {
+        if mutants::REUSE_VERSION.is_planted() {
             Version(1)
         } else {
             self.log.safe_version()
@@ -555,7 +555,7 @@ impl Writer {
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
     fn appended(&self, end: LogPosition) -> Shown {
-        if mutants::active(Mutant::AckEarly) {
+        if mutants::ACK_EARLY.is_planted() {
             return Ok(Durable::planted());
         }
         self.log.durability().reached(end).ok_or(end)

@@ -659,15 +659,15 @@ fn of_a_log_that_left_nothing_empty_tablets_come_back() {
     assert_eq!(objects_after(&mut world, &order), 0);
 }
 
-ramkeep_wire::caught! {
-    FirstDigestCounts => a_log_that_was_cleaned_is_recovered_at_any_moment,
-    AdmitUnmeasured => admission::what_does_not_fit_is_refused_before_anything_is_appended,
-    PromiseNothing => admission::what_is_promised_to_a_replay_no_client_takes,
-    ReplayBeforeProof => where_memory_is_short_nothing_is_appended_before_all_is_proved,
-    FirstDamageOnly => all_segments_that_no_copy_proves_are_named_at_once,
-    OldVerdictsEndTries => a_try_ends_by_nothing_that_was_said_before_it_was_finished,
-    RecoveredBeforeTold => tablets_are_recovered_only_once_it_is_known_which_clients_have_ended,
-    RecoveredBeforeDurable => segments_spread_over_backups_are_recovered_once_all_is_durable,
-    RestartOnNews => a_try_goes_on_whatever_is_learned_meanwhile,
-    FailedTryBeginsAnew => a_try_that_has_failed_stays_failed_and_appends_nothing_more,
+planted::caught! {
+    ramkeep_master::mutants::FIRST_DIGEST_COUNTS => a_log_that_was_cleaned_is_recovered_at_any_moment,
+    ramkeep_master::mutants::ADMIT_UNMEASURED => admission::what_does_not_fit_is_refused_before_anything_is_appended,
+    ramkeep_master::mutants::PROMISE_NOTHING => admission::what_is_promised_to_a_replay_no_client_takes,
+    ramkeep_master::mutants::REPLAY_BEFORE_PROOF => where_memory_is_short_nothing_is_appended_before_all_is_proved,
+    ramkeep_master::mutants::FIRST_DAMAGE_ONLY => all_segments_that_no_copy_proves_are_named_at_once,
+    ramkeep_master::mutants::OLD_VERDICTS_END_TRIES => a_try_ends_by_nothing_that_was_said_before_it_was_finished,
+    ramkeep_master::mutants::RECOVERED_BEFORE_TOLD => tablets_are_recovered_only_once_it_is_known_which_clients_have_ended,
+    ramkeep_master::mutants::RECOVERED_BEFORE_DURABLE => segments_spread_over_backups_are_recovered_once_all_is_durable,
+    ramkeep_master::mutants::RESTART_ON_NEWS => a_try_goes_on_whatever_is_learned_meanwhile,
+    ramkeep_master::mutants::FAILED_TRY_BEGINS_ANEW => a_try_that_has_failed_stays_failed_and_appends_nothing_more,
 }

@@ -576,10 +576,10 @@ fn what_a_client_may_ask_for_again_is_there_however_often_the_log_is_cleaned() {
     assert_eq!(again, one);
 }
 
-ramkeep_wire::caught! {
-    DropLiveCompletions => what_a_client_may_ask_for_again_is_there_however_often_the_log_is_cleaned,
-    ForgetCompletion => a_call_that_comes_again_gets_its_result_and_does_not_run,
-    ForgetUnacknowledged => a_call_that_is_over_by_its_clients_word_is_stale,
-    ServeEndedClients => nothing_of_a_client_whose_lease_has_ended_runs,
-    CompletionsNotReplayed => a_call_runs_once_across_recoveries,
+planted::caught! {
+    ramkeep_master::mutants::DROP_LIVE_COMPLETIONS => what_a_client_may_ask_for_again_is_there_however_often_the_log_is_cleaned,
+    ramkeep_master::mutants::FORGET_COMPLETION => a_call_that_comes_again_gets_its_result_and_does_not_run,
+    ramkeep_master::mutants::FORGET_UNACKNOWLEDGED => a_call_that_is_over_by_its_clients_word_is_stale,
+    ramkeep_master::mutants::SERVE_ENDED_CLIENTS => nothing_of_a_client_whose_lease_has_ended_runs,
+    ramkeep_master::mutants::COMPLETIONS_NOT_REPLAYED => a_call_runs_once_across_recoveries,
 }

@@ -713,20 +713,20 @@ fn a_cleaner_that_is_to_free_all_it_can_comes_to_rest() {
     }
 }
 
-ramkeep_wire::caught! {
-    LeaveBeforeSurvivors => whenever_a_master_dies_its_log_is_whole,
-    FreeBeforeDurable => whenever_a_master_dies_its_log_is_whole,
-    RelocateTheDead => whenever_a_master_dies_its_log_is_whole,
-    ShowCopiesUnasked => whenever_a_master_dies_its_log_is_whole,
-    ForgetNewSurvivors => whenever_a_master_dies_its_log_is_whole,
-    DigestForgetsSurvivor => whenever_a_master_dies_its_log_is_whole,
-    SurvivorBelowSource => what_is_written_in_a_stay_is_relocated_behind_its_takeover,
-    SurvivorAboveHead => whenever_a_master_dies_its_log_is_whole,
-    SurvivorMovesDurable => whenever_a_master_dies_its_log_is_whole,
-    RelocateUnverified => memory_that_rots_is_not_relocated,
-    FillTheReserve => what_fits_can_be_overwritten_whatever_stands_beside_it,
-    DropLiveTombstones => what_is_dead_stays_dead_beside_objects_that_stay,
-    RelocateOverTakeover => a_tombstone_of_an_earlier_stay_is_left_behind,
-    RelocateRot => a_rotten_segment_is_emptied_from_its_copy,
-    GrowWithoutFrames => a_log_does_not_grow_while_frames_are_short_and_something_is_dead,
+planted::caught! {
+    ramkeep_master::mutants::LEAVE_BEFORE_SURVIVORS => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::FREE_BEFORE_DURABLE => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::RELOCATE_THE_DEAD => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::SHOW_COPIES_UNASKED => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::FORGET_NEW_SURVIVORS => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::DIGEST_FORGETS_SURVIVOR => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::SURVIVOR_BELOW_SOURCE => what_is_written_in_a_stay_is_relocated_behind_its_takeover,
+    ramkeep_master::mutants::SURVIVOR_ABOVE_HEAD => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::SURVIVOR_MOVES_DURABLE => whenever_a_master_dies_its_log_is_whole,
+    ramkeep_master::mutants::RELOCATE_UNVERIFIED => memory_that_rots_is_not_relocated,
+    ramkeep_master::mutants::FILL_THE_RESERVE => what_fits_can_be_overwritten_whatever_stands_beside_it,
+    ramkeep_master::mutants::DROP_LIVE_TOMBSTONES => what_is_dead_stays_dead_beside_objects_that_stay,
+    ramkeep_master::mutants::RELOCATE_OVER_TAKEOVER => a_tombstone_of_an_earlier_stay_is_left_behind,
+    ramkeep_master::mutants::RELOCATE_ROT => a_rotten_segment_is_emptied_from_its_copy,
+    ramkeep_master::mutants::GROW_WITHOUT_FRAMES => a_log_does_not_grow_while_frames_are_short_and_something_is_dead,
 }

@@ -597,10 +597,10 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
     assert_eq!(target.stats().objects, 1);
 }
 
-ramkeep_wire::caught! {
-    ReplayLeavesNoTombstone => an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_segment,
-    DropEndsReplay => a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others,
-    ReplayIgnoresTakeover => a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left,
+planted::caught! {
+    ramkeep_master::mutants::REPLAY_LEAVES_NO_TOMBSTONE => an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_segment,
+    ramkeep_master::mutants::DROP_ENDS_REPLAY => a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others,
+    ramkeep_master::mutants::REPLAY_IGNORES_TAKEOVER => a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left,
 }
 
 /// The first segment of a log, with these entries at its end.

@@ -5,7 +5,7 @@
 //! cargo run --release -p paxos-fuzz -- --seeds 0..20000 --jobs 2
 //! cargo run --release -p paxos-fuzz -- --seed 7 --trace
 //! cargo run --release -p paxos-fuzz -- --exhaustive
-//! cargo run --release -p paxos-fuzz --features mutants -- --mutants
+//! cargo test --profile simulators -p paxos-fuzz --features mutants --test mutants
 //! ```
 //!
 //! # What may happen
@@ -95,18 +95,15 @@ fn run_without(ignored: &'static [Check], seed: u64, trace: bool) -> SeedOutcome
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn hunt(
-    mutant: paxos::mutants::Mutant,
+    mutant: planted::Mutant,
     check: Check,
     ignored: &'static [Check],
     seeds: std::ops::Range<u64>,
 ) -> Option<u64> {
-    let before = paxos::mutants::plant(Some(mutant));
     let fails = |seed: &u64| {
         run_without(ignored, *seed, false)
             .finding
             .is_some_and(|f| f.check == check)
     };
-    let found = seeds.into_iter().find(fails);
-    paxos::mutants::plant(before);
-    found
+    planted::with(mutant, || seeds.into_iter().find(fails))
 }

@@ -6,80 +6,48 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use clap::Parser;
 use paxos_fuzz::{Bounds, Counts, FailedCheck, explore, run};
+use planted::Mutant;
 
 type Total = Mutex<(Counts, Vec<(u64, FailedCheck)>)>;
 
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let value = |name: &str| {
-        let at = arguments.iter().position(|argument| argument == name)?;
-        arguments.get(at + 1).cloned()
-    };
-    let trace = arguments.iter().any(|argument| argument == "--trace");
-    #[cfg(feature = "mutants")]
-    if arguments.iter().any(|argument| argument == "--mutants") {
-        return all_mutants();
-    }
-    #[cfg(feature = "mutants")]
-    if let Some(name) = value("--mutant") {
-        let all = paxos::mutants::Mutant::ALL;
-        let Some(mutant) = all.into_iter().find(|mutant| format!("{mutant:?}") == name) else {
-            eprintln!("--mutant takes one of {all:?}");
-            return ExitCode::from(2);
-        };
-        paxos::mutants::plant(Some(mutant));
-        // A planted fault is of one thread.
-        if let Some((low, high)) = value("--seeds").as_deref().and_then(range) {
-            let total = Total::default();
-            let begun = Instant::now();
-            worker(&AtomicU64::new(low), high, &total);
-            return report(low, high, begun, total);
-        }
-    }
-    if arguments.iter().any(|argument| argument == "--exhaustive") {
-        return exhaustive();
-    }
-    if let Some(seed) = value("--seed").and_then(|seed| seed.parse().ok()) {
-        return one(seed, trace);
-    }
-    let seeds = value("--seeds").unwrap_or_else(|| "0..2000".to_owned());
-    let Some((low, high)) = range(&seeds) else {
-        eprintln!("--seeds takes a range such as 0..2000, not {seeds}");
-        return ExitCode::from(2);
-    };
-    let jobs = value("--jobs")
-        .and_then(|jobs| jobs.parse().ok())
-        .unwrap_or(1);
-    many(low, high, jobs)
+/// Runs a Paxos group through faults in virtual time.
+#[derive(Parser)]
+struct PaxosFuzzArgs {
+    /// The seeds to run.
+    #[arg(long, default_value = "0..2000", value_parser = |text: &str| range(text).ok_or("expected a range such as 0..2000"))]
+    seeds: (u64, u64),
+    /// Run only this seed.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Print every event of --seed.
+    #[arg(long)]
+    trace: bool,
+    /// The number of threads.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+    /// Visit all states of small groups instead of running seeds.
+    #[arg(long)]
+    exhaustive: bool,
+    /// Plant a fault of paxos/src/mutants.rs; needs `--features mutants`.
+    #[arg(long, value_parser = mutant)]
+    mutant: Option<Mutant>,
 }
 
-/// Runs 400 seeds with each fault, in a process of its own: some make the code panic.
-#[cfg(feature = "mutants")]
-fn all_mutants() -> ExitCode {
-    let Ok(program) = std::env::current_exe() else {
-        return ExitCode::FAILURE;
-    };
-    let mut missed = 0;
-    for mutant in paxos::mutants::Mutant::ALL {
-        let name = format!("{mutant:?}");
-        let mut child = std::process::Command::new(&program);
-        child.args(["--mutant", &name, "--seeds", "0..400"]);
-        let Ok(output) = child.output() else {
-            return ExitCode::FAILURE;
-        };
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let first = text.lines().find(|line| line.starts_with("seed "));
-        missed += u32::from(first.is_none() && output.status.success());
-        let none = if output.status.success() {
-            "nothing in 400 seeds"
-        } else {
-            "a panic"
-        };
-        println!("{name}: {}", first.unwrap_or(none));
-    }
-    println!("{missed} not caught by seeds; those have a scenario in tests/mutants.rs");
-    ExitCode::SUCCESS
+fn mutant(name: &str) -> Result<Mutant, &'static str> {
+    let found = paxos::mutants::ALL.iter().find(|mutant| mutant.0 == name);
+    let plantable = found.copied().filter(|_| planted::ENABLED);
+    plantable.ok_or("expected a name of paxos/src/mutants.rs, in a build with `--features mutants`")
+}
+
+fn main() -> ExitCode {
+    let args = PaxosFuzzArgs::parse();
+    planted::with(args.mutant, || match args.seed {
+        _ if args.exhaustive => exhaustive(),
+        Some(seed) => one(seed, args.trace),
+        None => many(&args),
+    })
 }
 
 /// All states of small worlds of three peers, one after the other.
@@ -148,13 +116,14 @@ fn one(seed: u64, trace: bool) -> ExitCode {
     }
 }
 
-fn many(low: u64, high: u64, jobs: usize) -> ExitCode {
+fn many(args: &PaxosFuzzArgs) -> ExitCode {
+    let (low, high) = args.seeds;
     let next = AtomicU64::new(low);
     let total = Total::default();
     let begun = Instant::now();
     std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(|| worker(&next, high, &total));
+        for _ in 0..args.jobs.max(1) {
+            scope.spawn(|| planted::with(args.mutant, || worker(&next, high, &total)));
         }
     });
     report(low, high, begun, total)

@@ -8,8 +8,9 @@ mod lab;
 
 use std::sync::Mutex;
 
-use paxos::mutants::{self, Mutant};
+use paxos::mutants;
 use paxos_fuzz::{Check, hunt};
+use planted::Mutant;
 
 /// Seeds within which a fault shows.
 const SEEDS: u64 = 4_000;
@@ -17,22 +18,23 @@ const SEEDS: u64 = 4_000;
 /// The check that catches a fault; none where no seed is likely to, and a scenario does.
 fn caught_by(mutant: Mutant) -> Option<Check> {
     Some(match mutant {
-        Mutant::VoteBeforeDisk | Mutant::HalfIsEnough | Mutant::CountWipedMember => {
+        mutants::VOTE_BEFORE_DISK | mutants::HALF_IS_ENOUGH | mutants::COUNT_WIPED_MEMBER => {
             Check::QuorumOnDisk
         }
-        Mutant::AnswerBeforeDisk | Mutant::BallotBeforeDisk => Check::PersistFirst,
-        Mutant::ForgetPromise | Mutant::AcceptLower => Check::PromiseKept,
-        Mutant::ForgetGrant
-        | Mutant::LeaseFromReceipt
-        | Mutant::PromiseInGrant
-        | Mutant::ReadWithoutLease => Check::LeaseExclusive,
-        Mutant::AdoptLowestBallot | Mutant::CommitAnyBallot => Check::Agreement,
-        Mutant::TrimPastSnapshot | Mutant::SkipNoop => Check::Progress,
-        Mutant::ApplyOutOfOrder => Check::Order,
-        Mutant::SkipOpening => Check::Durability,
-        Mutant::DoubleApply => Check::ExactlyOnce,
-        Mutant::SkipBarrier => Check::OneChange,
-        Mutant::SkipPrepareOfNewGroup => return None,
+        mutants::ANSWER_BEFORE_DISK | mutants::BALLOT_BEFORE_DISK => Check::PersistFirst,
+        mutants::FORGET_PROMISE | mutants::ACCEPT_LOWER => Check::PromiseKept,
+        mutants::FORGET_GRANT
+        | mutants::LEASE_FROM_RECEIPT
+        | mutants::PROMISE_IN_GRANT
+        | mutants::READ_WITHOUT_LEASE => Check::LeaseExclusive,
+        mutants::ADOPT_LOWEST_BALLOT | mutants::COMMIT_ANY_BALLOT => Check::Agreement,
+        mutants::TRIM_PAST_SNAPSHOT | mutants::SKIP_NOOP => Check::Progress,
+        mutants::APPLY_OUT_OF_ORDER => Check::Order,
+        mutants::SKIP_OPENING => Check::Durability,
+        mutants::DOUBLE_APPLY => Check::ExactlyOnce,
+        mutants::SKIP_BARRIER => Check::OneChange,
+        mutants::SKIP_PREPARE_OF_NEW_GROUP => return None,
+        _ => panic!("no check is named for {mutant:?}"),
     })
 }
 
@@ -40,7 +42,7 @@ fn caught_by(mutant: Mutant) -> Option<Check> {
 fn every_planted_fault_is_caught_by_its_check() {
     // Some faults make the code panic on the way.
     std::panic::set_hook(Box::new(|_| {}));
-    let left = Mutex::new(Mutant::ALL.to_vec());
+    let left = Mutex::new(mutants::ALL.to_vec());
     let missed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -66,10 +68,11 @@ fn every_planted_fault_is_caught_by_its_check() {
 
 #[test]
 fn a_leader_without_promises_of_the_new_group_overrules_what_that_has_decided() {
-    assert_eq!(caught_by(Mutant::SkipPrepareOfNewGroup), None);
-    let before = mutants::plant(Some(Mutant::SkipPrepareOfNewGroup));
-    let (decided, then) = lab::decided_in_the_new_group_before_another_leads();
-    mutants::plant(before);
+    assert_eq!(caught_by(mutants::SKIP_PREPARE_OF_NEW_GROUP), None);
+    let (decided, then) = planted::with(
+        mutants::SKIP_PREPARE_OF_NEW_GROUP,
+        lab::decided_in_the_new_group_before_another_leads,
+    );
     assert_eq!(decided, ["x"]);
     assert_ne!(then, decided, "the fault shows");
 }
@@ -83,11 +86,11 @@ fn the_checks_of_effects_bite_where_those_of_steps_look_away() {
         Check::LeaseExclusive,
     ];
     for (mutant, check) in [
-        (Mutant::ReadWithoutLease, Check::StaleRead),
-        (Mutant::PromiseInGrant, Check::StaleRead),
-        (Mutant::HalfIsEnough, Check::Agreement),
-        (Mutant::ForgetPromise, Check::Agreement),
-        (Mutant::CountWipedMember, Check::Agreement),
+        (mutants::READ_WITHOUT_LEASE, Check::StaleRead),
+        (mutants::PROMISE_IN_GRANT, Check::StaleRead),
+        (mutants::HALF_IS_ENOUGH, Check::Agreement),
+        (mutants::FORGET_PROMISE, Check::Agreement),
+        (mutants::COUNT_WIPED_MEMBER, Check::Agreement),
     ] {
         let seed = hunt(mutant, check, STEPS, 0..SEEDS);
         println!("{mutant:?}: {check} in seed {seed:?}");

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::disk::Deferred;
 use super::{Grant, Node, NodeRole};
 use crate::message::{Body, Reported};
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::record::Record;
 use crate::types::{Ballot, Entry, PeerId, Slot, Time};
 
@@ -73,8 +73,7 @@ impl Node {
     /// Whether a grant to another than `peer` still runs.
     pub(super) fn granted_to_other(&self, peer: PeerId) -> bool {
         let grant = self.grant.filter(|grant| self.now < grant.until);
-        grant.is_some_and(|grant| grant.to != Some(peer))
-            && !mutants::active(Mutant::PromiseInGrant)
+        grant.is_some_and(|grant| grant.to != Some(peer)) && !mutants::PROMISE_IN_GRANT.is_planted()
     }
 
     pub(super) fn prepare(&mut self, from: PeerId, ballot: Ballot, slot: Slot) {
@@ -115,7 +114,7 @@ impl Node {
     fn hear_leader(&mut self, from: PeerId, ballot: Ballot) -> bool {
         self.highest = self.highest.max(ballot);
         let promised = self.acceptor.promised;
-        if ballot < promised && !mutants::active(Mutant::AcceptLower) {
+        if ballot < promised && !mutants::ACCEPT_LOWER.is_planted() {
             self.send(from, Body::Nack { ballot, promised });
             return false;
         }

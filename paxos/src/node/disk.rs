@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::{Action, Node};
 use crate::message::Envelope;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::record::{Record, Snapshot};
 use crate::types::{Ballot, Slot};
 
@@ -73,12 +73,12 @@ impl Node {
     /// Keeps `deferred` until all records so far are durable.
     pub(super) fn after_disk(&mut self, deferred: Deferred) {
         let fault = match &deferred {
-            Deferred::Send(_) => Some(Mutant::AnswerBeforeDisk),
-            Deferred::Ballot(_) => Some(Mutant::BallotBeforeDisk),
-            Deferred::Vote(..) => Some(Mutant::VoteBeforeDisk),
+            Deferred::Send(_) => Some(mutants::ANSWER_BEFORE_DISK),
+            Deferred::Ballot(_) => Some(mutants::BALLOT_BEFORE_DISK),
+            Deferred::Vote(..) => Some(mutants::VOTE_BEFORE_DISK),
             Deferred::Snapshot(..) => None,
         };
-        let skip = fault.is_some_and(mutants::active);
+        let skip = fault.is_some_and(planted::Mutant::is_planted);
         if skip {
             return self.disk.deferred.push_front((0, deferred));
         }

@@ -15,7 +15,7 @@ use super::leader::{Leader, PromiseProgress, quorum};
 use super::{Action, Node, NodeRole};
 use crate::limits::MAX_JUMP;
 use crate::message::{Body, Reported};
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Slot};
 
 /// Whether a ballot would be promised.
@@ -320,6 +320,6 @@ impl Node {
     /// Whether this peer leads and its lease runs: then it has granted to itself.
     pub(super) fn leads_with_quorum(&self) -> bool {
         let lease = self.lease_until();
-        lease.is_some_and(|until| self.now < until) && !mutants::active(Mutant::PromiseInGrant)
+        lease.is_some_and(|until| self.now < until) && !mutants::PROMISE_IN_GRANT.is_planted()
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{ProposeError, Token};
 use crate::limits::{MAX_BATCH, MAX_BATCH_BYTES, MAX_COMMAND, MAX_WAITING, MAX_WAITING_BYTES};
 use crate::message::Reported;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::types::{Ballot, Entry, Group, Member, PeerId, Slot, Time};
 
 /// A slot proposed and not decided.
@@ -98,7 +98,7 @@ impl Leader {
 
     /// Until when a quorum granted the lease; for ever in a group of one.
     pub(super) fn lease_until(&self, group: &Group, me: PeerId, lease: Duration) -> Time {
-        if mutants::active(Mutant::ReadWithoutLease) {
+        if mutants::READ_WITHOUT_LEASE.is_planted() {
             return Time(u64::MAX);
         }
         let mut granted: Vec<Option<Time>> = Vec::with_capacity(group.members.len());
@@ -119,7 +119,7 @@ impl Leader {
         for report in reported.into_iter().filter(|r| r.slot >= self.next) {
             let known = self.reported.get(&report.slot);
             let better = known.is_none_or(|known| {
-                if mutants::active(Mutant::AdoptLowestBallot) {
+                if mutants::ADOPT_LOWEST_BALLOT.is_planted() {
                     report.ballot < known.ballot
                 } else {
                     report.ballot > known.ballot
@@ -184,7 +184,7 @@ pub(super) fn quorum(group: &Group, is_in: impl Fn(PeerId) -> bool) -> bool {
         .iter()
         .filter(|member| is_in(member.id))
         .count();
-    let enough = if mutants::active(Mutant::HalfIsEnough) {
+    let enough = if mutants::HALF_IS_ENOUGH.is_planted() {
         group.members.len() / 2
     } else {
         group.majority()

@@ -6,7 +6,7 @@ use super::leader::InFlight;
 use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::record::Record;
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
@@ -48,9 +48,9 @@ impl Node {
         let NodeRole::Leading(leader) = &mut self.role else {
             return None;
         };
-        let blocked = leader.barrier.is_some() && !mutants::active(Mutant::SkipBarrier);
+        let blocked = leader.barrier.is_some() && !mutants::SKIP_BARRIER.is_planted();
         let prepared = leader.prepared(group)
-            || (mutants::active(Mutant::SkipPrepareOfNewGroup)
+            || (mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted()
                 && self.groups.values().any(|before| leader.prepared(before)));
         let room = leader.in_flight.len() < MAX_IN_FLIGHT;
         if !leader.usable || !prepared || blocked || !room {
@@ -62,7 +62,7 @@ impl Node {
         let entry = if let Some(reported) = leader.reported.remove(&slot) {
             fitting(reported.entry, group)
         } else if highest.is_some_and(|highest| slot < highest) {
-            if mutants::active(Mutant::SkipNoop) {
+            if mutants::SKIP_NOOP.is_planted() {
                 leader.next = slot.next();
                 return None;
             }
@@ -127,7 +127,7 @@ impl Node {
             let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
                 return;
             };
-            let chosen = if mutants::active(Mutant::ApplyOutOfOrder) {
+            let chosen = if mutants::APPLY_OUT_OF_ORDER.is_planted() {
                 let slots = leader.in_flight.keys();
                 slots.copied().find(|slot| leader.is_chosen(*slot, group))
             } else {
@@ -162,7 +162,7 @@ impl Node {
         let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
             return;
         };
-        if mutants::active(Mutant::SkipOpening) && !leader.leads && leader.prepared(group) {
+        if mutants::SKIP_OPENING.is_planted() && !leader.leads && leader.prepared(group) {
             leader.leads = true;
             let ballot = leader.ballot;
             self.leader = Some(self.setup.me);
@@ -179,7 +179,7 @@ impl Node {
         if leader.ballot != ballot || stamp > now {
             return;
         }
-        let since = if mutants::active(Mutant::LeaseFromReceipt) {
+        let since = if mutants::LEASE_FROM_RECEIPT.is_planted() {
             now
         } else {
             stamp

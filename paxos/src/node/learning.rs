@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::acceptor::Accepted;
 use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::record::{Record, Snapshot};
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
@@ -68,7 +68,7 @@ impl Node {
             let next = self.learning.decided.next();
             let there = self.acceptor.log.get(&next);
             let fits = there.is_some_and(|accepted| {
-                accepted.ballot == ballot || mutants::active(Mutant::CommitAnyBallot)
+                accepted.ballot == ballot || mutants::COMMIT_ANY_BALLOT.is_planted()
             });
             if !fits {
                 break;
@@ -296,7 +296,7 @@ impl Node {
             self.install(&snapshot);
         }
         self.acceptor.trim(slot, self.sizes.kept_bytes);
-        if mutants::active(Mutant::TrimPastSnapshot) {
+        if mutants::TRIM_PAST_SNAPSHOT.is_planted() {
             let decided = self.learning.decided;
             self.acceptor.log = self.acceptor.log.split_off(&decided.next());
             self.acceptor.trimmed = decided;

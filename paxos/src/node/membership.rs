@@ -6,7 +6,7 @@ use super::leader::quorum;
 use super::{Node, NodeRole};
 use crate::limits::{MAX_ADDRESS, MAX_LEARNERS};
 use crate::message::Body;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::types::{Group, Incarnation, Member, PeerId, Slot, Time};
 
 /// One who learns without being a member.
@@ -123,7 +123,7 @@ impl Node {
         if leader.change == wanted {
             return Ok(());
         }
-        let blocked = leader.barrier.is_some() && !mutants::active(Mutant::SkipBarrier);
+        let blocked = leader.barrier.is_some() && !mutants::SKIP_BARRIER.is_planted();
         if leader.change.is_some() || blocked {
             return Err(ReplaceError::Busy);
         }
@@ -252,7 +252,7 @@ impl Node {
 
     /// What a member promised and granted went with its disk.
     fn forget_lost_disks(&mut self, group: &Group) {
-        if mutants::active(Mutant::SkipPrepareOfNewGroup) {
+        if mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted() {
             return;
         }
         let (NodeRole::Leading(leader), Some(old)) = (&mut self.role, &self.group) else {

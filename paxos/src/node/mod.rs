@@ -417,7 +417,7 @@ impl Node {
         let Some(group) = &self.group else {
             return false;
         };
-        if crate::mutants::active(crate::mutants::Mutant::CountWipedMember) {
+        if crate::mutants::COUNT_WIPED_MEMBER.is_planted() {
             return group.member(peer).is_some();
         }
         group.contains(peer, incarnation)

@@ -13,7 +13,7 @@ use super::formation::Formation;
 use super::learning::Learning;
 use super::{Action, Grant, Node, NodeRole, Setup, Stats};
 use crate::limits::Sizes;
-use crate::mutants::{self, Mutant};
+use crate::mutants;
 use crate::record::{Record, Stored};
 use crate::rng::SplitMix;
 use crate::types::{Ballot, Slot, Time};
@@ -90,7 +90,7 @@ impl Node {
         let begun = stored.snapshot.is_some() || !stored.records.is_empty();
         node.load(stored)?;
         node.formation.due = Some(now);
-        if begun && !node.is_whole_group() && !mutants::active(Mutant::ForgetGrant) {
+        if begun && !node.is_whole_group() && !mutants::FORGET_GRANT.is_planted() {
             node.grant = Some(Grant {
                 to: None,
                 until: now + node.setup.timing.grant(),
@@ -177,7 +177,7 @@ impl Node {
     }
 
     fn load_promise(&mut self, ballot: Ballot) {
-        if !mutants::active(Mutant::ForgetPromise) {
+        if !mutants::FORGET_PROMISE.is_planted() {
             self.acceptor.promised = self.acceptor.promised.max(ballot);
         }
     }

@@ -2,12 +2,12 @@
 
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey, Side, Welcome, mac};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClusterId, Party};
 use subtle::ConstantTimeEq;
 
 use super::refusing::{HelloError, append, refuse};
 use crate::identity::{Apart, Identity, PartyInCluster as One, is_for, may_meet};
+use crate::mutants;
 
 /// Where a handshake is.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl AwaitHello {
             cluster,
         };
         match may_meet(connecting(&hello), accepting) {
-            Err(Apart::Cluster) if mutants::active(Mutant::HelloAnyCluster) => {}
+            Err(Apart::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
             Err(apart) => return refuse(apart.refusal(cluster)),
             Ok(()) => {}
         }

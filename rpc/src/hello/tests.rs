@@ -428,18 +428,10 @@ fn bytes_may_be_cut_anywhere() {
     }
 }
 
-#[test]
-fn a_planted_welcome_for_others_shows() {
-    use ramkeep_wire::mutants::{Mutant, fails};
-    assert!(fails(Mutant::HelloAnyCluster, another_cluster_is_refused));
-    assert!(fails(
-        Mutant::HelloUnknownCluster,
-        no_server_has_a_link_whose_cluster_one_side_does_not_know
-    ));
-    assert!(fails(
-        Mutant::IgnoreServerId,
-        what_is_for_another_process_is_refused
-    ));
+planted::caught! {
+    crate::mutants::HELLO_ANY_CLUSTER => another_cluster_is_refused,
+    crate::mutants::HELLO_UNKNOWN_CLUSTER => no_server_has_a_link_whose_cluster_one_side_does_not_know,
+    crate::mutants::IGNORE_SERVER_ID => what_is_for_another_process_is_refused,
 }
 
 proptest! {

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, Party};
 
 use super::table::{WireRules, Wires};
 use super::words::{WireEnd, WireId};
+use crate::mutants;
 
 /// How a table treats its calls.
 #[derive(Clone, Copy, Debug)]
@@ -165,7 +165,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         end: &WireEnd,
     ) -> Option<EndedCalls<K, T>> {
         let (key, was_up) = self.wires.handle_down(now, wire)?;
-        let calls = if mutants::active(Mutant::ForgetLostCalls) {
+        let calls = if mutants::FORGET_LOST_CALLS.is_planted() {
             Vec::new()
         } else {
             self.end_calls(&key)

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, Party};
 
 use super::words::{WireId, WireOutput};
+use crate::mutants;
 
 /// How a table treats its wires.
 #[derive(Clone, Copy, Debug)]
@@ -206,7 +206,7 @@ impl<K: Ord + Clone> Wires<K> {
         let key = self.keys.get(&wire)?.clone();
         let entry = self.entries.get_mut(&key)?;
         let was_up = matches!(entry.state, WireState::Up { .. });
-        if was_up && mutants::active(Mutant::KeepBrokenWire) {
+        if was_up && mutants::KEEP_BROKEN_WIRE.is_planted() {
             return Some((key, was_up));
         }
         self.keys.remove(&wire);

@@ -12,7 +12,6 @@ use ramkeep_wire::coordinator::{
     Answer, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
 
@@ -21,6 +20,7 @@ use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::probes::Probes;
 use super::words::{Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose};
+use crate::mutants;
 
 /// How often time is let pass.
 const TICK: Duration = Duration::from_millis(10);
@@ -109,7 +109,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Whether it was decided crashed, as an answer, a list or a backup says.
     pub(super) fn is_over(&self) -> bool {
         let is_fenced = self.master().is_some_and(|master| master.is_fenced());
-        (self.is_crashed || is_fenced) && !mutants::active(Mutant::OutliveTheDecision)
+        (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()
     }
 
     /// Takes in a newer server list for everybody but the master, who is told of it after this.
@@ -118,7 +118,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return;
         }
         self.list = list.clone();
-        if !mutants::active(Mutant::KnowBeforeFencing) {
+        if !mutants::KNOW_BEFORE_FENCING.is_planted() {
             self.fence();
         }
         self.probes.take_list(list);
@@ -136,7 +136,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn handle_tick(&mut self, now: Micros, outlet: &mut Outlet, resident: u64) {
         if now >= self.next_tick {
             self.next_tick = now + TICK;
-            if mutants::active(Mutant::KnowBeforeFencing) {
+            if mutants::KNOW_BEFORE_FENCING.is_planted() {
                 self.fence();
             }
             if let Some(plane) = self.plane.clone() {

@@ -18,8 +18,9 @@ use ramkeep_master::recovery::{AskId, FetchRequest, MAX_RECOVERIES, RecoveryId};
 use ramkeep_rpc::wires::{CallRules, Calls, WireEnd, WireId, WireRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
+
+use crate::mutants;
 
 /// A backup may take as long to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -210,7 +211,7 @@ impl Fetches {
 
     /// Nothing will come of a request.
     fn lose(&mut self, now: Micros, master: &Master, by: FetchFor) -> bool {
-        if mutants::active(Mutant::ForgetLostFetch) {
+        if mutants::FORGET_LOST_FETCH.is_planted() {
             return false;
         }
         self.answer(now, master, by, None)

@@ -20,9 +20,10 @@ use parking_lot::Mutex;
 use ramkeep_master::core::{Master, Sink};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::{Micros, Party, SegmentId, ServerId, postcards};
+
+use crate::mutants;
 
 /// What carries envelopes to one backup: a socket, or a wire of the simulator. Clones are the same.
 pub trait LinkCarrier: Clone {
@@ -81,7 +82,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
     /// To be called with the changes locked.
     fn take_out(&self, master: &Master, over: impl Fn(&BackupLink<C>) -> bool) {
         let before = self.links.load();
-        if !before.iter().any(&over) || mutants::active(Mutant::KeepOldLink) {
+        if !before.iter().any(&over) || mutants::KEEP_OLD_LINK.is_planted() {
             return;
         }
         let (over, left): (Vec<_>, Vec<_>) = before.iter().cloned().partition(over);

@@ -5,13 +5,13 @@ use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::{Ballot, Micros, Party, postcards};
 
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
 use super::server::{Life, ServerCore};
+use crate::mutants;
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Answers the envelopes of [`super::CONTROL_KINDS`] in a batch, as many as there is room for:
@@ -88,7 +88,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Carries out an order. `heard` is the ballot of the leader that answered last.
     fn handle_order(&mut self, heard: Ballot, order: Order) -> OrderReply {
         self.ballot = self.ballot.max(heard);
-        if order.ballot < self.ballot && !mutants::active(Mutant::ObeyOldBallots) {
+        if order.ballot < self.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
             return OrderReply::StaleBallot(self.ballot);
         }
         self.ballot = self.ballot.max(order.ballot);

@@ -13,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use paxos::limits::Timing;
+use planted::Mutant;
 use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
 use ramkeep_wire::coordinator::{Roles, Settings};
-use ramkeep_wire::mutants::Mutant;
 use ramkeep_wire::{Micros, ServerId};
 
 use crate::check::check_history;
@@ -101,9 +101,8 @@ pub struct RunReport {
 /// Runs one seed.
 #[must_use]
 pub fn run(options: Options) -> RunReport {
-    let planted = Plant::new(options.mutant);
-    let ran = catch_unwind(AssertUnwindSafe(|| Run::new(options).finish_all()));
-    planted.pull_out();
+    let play = || planted::with(options.mutant, || Run::new(options).finish_all());
+    let ran = catch_unwind(AssertUnwindSafe(play));
     ran.unwrap_or_else(|panic| {
         let text = (panic.downcast_ref::<String>().map(String::as_str))
             .or_else(|| panic.downcast_ref::<&str>().copied())
@@ -114,41 +113,6 @@ pub fn run(options: Options) -> RunReport {
             ..RunReport::default()
         }
     })
-}
-
-/// A fault that is planted in this thread.
-#[derive(Debug)]
-#[must_use = "a planted fault stays until it is pulled out"]
-pub struct Plant {
-    #[cfg(feature = "mutants")]
-    before: Option<Mutant>,
-}
-
-impl Plant {
-    /// Plants a fault in this thread.
-    ///
-    /// # Panics
-    /// If one is asked for in a build without the feature `mutants`.
-    pub fn new(mutant: Option<Mutant>) -> Self {
-        #[cfg(feature = "mutants")]
-        return Self {
-            before: ramkeep_wire::mutants::plant(mutant),
-        };
-        #[cfg(not(feature = "mutants"))]
-        {
-            assert!(
-                mutant.is_none(),
-                "planted faults need the feature `mutants`"
-            );
-            Self {}
-        }
-    }
-
-    /// What was planted before is back.
-    pub fn pull_out(self) {
-        #[cfg(feature = "mutants")]
-        ramkeep_wire::mutants::plant(self.before);
-    }
 }
 
 #[derive(Debug)]

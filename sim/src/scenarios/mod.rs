@@ -11,9 +11,8 @@ mod recovery;
 mod replication;
 mod stage;
 
-use ramkeep_wire::mutants::Mutant;
+use planted::Mutant;
 
-use crate::run::Plant;
 use crate::trace::Lines;
 
 pub use stage::ScenarioStage;
@@ -274,9 +273,6 @@ impl Scenario {
 
     /// Plays it.
     pub fn play(&self, mutant: Option<Mutant>, lines: Lines) -> Played {
-        let planted = Plant::new(mutant);
-        let outcome = (self.play)(lines);
-        planted.pull_out();
-        outcome
+        planted::with(mutant, || (self.play)(lines))
     }
 }

@@ -151,22 +151,22 @@ fn answers_of_wrong_kinds_reach_who_asked_for_whoever_is_there() {
     assert_eq!(toys.strangers[&STRANGER].requests, 1);
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn strangers_find_planted_faults() {
-    use ramkeep_wire::mutants::{self, Mutant};
     let other = Identity::new(None).with_cluster(OTHER);
     for (mutant, identity, manner) in [
-        (Mutant::HelloAnyCluster, other, Manner::Hello),
         (
-            Mutant::IgnoreServerId,
+            ramkeep_rpc::mutants::HELLO_ANY_CLUSTER,
+            other,
+            Manner::Hello,
+        ),
+        (
+            ramkeep_backup::mutants::IGNORE_SERVER_ID,
             client(),
             Manner::ForAnother(server(4)),
         ),
     ] {
-        mutants::plant(Some(mutant));
-        let (node, _) = visited(ours(1), config(identity, manner));
-        mutants::plant(None);
+        let (node, _) = planted::with(mutant, || visited(ours(1), config(identity, manner)));
         assert!(!node.wrongs.is_empty(), "{mutant:?}");
     }
 }

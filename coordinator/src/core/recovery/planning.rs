@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{Heartbeat, ServerState, Tablet, TabletState};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ServerId, TableId};
 
 use super::RecoveryView;
@@ -24,6 +23,7 @@ use super::round::RecoveryEffect;
 use super::walk::Walk;
 use crate::command::Command;
 use crate::limits::{ASK_SOON, JOIN_WAIT, MAX_MAP_BYTES, REFUSAL_COUNTS, TABLET_BYTES};
+use crate::mutants;
 use crate::state::Partition;
 
 /// One part in 2^this more than is needed must be there: hashes cut a log only about evenly.
@@ -140,7 +140,7 @@ impl Walk {
             let allotted = self.allotted.clone();
             return allotted.map_or(Takes::Nothing, Takes::AtMost);
         };
-        if self.allotted.is_none() && mutants::active(Mutant::PlansOfOthersAreUnknown) {
+        if self.allotted.is_none() && mutants::PLANS_OF_OTHERS_ARE_UNKNOWN.is_planted() {
             return Takes::Unknown;
         }
         let mut all = Allotted::default();
@@ -169,7 +169,7 @@ impl Walk {
             && match said {
                 Some(Said::Replays { of, .. }) => *of > 0 || asked || self.allotted.is_some(),
                 Some(Said::NotReady | Said::Cannot(_) | Said::NoRoom { .. }) => {
-                    mutants::active(Mutant::StuckPlansTakeFrames)
+                    mutants::STUCK_PLANS_TAKE_FRAMES.is_planted()
                 }
                 Some(Said::Nothing) | None => asked || self.allotted.is_some(),
             }

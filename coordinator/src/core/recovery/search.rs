@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
 use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck};
 use crate::limits::{ASK_AGAIN, ASK_SOON, MAX_LISTED, NEWCOMER_WAIT, SILENT_WAIT};
+use crate::mutants;
 
 /// Asks one backup; gives the question's token.
 pub(super) type AskBackup<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64> + 'a;
@@ -188,7 +188,7 @@ impl EndSearch {
         let open = self.listings.values().filter(|listing| !listing.complete);
         let patience = open.map(|listing| match listing.living {
             Living { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
-            Living { refuses: true, .. } if !mutants::active(Mutant::WaitForTheSilent) => {
+            Living { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
                 Some(self.begins + SILENT_WAIT)
             }
             // It may still acknowledge what the dead master writes.

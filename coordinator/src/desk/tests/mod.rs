@@ -686,13 +686,13 @@ fn nothing_leaves_after_the_end() {
     );
 }
 
-ramkeep_wire::caught! {
-    StartCopies => moved::a_copy_beside_its_original_takes_part_in_nothing,
-    KeepOldSessions => a_session_of_another_cluster_ends_once_the_own_is_known,
-    HideTheGroup => each_connection_is_told_once_who_the_coordinators_are,
-    StaleReply => an_answer_is_not_given_once_the_lease_it_counts_by_has_ended,
-    AnswerTheNewest => an_answer_goes_to_the_session_that_asked_or_nowhere,
-    HearAnyPeer => a_coordinator_speaks_for_itself_only,
-    LoseQuestions => a_question_that_is_lost_is_asked_again,
-    CrowdedOrdersAreLost => an_order_without_room_leaves_as_soon_as_there_is_room,
+planted::caught! {
+    crate::mutants::START_COPIES => moved::a_copy_beside_its_original_takes_part_in_nothing,
+    crate::mutants::KEEP_OLD_SESSIONS => a_session_of_another_cluster_ends_once_the_own_is_known,
+    crate::mutants::HIDE_THE_GROUP => each_connection_is_told_once_who_the_coordinators_are,
+    crate::mutants::STALE_REPLY => an_answer_is_not_given_once_the_lease_it_counts_by_has_ended,
+    crate::mutants::ANSWER_THE_NEWEST => an_answer_goes_to_the_session_that_asked_or_nowhere,
+    crate::mutants::HEAR_ANY_PEER => a_coordinator_speaks_for_itself_only,
+    crate::mutants::LOSE_QUESTIONS => a_question_that_is_lost_is_asked_again,
+    crate::mutants::CROWDED_ORDERS_ARE_LOST => an_order_without_room_leaves_as_soon_as_there_is_room,
 }

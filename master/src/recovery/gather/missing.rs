@@ -1,10 +1,10 @@
 //! Segments that nobody has, and what is said of them.
 
 use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Aim, Gather, GatherFailure, Needed};
+use crate::mutants;
 
 impl Gather {
     /// Once everybody has been asked: what is to be had from nobody is lost, or left out if it may be
@@ -27,7 +27,7 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
-            let ignored = mutants::active(Mutant::MissingSegmentIgnored);
+            let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
                 tracing::warn!(%master, %segment, "a segment is left out: it was given up");
@@ -58,7 +58,7 @@ impl Gather {
             true => self.needed.values().all(|needed| needed.proved),
             false => self.needed.is_empty(),
         };
-        let first = mutants::active(Mutant::FirstDamageOnly) && !self.lost.is_empty();
+        let first = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
         if !(proved || first) {
             return Ok(());
         }

@@ -187,10 +187,10 @@ fn a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet() {
     assert_eq!(world.held(survivor).count(), 2);
 }
 
-ramkeep_wire::caught! {
-    SurvivorIsHead => a_survivor_is_safe_once_all_its_backups_have_closed_it,
-    KeepNoNewSurvivors => a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet,
-    FreeOnlyOnce => segments_that_have_left_the_log_are_freed_whatever_is_lost,
+planted::caught! {
+    crate::mutants::SURVIVOR_IS_HEAD => a_survivor_is_safe_once_all_its_backups_have_closed_it,
+    crate::mutants::KEEP_NO_NEW_SURVIVORS => a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet,
+    crate::mutants::FREE_ONLY_ONCE => segments_that_have_left_the_log_are_freed_whatever_is_lost,
 }
 
 #[test]

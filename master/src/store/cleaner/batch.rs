@@ -8,10 +8,10 @@
 //!    their clients may ask.
 
 use ramkeep_wire::entry::{self, Entry, NewEntry, OPTIONAL_LEN, Object, object_in_memory};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId};
 
 use crate::index::{Index, Reference};
+use crate::mutants;
 use crate::store::Store;
 use crate::store::log::{CleanableSegment, OpenSegment};
 use crate::store::tablets::Tablets;
@@ -178,18 +178,18 @@ impl Writer {
             // A segment is shorter than 16 MiB.
             let position = LogPosition::new(source.id, one.at as u32);
             takeover.is_some_and(|takeover| position >= takeover)
-                || mutants::active(Mutant::RelocateOverTakeover)
+                || mutants::RELOCATE_OVER_TAKEOVER.is_planted()
         };
         let kills = |table, victim| {
             self.log.outlives(victim)
                 && after_takeover(table)
-                && !mutants::active(Mutant::DropLiveTombstones)
+                && !mutants::DROP_LIVE_TOMBSTONES.is_planted()
         };
         let counts = match one.what {
             What::Object(replaces) => {
                 let is_shown = source.is_shown(self.index.index(), one)
-                    || mutants::active(Mutant::RelocateTheDead)
-                    || mutants::active(Mutant::ShowCopiesUnasked);
+                    || mutants::RELOCATE_THE_DEAD.is_planted()
+                    || mutants::SHOW_COPIES_UNASKED.is_planted();
                 if let Some(victim) = replaces {
                     let object = object_in_memory(entry).expect("it was parsed as an object");
                     return match (is_shown, kills(object.table, victim)) {
@@ -208,7 +208,7 @@ impl Writer {
             What::Completion(table, client, rpc) => {
                 self.completions.has(client, rpc)
                     && after_takeover(table)
-                    && !mutants::active(Mutant::DropLiveCompletions)
+                    && !mutants::DROP_LIVE_COMPLETIONS.is_planted()
             }
         };
         counts.then_some(NewEntry::Verbatim(entry))
@@ -248,7 +248,7 @@ impl Writer {
         self.log.relocated(survivor);
         let mut old = Reference::new(source.slot, one.at);
         let new = Reference::new(slot, place as usize);
-        if mutants::active(Mutant::ShowCopiesUnasked) {
+        if mutants::SHOW_COPIES_UNASKED.is_planted() {
             let shown = self.index.index().lookup(one.hash, |_| true);
             old = shown.unwrap_or(old);
         }

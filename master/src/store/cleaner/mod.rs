@@ -12,12 +12,12 @@
 
 mod batch;
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{SegmentId, segment};
 
 use super::Store;
 use super::log::{CleanableSegment, FrameBudget, OpenSegment};
 use super::writer::Writer;
+use crate::mutants;
 use batch::{RelocationBatch, RelocationProgress};
 
 /// So many sources are kept waiting by a survivor that is not full, at most; in a larger log one part in
@@ -198,7 +198,7 @@ impl Cleaner {
         let contents = store.memory().slice(&guard, choice.slot, whole);
         let is_sound = |contents: &[u8]| {
             segment::entries(contents).all(|entry| entry.is_ok())
-                || mutants::active(Mutant::RelocateUnverified)
+                || mutants::RELOCATE_UNVERIFIED.is_planted()
         };
         if let Some(contents) = contents.filter(|contents| is_sound(contents)) {
             store.writer().log.begin_source(choice.id);
@@ -234,7 +234,7 @@ impl Cleaner {
         let guard = store.pin();
         let whole = 0..source.length as usize;
         let contents = match &self.copy {
-            Some((id, copy)) if *id == source.id && !mutants::active(Mutant::RelocateRot) => copy,
+            Some((id, copy)) if *id == source.id && !mutants::RELOCATE_ROT.is_planted() => copy,
             _ => (store.memory().slice(&guard, source.slot, whole))
                 .expect("only the cleaner has segments leave"),
         };

@@ -13,11 +13,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{NewEntry, SegmentHeader};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
 
 use super::segment::{ClosedSegment, OpenSegment};
 use super::{Log, digest_len};
+use crate::mutants;
 use crate::store::account::Need;
 
 /// Ids between a head and the next that survivors can have.
@@ -118,7 +118,7 @@ impl Leaving {
         let not_safe = self.unsafe_yet.first().copied().into_iter().chain(filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
-            let early = mutants::active(Mutant::LeaveBeforeSurvivors);
+            let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();
             source.is_empty && (source.within < Some(first) || early)
         };
         self.sources.iter().take_while(is_ready).count()
@@ -137,11 +137,11 @@ impl Log {
         let free = segments.saturating_sub(self.segment_count());
         let spare = usize::from(self.room() < digest_len(self.segment_count() + 1));
         let mut last = self.leaving.last;
-        if mutants::active(Mutant::SurvivorAboveHead) {
+        if mutants::SURVIVOR_ABOVE_HEAD.is_planted() {
             last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2));
         }
         let id = SegmentId(last.0 + 1);
-        if !mutants::active(Mutant::SurvivorAboveHead) && id >= self.head.id {
+        if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
             // Above the next head there are more ids. If it can't be opened now, this is tried again.
             let _ = self.roll(0, segments);
             return None;
@@ -183,7 +183,7 @@ impl Log {
     /// A survivor is closed on all its backups. Nothing happens if that is known already.
     pub fn survivor_closed(&mut self, id: SegmentId) {
         let was_not = self.leaving.unsafe_yet.remove(&id);
-        if mutants::active(Mutant::SurvivorMovesDurable) {
+        if mutants::SURVIVOR_MOVES_DURABLE.is_planted() {
             let (slot, length) = (self.head.slot(), self.head.length());
             self.durability.head_is_durable(slot, length);
         }
@@ -226,7 +226,7 @@ impl Log {
             tombstones += self.usage.tombstones(slot) - lasting.sum::<u64>();
             all += free;
             segments += 1;
-            if *id >= below && !mutants::active(Mutant::SurvivorBelowSource) {
+            if *id >= below && !mutants::SURVIVOR_BELOW_SOURCE.is_planted() {
                 continue;
             }
             let choice = CleanableSegment::of(*id, closed);
@@ -326,7 +326,7 @@ impl Log {
         let leaving = &self.leaving;
         let filling = leaving.filling.is_some_and(|(id, _)| id == victim);
         let is_new = filling || leaving.unsafe_yet.contains(&victim);
-        if is_new && mutants::active(Mutant::ForgetNewSurvivors) {
+        if is_new && mutants::FORGET_NEW_SURVIVORS.is_planted() {
             return false;
         }
         let is_there = filling || self.info(victim).is_some();
@@ -365,7 +365,7 @@ impl Log {
     /// What the last digest leaves out is gone once that is durable.
     pub(in crate::store) fn settle(&mut self) {
         let durable = self.durability.position();
-        let early = mutants::active(Mutant::FreeBeforeDurable);
+        let early = mutants::FREE_BEFORE_DURABLE.is_planted();
         let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable || early;
         let Some((count, _)) = self.leaving.left_out.take_if(is_due) else {
             return;

@@ -28,7 +28,6 @@ use ramkeep_memory::{Guard, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{CertificateKey, Claim};
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{
     Certificate, ClusterId, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
     Version,
@@ -36,6 +35,7 @@ use ramkeep_wire::{
 
 use super::durability::Durability;
 use crate::index::Reference;
+use crate::mutants;
 use crate::store::account::Need;
 use leaving::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
@@ -530,7 +530,7 @@ impl Log {
         let left_out = self.leaving.ready();
         let named = self.closed.iter();
         let named = named.filter(|(id, _)| self.leaving.names(**id, left_out));
-        let forgets = mutants::active(Mutant::DigestForgetsSurvivor);
+        let forgets = mutants::DIGEST_FORGETS_SURVIVOR.is_planted();
         let named = named.filter(|(_, one)| !forgets || one.kind != SegmentKind::Survivor);
         let closed = named.map(|(id, segment)| segment.digest_item(*id));
         let previous = self.previous.iter().map(|head| DigestItem {
@@ -540,7 +540,7 @@ impl Log {
                 .sealed
                 .expect("sealed before the next head's digest is written"),
         });
-        let forgotten = mutants::active(Mutant::DigestForgetsSegment);
+        let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
         let own = DigestItem {
             segment: self.head.id,
             length: 0,

@@ -5,7 +5,6 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{self, Completion, Entry, NewEntry, Object, object_in_memory};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
@@ -13,6 +12,7 @@ use super::calls;
 use super::measure::Chosen;
 use super::registry::ReplayPhase;
 use super::{Replay, ReplayError, Tombstones};
+use crate::mutants;
 use crate::store::Store;
 use crate::store::account;
 use crate::store::answer::RefusedOp;
@@ -81,7 +81,7 @@ impl ReplayBatch {
             }
             // A segment is shorter than 16 MiB.
             let before = LogPosition::new(id, at as u32) < tablet.takeover;
-            if before && !mutants::active(Mutant::ReplayIgnoresTakeover) {
+            if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
                 continue;
             }
             if chosen.as_mut().is_some_and(|chosen| !chosen.has(at)) {
@@ -231,13 +231,13 @@ impl Writer {
         version: Version,
         tombstones: &mut Tombstones,
     ) -> Result<(), RefusedOp> {
-        if mutants::active(Mutant::ReplayForgetsTombstones) {
+        if mutants::REPLAY_FORGETS_TOMBSTONES.is_planted() {
             return Ok(());
         }
         match self.current(guard, owned) {
             Some(newer) if newer.version > version => return Ok(()),
             Some(dead) => {
-                if mutants::active(Mutant::ReplayLeavesNoTombstone) {
+                if mutants::REPLAY_LEAVES_NO_TOMBSTONE.is_planted() {
                     self.forget(owned.hash(), owned.key().len(), &dead);
                 } else {
                     let appended = self.append_tombstone(None, owned, &dead)?;

@@ -1,11 +1,11 @@
 //! Completions of the crashed master: into this master's log, and known to its store, at the end.
 
 use ramkeep_wire::entry::{Completion, NewEntry};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::{KeyHash, LogPosition, TableId};
 
 use super::ReplayError;
 use super::apply::waits;
+use crate::mutants;
 use crate::store::completions::Completions;
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
@@ -44,7 +44,7 @@ pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<boo
         let Completion {
             client, ack, rpc, ..
         } = completion;
-        if mutants::active(Mutant::CompletionsNotReplayed)
+        if mutants::COMPLETIONS_NOT_REPLAYED.is_planted()
             || !writer.completions.heard(client, ack, rpc)
         {
             continue;

@@ -25,7 +25,6 @@ mod registry;
 mod tombstones;
 
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{LogPosition, Version};
@@ -33,6 +32,7 @@ use ramkeep_wire::{LogPosition, Version};
 use super::Store;
 use super::completions::Completions;
 use super::tablets::Tablets;
+use crate::mutants;
 use apply::ReplayBatch;
 use measure::{Chosen, Winners};
 use registry::ReplayPhase;
@@ -237,7 +237,7 @@ impl Replay {
         if !calls::append(&mut writer, &mut self.calls)? {
             return Ok(None);
         }
-        let safe = match mutants::active(Mutant::ReplayForgetsSafeVersion) {
+        let safe = match mutants::REPLAY_FORGETS_SAFE_VERSION.is_planted() {
             true => Version(1),
             false => Version(self.safe.0.saturating_add(self.skipped)),
         };

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, TableId};
 
 use super::ReplayError;
+use crate::mutants;
 use crate::store::account::Need;
 use crate::store::tablets::{Overlap, Tablets, overlap};
 use crate::store::writer::Writer;
@@ -177,8 +177,8 @@ impl Writer {
         };
         self.promise(id, beside);
         let (needs, room) = (need.total(), self.room(0) + need.beside);
-        let fits = needs <= room || mutants::active(Mutant::AdmitUnmeasured);
-        let keeps = fits && !mutants::active(Mutant::PromiseNothing);
+        let fits = needs <= room || mutants::ADMIT_UNMEASURED.is_planted();
+        let keeps = fits && !mutants::PROMISE_NOTHING.is_planted();
         self.promise(id, if keeps { need } else { Need::default() });
         match fits {
             true => Ok(()),
@@ -294,7 +294,7 @@ impl Writer {
             known.dropped.insert(table);
             let is_dropped = |range: &TabletGrant| known.dropped.contains(&range.table);
             let is_over = known.ranges.iter().all(is_dropped);
-            let is_over = is_over || mutants::active(Mutant::DropEndsReplay);
+            let is_over = is_over || mutants::DROP_ENDS_REPLAY.is_planted();
             concerned.push((known.id, is_over, known.phase));
         }
         for (id, is_over, phase) in concerned {

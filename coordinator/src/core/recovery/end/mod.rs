@@ -23,10 +23,11 @@ use ramkeep_wire::certificate::{CertificateKey, Claim, SegmentKind};
 use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
-use ramkeep_wire::mutants::{self, Mutant};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::UnverifiedSegment;
 use ramkeep_wire::{BootId, ClusterId, ReplicationEpoch, SegmentId, ServerId};
+
+use crate::mutants;
 
 use suspects::Suspects;
 
@@ -158,11 +159,11 @@ impl CrashedLog {
         is_certified_head(replica)
             && !replica.closed
             && (recorded.is_none_or(|epoch| replica.epoch >= *epoch)
-                || mutants::active(Mutant::EndIgnoresEpoch))
+                || mutants::END_IGNORES_EPOCH.is_planted())
             && (self
                 .floor
                 .is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
-                || mutants::active(Mutant::EndIgnoresFloor))
+                || mutants::END_IGNORES_FLOOR.is_planted())
             && !held.is_from_before_boot()
     }
 
@@ -187,7 +188,7 @@ impl HeldReplica {
     fn is_from_before_boot(&self) -> bool {
         self.replica.inherited
             && self.replica.boot != self.boot
-            && !mutants::active(Mutant::EndIgnoresReboot)
+            && !mutants::END_IGNORES_REBOOT.is_planted()
     }
 }
 
@@ -299,7 +300,7 @@ impl Finder {
 
     /// Whether a closed replica counts as what it is said to be: none if it must be read first.
     fn is_sound(&self, dead: &CrashedLog, held: &HeldReplica) -> Option<bool> {
-        match dead.gave_up(held.replica.segment) || mutants::active(Mutant::BelieveInventories) {
+        match dead.gave_up(held.replica.segment) || mutants::BELIEVE_INVENTORIES.is_planted() {
             true => Some(true),
             false => self.suspects.is_sound(held),
         }
@@ -419,7 +420,7 @@ impl Finder {
         if let Some(held) = unproved.next() {
             return FinderStep::Prove(**held);
         }
-        let missing = match mutants::active(Mutant::MissingSegmentIgnored) {
+        let missing = match mutants::MISSING_SEGMENT_IGNORED.is_planted() {
             true => Vec::new(),
             false => missing,
         };
@@ -428,7 +429,7 @@ impl Finder {
             return FinderStep::Found(found(end, &there));
         }
         // What is given up stays so: who accepts names all of it.
-        let forgets = mutants::active(Mutant::NameWhatIsNew);
+        let forgets = mutants::NAME_WHAT_IS_NEW.is_planted();
         let given_up = (there.iter()).filter(|item| dead.gave_up(item.segment) && !forgets);
         let named = missing.iter().chain(given_up);
         let mut segments: Vec<_> = named.map(|item| item.segment).collect();
@@ -517,7 +518,7 @@ fn is_certified_head(replica: &ReplicaInfo) -> bool {
 
 /// The one with the most bytes; of several, an open one, under whose certificate others serve, too.
 fn longest<'a>(replicas: impl Iterator<Item = &'a HeldReplica>) -> Option<&'a HeldReplica> {
-    if mutants::active(Mutant::ShortestEnd) {
+    if mutants::SHORTEST_END.is_planted() {
         return replicas.min_by_key(|held| held.replica.length);
     }
     replicas.max_by_key(|held| (held.replica.length, !held.replica.closed))

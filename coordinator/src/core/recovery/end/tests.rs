@@ -581,11 +581,11 @@ fn a_head_that_comes_back_after_the_loss_was_accepted_is_the_end() {
     assert!(!found.end.is_closed());
 }
 
-ramkeep_wire::caught! {
-    NameWhatIsNew => a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is,
-    EndIgnoresEpoch => a_replica_of_an_epoch_below_the_recorded_one_does_not_count,
-    EndIgnoresFloor => an_open_replica_below_the_floor_does_not_count,
-    EndIgnoresReboot => what_was_written_before_a_reboot_is_no_evidence_for_the_end,
-    ShortestEnd => an_old_shorter_valid_copy_takes_nothing_away,
-    MissingSegmentIgnored => a_segment_of_the_digest_must_be_there_closed_as_named,
+planted::caught! {
+    crate::mutants::NAME_WHAT_IS_NEW => a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is,
+    crate::mutants::END_IGNORES_EPOCH => a_replica_of_an_epoch_below_the_recorded_one_does_not_count,
+    crate::mutants::END_IGNORES_FLOOR => an_open_replica_below_the_floor_does_not_count,
+    crate::mutants::END_IGNORES_REBOOT => what_was_written_before_a_reboot_is_no_evidence_for_the_end,
+    crate::mutants::SHORTEST_END => an_old_shorter_valid_copy_takes_nothing_away,
+    crate::mutants::MISSING_SEGMENT_IGNORED => a_segment_of_the_digest_must_be_there_closed_as_named,
 }

@@ -1,0 +1,24 @@
+//! The faults that tests can plant in this crate; see [`planted`].
+
+planted::mutants! {
+    /// Backup: acknowledges before the certificate's slot is written.
+    ACK_BEFORE_CERTIFICATE = "ack-before-certificate",
+    /// Backup: writes the certificate over the one in use, instead of in the other slot.
+    CERTIFICATE_IN_PLACE = "certificate-in-place",
+    /// Backup: takes bytes of a replication epoch below the one it holds.
+    ACCEPT_STALE_EPOCH = "accept-stale-epoch",
+    /// Backup: shows copies under way in its inventory.
+    SHOW_INCOMPLETE = "show-incomplete",
+    /// Backup: waits out a grant without the margin for another's clock.
+    NO_CLOCK_MARGIN = "no-clock-margin",
+    /// Backup: answers recovery after a restart without waiting out what it may have granted before.
+    FORGET_GRANTS = "forget-grants",
+    /// Backup: answers recovery at once when the master is fenced, not when its grant is over.
+    INVENTORY_BEFORE_WAITING = "inventory-before-waiting",
+    /// Backup: goes on taking bytes from a master that it has fenced.
+    HEAR_FENCED = "hear-fenced",
+    /// Connections: neither side minds for which process something is meant.
+    IGNORE_SERVER_ID = "ignore-server-id",
+    /// Backup: frees the replicas of a crashed master at once.
+    FREE_THE_CRASHED = "free-the-crashed",
+}

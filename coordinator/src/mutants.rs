@@ -1,0 +1,80 @@
+//! The faults that tests can plant in this crate; see [`planted`].
+
+planted::mutants! {
+    /// Coordinator: who connected while it had no cluster is heard also if it is of another.
+    KEEP_OLD_SESSIONS = "keep-old-sessions",
+    /// Coordinator: a living server is decided crashed by whoever has a copy of its directory.
+    KILL_THE_ORIGINAL = "kill-the-original",
+    /// Coordinator: a copy of a coordinator's directory takes part beside its original.
+    START_COPIES = "start-copies",
+    /// Coordinator: a rescue leaves out what the last one had accepted.
+    RESCUE_FORGETS = "rescue-forgets",
+    /// Coordinator: a rescue makes a group that those who were lost can outvote.
+    RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
+    /// Coordinator: after a rescue it tells of lists and maps that look old to who heard the lost ones.
+    RESCUE_KEEPS_VERSIONS = "rescue-keeps-versions",
+    /// Coordinator: an empty group makes a new cluster although nobody asked for one.
+    FOUND_UNASKED = "found-unasked",
+    /// Coordinator: a leader does not say who the coordinators are.
+    HIDE_THE_GROUP = "hide-the-group",
+    /// Coordinator: answers before its journal is synced.
+    ANSWER_BEFORE_SYNC = "answer-before-sync",
+    /// Coordinator: takes an epoch that is not above the recorded one.
+    RECORD_ANY_EPOCH = "record-any-epoch",
+    /// Coordinator: takes commands from a server decided crashed.
+    HEAR_THE_DEAD = "hear-the-dead",
+    /// Coordinator: a leader answers from its state when its lease has run out.
+    ANSWER_WITHOUT_LEASE = "answer-without-lease",
+    /// Coordinator: an answer is given although the lease ended after the core had made it.
+    STALE_REPLY = "stale-reply",
+    /// Coordinator: an answer goes to whoever connected last.
+    ANSWER_THE_NEWEST = "answer-the-newest",
+    /// Coordinator: another coordinator may speak for a third.
+    HEAR_ANY_PEER = "hear-any-peer",
+    /// Coordinator: the core is not told that a question to a backup was lost.
+    LOSE_QUESTIONS = "lose-questions",
+    /// Coordinator: a request that a client sends again runs again.
+    FORGET_ONCE = "forget-once",
+    /// Coordinator: a new leader takes the time before it led for silence of the servers.
+    TIMERS_NOT_AFRESH = "timers-not-afresh",
+    /// Coordinator: an open head counts whatever epoch is recorded.
+    END_IGNORES_EPOCH = "end-ignores-epoch",
+    /// Coordinator: an open head counts below the floor.
+    END_IGNORES_FLOOR = "end-ignores-floor",
+    /// Coordinator: an open head from before a restart of its machine counts.
+    END_IGNORES_REBOOT = "end-ignores-reboot",
+    /// Coordinator: a log ends with the shortest replica of its last head.
+    SHORTEST_END = "shortest-end",
+    /// Coordinator and recovery master: a segment that nobody has is left out.
+    MISSING_SEGMENT_IGNORED = "missing-segment-ignored",
+    /// Coordinator: a server that another takes for dead is declared crashed unverified.
+    BELIEVE_PEERS = "believe-peers",
+    /// Coordinator: a partition is given to who had replayed it after it was given up.
+    TAKE_LATE_RECOVERED = "take-late-recovered",
+    /// Coordinator: says that nothing of a crashed master is needed once its replay is planned.
+    FREED_EARLY = "freed-early",
+    /// Coordinator: a server that has just enlisted counts as one that has heard of no crash.
+    NEWCOMERS_HAVE_HEARD_NOTHING = "newcomers-have-heard-nothing",
+    /// Coordinator: a segment is there when a backup says so, whoever could not prove it.
+    BELIEVE_INVENTORIES = "believe-inventories",
+    /// Coordinator: of what is missing only that is named which was not given up before.
+    NAME_WHAT_IS_NEW = "name-what-is-new",
+    /// Coordinator: what an earlier leader planned takes nobody knows what, until it is over.
+    PLANS_OF_OTHERS_ARE_UNKNOWN = "plans-of-others-are-unknown",
+    /// Coordinator: what nobody can replay takes frames all the same.
+    STUCK_PLANS_TAKE_FRAMES = "stuck-plans-take-frames",
+    /// Coordinator: no recovery master is told that what it has replayed is wanted no more.
+    UNWANTED_TRIES_STAY = "unwanted-tries-stay",
+    /// Coordinator: a try is over as soon as another owner is decided, taken over or not.
+    DECIDED_TRIES_ARE_OVER = "decided-tries-are-over",
+    /// Coordinator: waits for ever for a backup that lives and does not show what it holds.
+    WAIT_FOR_THE_SILENT = "wait-for-the-silent",
+    /// Coordinator: tells of the clients with the lowest ids only whether their leases have ended.
+    FIRST_CLIENTS_ONLY = "first-clients-only",
+    /// Coordinator: an order for which there is no room is lost, and repeated when its time comes.
+    CROWDED_ORDERS_ARE_LOST = "crowded-orders-are-lost",
+    /// Coordinator: a tablet that its owner can't take counts as taken with the others of its order.
+    REFUSED_IS_TAKEN = "refused-is-taken",
+    /// Coordinator: each tablet and each table is an order of its own.
+    ORDERS_ONE_BY_ONE = "orders-one-by-one",
+}

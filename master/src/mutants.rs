@@ -1,0 +1,118 @@
+//! The faults that tests can plant in this crate; see [`planted`].
+
+planted::mutants! {
+    /// Master: writes are answered at once, not when they are durable.
+    ACK_EARLY = "ack-early",
+    /// Master: reads answer what is not durable yet.
+    SHOW_NOT_DURABLE = "show-not-durable",
+    /// Master: a miss (absent key, rejection) answers without waiting for the durable position.
+    MISS_DOES_NOT_WAIT = "miss-does-not-wait",
+    /// Master: a removal appends no tombstone.
+    LOSE_TOMBSTONE = "lose-tombstone",
+    /// Master: a key written after its removal starts again at version 1.
+    REUSE_VERSION = "reuse-version",
+    /// Master: a call that comes again runs again.
+    FORGET_COMPLETION = "forget-completion",
+    /// Master: results are forgotten before their client has said that it has them.
+    FORGET_UNACKNOWLEDGED = "forget-unacknowledged",
+    /// Master: calls of a client whose lease has ended run.
+    SERVE_ENDED_CLIENTS = "serve-ended-clients",
+    /// Master: completions of a crashed master are not replayed.
+    COMPLETIONS_NOT_REPLAYED = "completions-not-replayed",
+    /// Master: a head's new set of backups is used without being recorded at the coordinator.
+    SKIP_EPOCH_RECORD = "skip-epoch-record",
+    /// Master: every attempt at a new set of backups uses the same epoch number.
+    REUSE_EPOCH = "reuse-epoch",
+    /// Master: a digest leaves out the segment before the head.
+    DIGEST_FORGETS_SEGMENT = "digest-forgets-segment",
+    /// Master: the active mark is written before the previous head is closed on its backups.
+    ACTIVE_TOO_EARLY = "active-too-early",
+    /// Master: the old head closes before the new one is open on its backups.
+    CLOSE_BEFORE_OPEN = "close-before-open",
+    /// Master: reads are answered without a lease.
+    READ_WITHOUT_LEASE = "read-without-lease",
+    /// Master: a lease counts from when its grant was received, not from when it was asked for.
+    LEASE_FROM_RECEIPT = "lease-from-receipt",
+    /// Master: while the log rolls over, the new head's backups alone grant the lease.
+    LEASE_IGNORES_OLD_HEAD = "lease-ignores-old-head",
+    /// Master: from the start of a change, the new set of backups alone grants the lease.
+    LEASE_IGNORES_OLD_SET = "lease-ignores-old-set",
+    /// Master: the lease is judged before something is looked up, not after.
+    LEASE_BEFORE_LOOKING = "lease-before-looking",
+    /// Master: one acknowledgement of the k is enough.
+    ONE_ACK_IS_ENOUGH = "one-ack-is-enough",
+    /// Server: an order under an old ballot is carried out.
+    OBEY_OLD_BALLOTS = "obey-old-ballots",
+    /// Coordinator and recovery master: a segment that nobody has is left out.
+    MISSING_SEGMENT_IGNORED = "missing-segment-ignored",
+    /// Recovery master: of several digests in the end of a log the first counts.
+    FIRST_DIGEST_COUNTS = "first-digest-counts",
+    /// Recovery master: says that a partition is replayed before that is durable.
+    RECOVERED_BEFORE_DURABLE = "recovered-before-durable",
+    /// Recovery master: tombstones are not replayed.
+    REPLAY_FORGETS_TOMBSTONES = "replay-forgets-tombstones",
+    /// Recovery master: the crashed master's safe version is not taken over.
+    REPLAY_FORGETS_SAFE_VERSION = "replay-forgets-safe-version",
+    /// Recovery master: what a replayed tombstone takes out of its own log gets no tombstone there.
+    REPLAY_LEAVES_NO_TOMBSTONE = "replay-leaves-no-tombstone",
+    /// Recovery master: entries before the takeover are replayed.
+    REPLAY_IGNORES_TAKEOVER = "replay-ignores-takeover",
+    /// Recovery master: a dropped table ends the replay of others.
+    DROP_ENDS_REPLAY = "drop-ends-replay",
+    /// Recovery master: a try ends by what was said of it before it was finished.
+    OLD_VERDICTS_END_TRIES = "old-verdicts-end-tries",
+    /// Recovery master: begins to replay what it has no memory for.
+    ADMIT_UNMEASURED = "admit-unmeasured",
+    /// Recovery master: clients may take the memory that a replay was admitted for.
+    PROMISE_NOTHING = "promise-nothing",
+    /// Recovery master: replays while it proves, whatever that may leave behind.
+    REPLAY_BEFORE_PROOF = "replay-before-proof",
+    /// Master: takes the word of one backup that it was decided crashed.
+    BELIEVE_ONE_BACKUP = "believe-one-backup",
+    /// Recovery master: names the first segment alone that it can't prove.
+    FIRST_DAMAGE_ONLY = "first-damage-only",
+    /// Recovery master: says that a partition is replayed before it has heard which leases have ended.
+    RECOVERED_BEFORE_TOLD = "recovered-before-told",
+    /// Recovery master: a repeated order that knows more begins its try anew.
+    RESTART_ON_NEWS = "restart-on-news",
+    /// Recovery master: a try that has failed begins anew when its order is repeated.
+    FAILED_TRY_BEGINS_ANEW = "failed-try-begins-anew",
+    /// Cleaner: a segment leaves before survivors with what counts of it are on their backups.
+    LEAVE_BEFORE_SURVIVORS = "leave-before-survivors",
+    /// Cleaner: a segment is freed when a digest without it is appended, not when that is durable.
+    FREE_BEFORE_DURABLE = "free-before-durable",
+    /// Cleaner: tombstones and completions from before a takeover are relocated.
+    RELOCATE_OVER_TAKEOVER = "relocate-over-takeover",
+    /// Cleaner: an object that was replaced while it was looked up is relocated all the same.
+    RELOCATE_THE_DEAD = "relocate-the-dead",
+    /// Cleaner: a tombstone is dropped while what it kills is in the log.
+    DROP_LIVE_TOMBSTONES = "drop-live-tombstones",
+    /// Cleaner: a tombstone is dropped though what it kills is in a survivor that is not safe yet.
+    FORGET_NEW_SURVIVORS = "forget-new-survivors",
+    /// Cleaner: a result is dropped that its client may ask for again.
+    DROP_LIVE_COMPLETIONS = "drop-live-completions",
+    /// Cleaner: a digest leaves out a survivor.
+    DIGEST_FORGETS_SURVIVOR = "digest-forgets-survivor",
+    /// Cleaner: the index shows a copy whatever it showed before.
+    SHOW_COPIES_UNASKED = "show-copies-unasked",
+    /// Cleaner: a survivor takes from segments with higher ids.
+    SURVIVOR_BELOW_SOURCE = "survivor-below-source",
+    /// Cleaner: survivors are above the head, and so above the takeover of what is taken now.
+    SURVIVOR_ABOVE_HEAD = "survivor-above-head",
+    /// Cleaner: what was written counts as durable when a survivor is on its backups.
+    SURVIVOR_MOVES_DURABLE = "survivor-moves-durable",
+    /// Master: a survivor that is not on its backups yet counts as a head.
+    SURVIVOR_IS_HEAD = "survivor-is-head",
+    /// Cleaner: what a segment holds is relocated unverified.
+    RELOCATE_UNVERIFIED = "relocate-unverified",
+    /// Master: clients may fill what is kept for the cleaner.
+    FILL_THE_RESERVE = "fill-the-reserve",
+    /// Master: a backup is not told to keep survivors that are on their way to it.
+    KEEP_NO_NEW_SURVIVORS = "keep-no-new-survivors",
+    /// Master: a backup that was away is not told what the log has.
+    FREE_ONLY_ONCE = "free-only-once",
+    /// Cleaner: the log grows although backups run short of frames.
+    GROW_WITHOUT_FRAMES = "grow-without-frames",
+    /// Cleaner: a segment whose memory rots is emptied from there all the same.
+    RELOCATE_ROT = "relocate-rot",
+}

@@ -1,0 +1,74 @@
+//! Planted faults: mistakes that a test switches on to show that a check catches them.
+//!
+//! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. A hook is one line:
+//! `if mutants::ACK_EARLY.is_planted() { .. }`. Without the feature `enabled` the condition is
+//! constant `false`, and the compiler removes the hook.
+#![forbid(unsafe_code)]
+
+use std::cell::Cell;
+
+/// Whether this build can plant faults.
+pub const ENABLED: bool = cfg!(feature = "enabled");
+
+thread_local! {
+    static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
+}
+
+/// A fault, known by its name. Two crates that list the same name make the mistake together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Mutant(pub &'static str);
+
+impl Mutant {
+    /// Whether this thread runs with the fault.
+    #[inline]
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        ENABLED && PLANTED.get() == Some(self)
+    }
+
+    /// Whether `test` panics while the fault is planted.
+    #[cfg(feature = "enabled")]
+    pub fn breaks(self, test: fn()) -> bool {
+        with(self, || std::panic::catch_unwind(test).is_err())
+    }
+}
+
+/// Calls `run` with a fault, or none, planted in this thread. A panic removes the fault, too.
+///
+/// # Panics
+/// If a fault is given and [`ENABLED`] is false.
+pub fn with<T>(mutant: impl Into<Option<Mutant>>, run: impl FnOnce() -> T) -> T {
+    struct Restore(Option<Mutant>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            PLANTED.set(self.0);
+        }
+    }
+
+    let mutant = mutant.into();
+    assert!(ENABLED || mutant.is_none(), "this build can't plant faults");
+    let _restore = Restore(PLANTED.replace(mutant));
+    run()
+}
+
+/// Defines a constant for each fault of a crate, and `ALL`.
+#[macro_export]
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $constant:ident = $name:literal,)+) => {
+        $($(#[$doc])* pub const $constant: $crate::Mutant = $crate::Mutant($name);)+
+        /// All planted faults of this crate.
+        pub const ALL: &[$crate::Mutant] = &[$($constant),+];
+    };
+}
+
+/// Defines a test: each of the named tests fails while its fault is planted.
+#[cfg(feature = "enabled")]
+#[macro_export]
+macro_rules! caught {
+    ($($mutant:path => $test:path,)+) => {
+        #[test]
+        fn planted_faults_are_caught() {
+            $(assert!($mutant.breaks($test), stringify!($mutant));)+
+        }
+    };
+}

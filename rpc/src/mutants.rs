@@ -1,0 +1,14 @@
+//! The faults that tests can plant in this crate; see [`planted`].
+
+planted::mutants! {
+    /// Connections: neither side minds for which process something is meant.
+    IGNORE_SERVER_ID = "ignore-server-id",
+    /// Connections: a hello of another cluster is welcomed.
+    HELLO_ANY_CLUSTER = "hello-any-cluster",
+    /// Connections: a link between servers is made though one side does not know its cluster.
+    HELLO_UNKNOWN_CLUSTER = "hello-unknown-cluster",
+    /// Connections: a wire that has broken is kept.
+    KEEP_BROKEN_WIRE = "keep-broken-wire",
+    /// Connections: who called over a wire that has ended is not told.
+    FORGET_LOST_CALLS = "forget-lost-calls",
+}
