@@ -40,6 +40,8 @@ const SHELL_FILES: [&str; 1] = ["client/src/client.rs"];
 const UNSAFE_CRATE: &str = "memory";
 /// Files longer than this usually hold two ideas.
 const MAX_LINES: usize = 800;
+/// A longer function does not fit on a screen.
+const MAX_FUNCTION_LINES: usize = 70;
 
 struct Source {
     /// From the repository's root, with `/`.
@@ -265,4 +267,94 @@ fn every_test_that_the_page_on_security_names_is_there() {
     let missing: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
     assert!(tests.len() > 30, "{} tests were found", tests.len());
     assert_none("docs/security.md names tests that exist", &missing);
+}
+
+/// Every Markdown file in these folders, with its text.
+fn pages(folders: &[&str]) -> Vec<(PathBuf, String)> {
+    let entries = folders.iter().flat_map(|f| fs::read_dir(f).unwrap());
+    entries
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| (path.clone(), fs::read_to_string(path).unwrap()))
+        .collect()
+}
+
+#[test]
+fn design_records_are_numbered_in_order_and_have_one_form() {
+    const FORM: [&str; 5] = [
+        "Goals",
+        "Non-goals",
+        "The choice",
+        "Alternatives",
+        "What would change our mind",
+    ];
+    let mut records = pages(&["docs/design"]);
+    records.retain(|(path, _)| !path.ends_with("README.md"));
+    records.sort();
+    for (number, (path, text)) in (1..).zip(&records) {
+        assert!(text.starts_with(&format!("# {number:03}: ")), "{path:?}");
+        let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+        assert!(headings.take(FORM.len()).eq(FORM), "{path:?}");
+    }
+}
+
+#[test]
+fn every_source_file_that_a_page_names_exists() {
+    let all = sources();
+    let mut findings = Vec::new();
+    for (path, text) in pages(&[".", "docs", "docs/design"]) {
+        let names = text.split('`');
+        for name in names.filter(|name| name.ends_with(".rs") && !name.contains(' ')) {
+            if !all.iter().any(|s| Path::new(&s.path).ends_with(name)) {
+                findings.push(format!("{}: {name}", path.display()));
+            }
+        }
+    }
+    assert_none("pages name files that exist", &findings);
+}
+
+#[test]
+fn no_function_is_too_long_to_see_whole() {
+    let mut findings = Vec::new();
+    for source in sources() {
+        let lines: Vec<&str> = source.text.lines().collect();
+        for (start, line) in lines.iter().enumerate() {
+            if declared(line, &["fn"]).is_none() || line.ends_with([';', '}']) {
+                continue;
+            }
+            // rustfmt ends a function at the indentation at which it begins.
+            let indent = &line[..line.len() - line.trim_start().len()];
+            let is_end = |line: &&str| {
+                let rest = line.strip_prefix(indent).unwrap_or_default();
+                !rest.starts_with(' ') && rest.ends_with([';', '}'])
+            };
+            if !lines[start..].iter().take(MAX_FUNCTION_LINES).any(is_end) {
+                findings.push(format!("{}:{}", source.path, start + 1));
+            }
+        }
+    }
+    assert_none("functions have at most 70 lines", &findings);
+}
+
+#[test]
+fn at_most_one_type_in_ten_shares_its_name() {
+    let all = sources();
+    let names: Vec<&str> = all
+        .iter()
+        .filter(|source| !source.path.contains("tests"))
+        .flat_map(|source| code(&source.text))
+        .filter_map(|(_, line)| declared(line, &["struct", "enum", "trait"]))
+        .collect();
+    let is_shared = |name: &&&str| names.iter().filter(|other| other == name).count() > 1;
+    let shared: Vec<&&str> = names.iter().filter(is_shared).collect();
+    assert!(shared.len() * 10 < names.len(), "{shared:?}");
+}
+
+/// The name that a line declares with one of these keywords.
+fn declared<'a>(line: &'a str, keywords: &[&str]) -> Option<&'a str> {
+    let is_qualifier =
+        |word: &&str| word.starts_with("pub") || ["const", "async", "unsafe"].contains(word);
+    let mut words = line.split_whitespace().skip_while(is_qualifier);
+    words.next().filter(|word| keywords.contains(word))?;
+    words.next()?.split(['<', '(', ';', ':']).next()
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod cold;
 mod command_line;
 mod crowd;
+mod deployment;
 mod drills;
 mod harness;
 mod identity;
