@@ -1,6 +1,6 @@
-//! What comes to the ports of a real cluster from those who mean it no good: bytes that are no
-//! envelopes, envelopes that are no messages, messages that make no sense, and clients that ask for
-//! much and read nothing. A process refuses or closes, keeps its memory, and serves the next one.
+//! Attacks on the ports of a real cluster: invalid envelopes, invalid messages, and clients that
+//! ask for much and read nothing. A process must refuse or close, keep its memory bounded, and
+//! serve the next peer.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
@@ -29,14 +29,15 @@ use ramkeep_wire::{
 
 /// A process that neither answers nor closes within this is a finding. It gives a handshake 2 s.
 const ANSWER: Duration = Duration::from_secs(10);
-/// What a process may have more in memory than before, after all that was done to it.
+/// The growth of a process's memory that an attack may cause.
 const GROWTH: u64 = 96 << 20;
 /// Connections that are open at the same time.
 const CROWD: usize = 24;
 
 /// Clients that ask for much and read nothing.
 const STALLED: usize = 400;
-/// What all such together may cost a process, beside a fifth more than `--memory`: see docs/security.md.
+/// The memory that all these clients may cost, on top of 1.2 times `--memory`: see
+/// docs/security.md.
 const FOR_UNREAD: u64 = 256 << 20;
 
 /// Kinds that a peer sends.
@@ -76,7 +77,7 @@ impl Noise {
     }
 }
 
-/// A cluster with a table `t` that has a large object `big`, and everybody's memory before.
+/// A cluster with a large object `big` in table `t`, and each process's memory before the attack.
 struct Target {
     cluster: Cluster,
     resident: Vec<u64>,
@@ -92,7 +93,7 @@ impl Target {
         Self { cluster, resident }
     }
 
-    /// Everybody is alive, has kept its memory, and the cluster does what it is for.
+    /// Asserts that every process is alive and within its memory, and that the cluster serves.
     fn assert_unharmed(&self, after: &str) {
         for (member, before) in self.cluster.members.iter().zip(&self.resident) {
             assert!(
@@ -116,7 +117,7 @@ impl Target {
     }
 }
 
-/// Bytes of a process in memory.
+/// The resident memory of a process, in bytes.
 fn resident(member: &Member) -> u64 {
     memory_of(member.pid.unsigned_abs(), "VmRSS").unwrap()
 }
@@ -154,7 +155,7 @@ fn receive(stream: &mut TcpStream) -> (Kind, Vec<u8>) {
     (header.kind, answer.split_off(HEADER_LEN))
 }
 
-/// The cluster of a process, as it says to one who knows none: a server by its refusal.
+/// Learns a process's cluster by a hello without one. A server names it in its refusal.
 fn cluster_of(member: &Member) -> ClusterId {
     let mut stream = connect(member);
     let nobody = hello(member.party(), Party::NONE, ClusterId::default());
@@ -168,7 +169,7 @@ fn cluster_of(member: &Member) -> ClusterId {
     }
 }
 
-/// A connection that has opened as it should.
+/// A connection after a successful handshake.
 fn greeted(member: &Member, from: Party) -> TcpStream {
     let cluster = cluster_of(member);
     let mut stream = connect(member);
@@ -228,7 +229,7 @@ fn assert_malformed(refusal: &Option<Refusal>, what: &str) {
     );
 }
 
-/// Nonsense of a kind that its sender may not send is refused for either reason.
+/// A malformed message of a forbidden kind may be refused for either reason.
 fn assert_nonsense(refusal: &Option<Refusal>, kind: Kind, from: Party, what: &str) {
     let may_send = kind.may_come_from(from.role());
     if may_send || !matches!(refusal, Some(Refusal::Role(_))) {
@@ -246,7 +247,7 @@ fn who_does_not_say_hello_properly_is_told_so_and_let_go() {
         for _ in 0..20 {
             let len = noise.next() as usize % 3_000 + 4;
             let mut bytes = noise.bytes(len);
-            // It is not the beginning of TLS, which is refused for want of a key.
+            // Avoid the first byte of TLS, which is refused for lack of a key.
             bytes[0] |= 0x80;
             assert_malformed(&send(connect(member), &bytes), "noise");
         }
@@ -372,7 +373,7 @@ fn a_crowd_that_says_half_of_everything_costs_bounded_memory() {
             let mut stream = greeted(member, from);
             stream.write_all(&whole[..whole.len() - 1]).unwrap();
             crowd.push(stream);
-            // And some who never finish a hello: they are let go by themselves.
+            // Some peers never finish their hello; the handshake's deadline closes them.
             let mut silent = connect(member);
             silent.write_all(&whole[..7]).unwrap();
             crowd.push(silent);
@@ -455,7 +456,7 @@ fn nobody_acts_in_the_name_of_another_client() {
     let from = Party::client(ClientId(900));
     let server = target.cluster.of_role("server")[0];
     let to = server.party();
-    // The ids that were issued are known to everybody: they count up. Others will be.
+    // Client ids count up, so an attacker can guess both issued and future ones.
     for client in [1, 2, 3, 900, u64::MAX] {
         let seal = LeaseSeal(client);
         let client = ClientId(client);
@@ -502,7 +503,7 @@ fn who_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
         }
     }
     target.assert_unharmed("the greedy");
-    // Those who read in the end get answers to all that they asked for, if not the object each time.
+    // A client that reads late gets an answer to every request, though not always the object.
     for (mut stream, envelopes, items) in greedy_ones {
         let (mut answers, mut bytes) = (0, 0);
         while answers < envelopes * items {
@@ -598,7 +599,7 @@ fn group_of(member: &Member) -> GroupId {
     groups.last().unwrap()
 }
 
-/// A message of a coordinator that is none, or of another group.
+/// A message from a false coordinator, or from another group.
 fn lie(from: u32, to: u32, group: Option<GroupId>, body: Body) -> paxos::Envelope {
     paxos::Envelope {
         group,
@@ -609,7 +610,7 @@ fn lie(from: u32, to: u32, group: Option<GroupId>, body: Body) -> paxos::Envelop
     }
 }
 
-/// All that a coordinator can say, at its most extreme.
+/// Every Paxos message, with extreme values.
 fn lies(from: u32) -> Vec<Body> {
     let ballot = Ballot {
         round: u64::MAX,
@@ -730,7 +731,7 @@ fn who_lies_as_a_coordinator_is_refused_or_not_heard() {
             send(greeted(member, from), &message)
         };
         let ours = group_of(member);
-        // A stranger, another number of the group, and the very one that is spoken to.
+        // The sender claims to be a stranger, another member, or the receiver itself.
         for from in [900, me % 3 + 1, me] {
             for body in lies(from) {
                 for group in [None, Some(GroupId([0xcc; 16])), Some(ours)] {

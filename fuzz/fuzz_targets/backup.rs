@@ -1,5 +1,5 @@
-//! A backup under any messages: no panic, no more frames than there are, and what it acknowledged
-//! as complete is what it shows, also after a kill.
+//! Sends arbitrary messages to a backup. It must not panic or exceed its frames. It must list the
+//! replicas that it acknowledged as complete, also after a kill.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -228,7 +228,7 @@ fn ask(
     read
 }
 
-/// Kills the backup, fences everybody, waits for their leases, and looks at all it has.
+/// Kills the backup, fences all masters, waits for their leases, and checks all replicas.
 fn check_shown(backup: Backup<MemoryStore>, now: Micros, acknowledged: &Acknowledged) {
     let mut backup = opened(backup.into_store(), now);
     let later = Micros(now.0 + 10 * u64::from(LEASE_US));

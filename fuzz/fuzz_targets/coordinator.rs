@@ -1,5 +1,5 @@
-//! A coordinator under whatever others may send that have proved who they are: no panic, and whole answers. Whoever is
-//! none itself can't have it lead no more.
+//! Sends arbitrary messages from authenticated peers to a coordinator. It must not panic, and its
+//! answers must be whole. Only another coordinator can end its leadership.
 #![no_main]
 
 use std::time::Duration;
@@ -47,7 +47,7 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
     }
 });
 
-/// One that is a group by itself.
+/// A coordinator that is the only member of its group.
 struct Lab {
     desk: Desk,
     now: Micros,

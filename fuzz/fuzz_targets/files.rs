@@ -1,5 +1,4 @@
-//! What is read from disk: frame files and the coordinator's journal and snapshot, damaged in any
-//! way, with checksums that fit and that don't.
+//! Reads damaged frame files, journals and snapshots, with valid and invalid checksums.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! What comes before a peer is known: the messages of the handshake, its two sides, and the batches
-//! that envelopes are given out in.
+//! Fuzzes the code that runs before a peer is authenticated: the handshake's messages, its two
+//! sides, and batches of envelopes.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -62,10 +62,10 @@ fn enveloped(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Both sides are given the bytes in pieces: nobody gets through without the key, and who refuses says
-/// so once.
+/// Feeds the bytes to both sides in pieces. No handshake succeeds without the key, and a side sends
+/// its refusal once.
 fn handshakes(bytes: &[u8]) {
-    // Of those who know no cluster yet only coordinators are talked to.
+    // Only a coordinator accepts connections before it knows its cluster.
     let party = Party::coordinator(PeerId(1));
     let identity = Identity::new(Some(SharedKey([1; 32]))).with_party(party);
     let proved = || Proved::Trusted;

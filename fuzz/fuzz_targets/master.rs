@@ -1,4 +1,4 @@
-//! Data operations against a plain model: what a master answers is what a map would.
+//! Runs data operations on a master and on a plain map. Their answers must agree.
 #![no_main]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -76,7 +76,7 @@ struct Input {
 type ObjectName = (TableId, Vec<u8>);
 type ModelAnswer = (Status, u64, Vec<u8>);
 
-/// What happened to the store, in the order in which it did.
+/// An event in the store's history.
 enum StoreEvent {
     Item(u32, ObjectName, FuzzedItem),
     Dropped(TableId),
@@ -90,7 +90,7 @@ struct ModelStore {
     /// The highest version that a key ever had.
     highest: BTreeMap<ObjectName, u64>,
     dropped: BTreeSet<TableId>,
-    /// All that a key ever was.
+    /// Every state that a key has had.
     ever: BTreeSet<(ObjectName, u64, Vec<u8>)>,
 }
 
@@ -100,7 +100,7 @@ struct StoreRun {
     out: Vec<u8>,
     model: ModelStore,
     next_id: u32,
-    /// Not replayed on the model yet, for want of an answer.
+    /// Not applied to the model yet, because an answer is missing.
     events: VecDeque<StoreEvent>,
     answers: BTreeMap<u32, ModelAnswer>,
     scans: BTreeMap<u32, (TableId, u64, u64)>,

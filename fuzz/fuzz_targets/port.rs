@@ -1,5 +1,5 @@
-//! A server's port: real sockets, handshake, master and backup, given any bytes after any
-//! beginning. It answers or closes, and goes on serving others.
+//! Sends arbitrary bytes to a real server's port, at any stage of a connection. The server must
+//! answer or close, and go on serving others.
 #![no_main]
 
 use std::io::{ErrorKind, Read, Write};
@@ -122,7 +122,7 @@ fn start() -> FuzzedServer {
     server
 }
 
-/// The leader of the coordinators, who takes in whoever comes.
+/// A coordinator leader that enlists every server.
 struct FakeLeader;
 
 impl Session for FakeLeader {

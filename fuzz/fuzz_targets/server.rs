@@ -1,4 +1,4 @@
-//! A server under whatever coordinators may order and backups may answer: no panic.
+//! Sends arbitrary orders and backup answers to a server. It must not panic.
 #![no_main]
 
 #[path = "../../server/tests/stage/mod.rs"]

@@ -1,5 +1,5 @@
-//! Every parser of `wire`: whatever comes in, a value or a typed error; and what was read is
-//! written back as it was.
+//! Every parser of `wire` returns a value or a typed error. A parsed value encodes back to its
+//! input.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -21,14 +21,14 @@ pub enum Address {
     Unix(PathBuf),
 }
 
-/// Text that is no address.
+/// Why a text is not an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// Longer than any address may be.
     #[error("an address has at most {MAX_ADDRESS} bytes, this one has {0}")]
     TooLong(usize),
-    /// Neither form.
-    #[error("`{0}` is no address: use host:port, or unix:/path")]
+    /// Neither `host:port` nor `unix:/path`.
+    #[error("`{0}` is not an address: use host:port, or unix:/path")]
     Malformed(String),
 }
 

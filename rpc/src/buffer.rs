@@ -1,8 +1,8 @@
-//! What came in and is not handled yet: one reused buffer per connection.
+//! Received bytes that are not handled yet: one reused buffer per connection.
 //!
 //! # Invariants
-//! 1. Memory is taken for an envelope only after its header was judged, and never more than the
-//!    largest envelope needs.
+//! 1. The buffer grows for an envelope only after the header was checked, and never beyond the
+//!    largest envelope.
 
 use std::io;
 
@@ -13,9 +13,9 @@ use crate::socket::{Socket, Transferred};
 
 /// Usual size of a receive buffer: a batch of many small requests comes in by one read.
 pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
-/// Largest it gets: one largest envelope.
+/// The maximum size, which holds the largest envelope.
 pub(crate) const MAX_RECEIVE_BUFFER: usize = HEADER_LEN + MAX_PAYLOAD;
-/// Reads that could have done with the usual size, after which a grown buffer is given back.
+/// A grown buffer shrinks after this many reads that needed less room.
 const READS_BEFORE_SHRINKING: u32 = 64;
 
 const _: () = assert!(RECEIVE_BUFFER <= MAX_RECEIVE_BUFFER);
@@ -50,7 +50,7 @@ impl ReceiveBuffer {
         &self.bytes[self.start..self.end]
     }
 
-    /// Takes away what a batch gave out, and remembers what the rest needs to be whole.
+    /// Removes `taken` bytes from the front. The next envelope is `needed` bytes long.
     pub(crate) fn consume(&mut self, taken: usize, needed: usize) {
         assert!(taken <= self.end - self.start);
         self.start += taken;

@@ -57,7 +57,7 @@ impl From<WaitError> for CallError {
     }
 }
 
-/// Makes calls on a link whose receiving side is all its own. Clones share it.
+/// Makes calls on a link. No other code may receive on that link. Clones share the link.
 #[derive(Clone)]
 pub struct Caller(Arc<CallerState>);
 

@@ -1,4 +1,4 @@
-//! What ends a connection, as far as the envelopes on it say.
+//! Reasons to close a connection that follow from the received envelopes.
 
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -18,7 +18,7 @@ pub enum Closed {
     /// The socket failed.
     #[error("the connection broke: {0}")]
     Broken(String),
-    /// The peer sent what is no envelope, or not for us.
+    /// The peer sent an invalid envelope, or an envelope for another process.
     #[error("the peer sent what cannot be read: {0}")]
     Malformed(Refusal),
     /// This side closed it.
@@ -27,7 +27,7 @@ pub enum Closed {
 }
 
 impl Closed {
-    /// What the peer is to be told before the connection is closed.
+    /// The refusal to send to the peer before closing.
     #[must_use]
     pub fn farewell(&self) -> Option<&Refusal> {
         match self {
@@ -37,8 +37,8 @@ impl Closed {
     }
 }
 
-/// Hands over what came on a connection that this process made, until the peer refuses or sends what
-/// cannot be read: how many envelopes, and the end, if this is one.
+/// Calls `each` with the envelopes of an outgoing connection, up to a refusal or an invalid
+/// envelope. Returns their number, and the reason to close if there is one.
 pub fn hand_over(
     batch: &mut Batch<'_>,
     each: &mut dyn FnMut(Envelope<'_>),
@@ -46,7 +46,7 @@ pub fn hand_over(
     let mut count = 0;
     for envelope in batch.by_ref() {
         if envelope.header.kind == Kind::Refusal {
-            return (count, Some(told(envelope.payload)));
+            return (count, Some(decode_refusal(envelope.payload)));
         }
         count += 1;
         each(envelope);
@@ -54,14 +54,14 @@ pub fn hand_over(
     (count, batch.failure().cloned().map(Closed::Malformed))
 }
 
-fn told(payload: &[u8]) -> Closed {
+fn decode_refusal(payload: &[u8]) -> Closed {
     match postcards::decode(payload) {
         Ok(refusal) => Closed::Refused(refusal),
         Err(error) => Closed::Malformed(Refusal::Malformed(error.0)),
     }
 }
 
-/// Why an accepted connection ends, as far as the envelopes on it say.
+/// Why the received envelopes end an accepted connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parting {
     /// The peer said why it closes.
@@ -71,7 +71,7 @@ pub enum Parting {
 }
 
 impl Parting {
-    /// At the next envelope of a batch, which is of a kind that no service here answers.
+    /// The reason to close when no service handles `kind`, the kind of the batch's next envelope.
     #[must_use]
     pub fn of_unserved(kind: Kind, batch: &mut Batch<'_>) -> Self {
         if kind == Kind::Refusal

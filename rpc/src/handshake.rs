@@ -1,10 +1,11 @@
-//! A handshake over a socket: who is at the other end, by the system or by TLS, and then what both sides say;
-//! [`crate::hello`] has the rules of that.
+//! The handshake over a socket. First the kernel or TLS authenticates the peer. Then both sides
+//! exchange the messages of [`crate::hello`].
 //!
 //! # Invariants
 //! 1. A peer has [`HANDSHAKE_DEADLINE`] to end the handshake.
-//! 2. In plain only processes of the same user on this machine are talked to; or anybody, by who is insecure, and
-//!    then by nobody else.
+//! 2. A plaintext peer is a process of the same user on this machine (or of root, if this process
+//!    has no credentials). An insecure process accepts plaintext from anywhere, but only from
+//!    insecure peers.
 
 use std::io;
 use std::time::Duration;
@@ -21,19 +22,17 @@ use crate::proved::Proved;
 use crate::socket::{Socket, Transferred};
 use crate::tls::{self, Credentials};
 
-/// Why no connection came to be.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// The socket failed, or the peer closed it.
     #[error("the connection broke during the handshake: {0}")]
     Io(io::Error),
-    /// The two sides do not believe each other's certificates, or one has none.
-    #[error("the two sides do not take each other's key or certificate: {0}")]
+    /// One side rejects the other's certificate, or has none.
+    #[error("the two sides do not accept each other's key or certificate: {0}")]
     Tls(rustls::Error),
-    /// There is nothing to prove oneself with to others.
-    #[error(
-        "without a key file or a certificate only processes of this user on this machine are talked to"
-    )]
+    /// The peer can only be reached over TLS, and this process has no key or certificate.
+    #[error("connecting to another user or machine needs a key file or a certificate")]
     NoCredentials,
     /// One side refused the other.
     #[error(transparent)]
@@ -53,7 +52,7 @@ impl From<io::Error> for HandshakeError {
 }
 
 impl HandshakeError {
-    /// What one side had against the other, if that is why.
+    /// The refusal, if one side refused the other.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -62,7 +61,7 @@ impl HandshakeError {
         }
     }
 
-    /// Whether the next try will end as this one, unless somebody changes something.
+    /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         use rustls::Error::{AlertReceived, InvalidCertificate};
@@ -80,12 +79,12 @@ pub(crate) async fn accept(socket: &Socket, identity: &Identity) -> Result<Opene
     within_deadline(async {
         let proved = prove_accepted(socket, identity).await?;
         let handshake = Handshake::accept(identity, proved, fresh_nonce()?);
-        talk(socket, identity, handshake, Vec::new(), false).await
+        exchange(socket, identity, handshake, Vec::new(), false).await
     })
     .await
 }
 
-/// Who has connected. What it sends first says whether it means to prove that.
+/// Authenticates the peer of an accepted connection. The first byte shows whether it uses TLS.
 async fn prove_accepted(socket: &Socket, identity: &Identity) -> Result<Proved, HandshakeError> {
     let mut first = [0];
     while socket.try_read(|socket| socket.stream().peek(&mut first))? == Transferred::Blocked {
@@ -111,7 +110,7 @@ async fn prove_accepted(socket: &Socket, identity: &Identity) -> Result<Proved, 
     Err(HelloError::Refuse(refusal).into())
 }
 
-/// Whether who is at the other end is talked to in plain.
+/// Whether this peer may use plaintext.
 fn trusts(socket: &Socket, identity: &Identity) -> io::Result<bool> {
     if identity.is_insecure() {
         return Ok(true);
@@ -124,7 +123,7 @@ fn without_role() -> Refusal {
     Refusal::Role("certificate that names no role".to_owned())
 }
 
-/// The connecting side, that means to reach `to` (`NONE`: whoever is there), with its credentials or in plain.
+/// The connecting side, over TLS unless `in_plain`. It expects the party `to` (`NONE`: any).
 pub(crate) async fn connect(
     socket: &Socket,
     identity: &Identity,
@@ -139,7 +138,7 @@ pub(crate) async fn connect(
         };
         let mut out = Vec::new();
         let handshake = Handshake::connect(identity, proved, to, fresh_nonce()?, &mut out);
-        talk(socket, identity, handshake, out, in_plain).await
+        exchange(socket, identity, handshake, out, in_plain).await
     })
     .await
 }
@@ -151,12 +150,13 @@ async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved,
     match tls::connect(socket, credentials).await {
         Ok(Some(proved)) => Ok(proved),
         Ok(None) => Err(HelloError::Refuse(without_role()).into()),
-        Err(error) => Err(said_in_plain(socket).unwrap_or(error.into())),
+        Err(error) => Err(plaintext_refusal(socket).unwrap_or(error.into())),
     }
 }
 
-/// One that takes no connections, or has no certificate, says so in plain. Anybody could: it proves nothing.
-fn said_in_plain(socket: &Socket) -> Option<HandshakeError> {
+/// Reads the plaintext refusal of a peer that is full or has no certificate. Such a refusal is not
+/// authenticated.
+fn plaintext_refusal(socket: &Socket) -> Option<HandshakeError> {
     let said = socket.channel()?.untaken();
     let (said, _) = envelope::parse(&said).ok()??;
     let is_refusal = said.header.kind == Kind::Refusal;
@@ -175,14 +175,15 @@ async fn within_deadline(
     talked.unwrap_or(Err(HandshakeError::Timeout))
 }
 
-/// Carries bytes until the handshake has ended, and a refusal if this side refuses. `is_to_be_mine`: whether the
-/// peer runs for the same user is seen when it has answered; before it accepts, the system does not know.
-async fn talk(
+/// Sends and receives until the handshake ends. Sends the refusal if this side refuses. With
+/// `needs_same_user`, checks the peer's user after its answer: the kernel knows the owner of a
+/// socket only once it is accepted.
+async fn exchange(
     socket: &Socket,
     identity: &Identity,
     mut handshake: Handshake,
     mut out: Vec<u8>,
-    is_to_be_mine: bool,
+    needs_same_user: bool,
 ) -> Result<Opened, HandshakeError> {
     let mut opened = None;
     loop {
@@ -199,7 +200,7 @@ async fn talk(
             Transferred::Bytes(count) => {
                 let heard = handshake.handle(&chunk[..count], &mut out);
                 let is_over = !matches!(heard, Ok(None));
-                if is_to_be_mine && is_over && !is_mine(socket, identity, &heard)? {
+                if needs_same_user && is_over && !is_same_user(socket, identity, &heard)? {
                     return Err(HelloError::Refuse(Refusal::Stranger).into());
                 }
                 opened = heard.inspect_err(|_| {
@@ -212,9 +213,9 @@ async fn talk(
     }
 }
 
-/// Whether who was heard runs for the same user. One that is full closes at once, and is not known any more; one
-/// behind a forwarder of the system's never is, and says itself that it is a stranger.
-fn is_mine(
+/// Whether the peer runs as the same user. The kernel cannot tell if a full peer has closed
+/// already, or if the kernel forwards the port. In these cases the peer's own refusal is reported.
+fn is_same_user(
     socket: &Socket,
     identity: &Identity,
     heard: &Result<Option<Opened>, HelloError>,
@@ -252,8 +253,8 @@ const LINGER_DEADLINE: Duration = Duration::from_millis(500);
 /// Most bytes that it throws away meanwhile.
 const MAX_LINGER_BYTES: usize = 16 << 20;
 
-/// Ends the sending side and reads away what still comes, so that the last envelope sent is not
-/// lost to a reset.
+/// Shuts down sending and discards incoming bytes, so that a reset does not destroy the last
+/// envelope sent.
 pub(crate) async fn linger(socket: &Socket) {
     socket.shutdown(std::net::Shutdown::Write);
     let stream = socket.stream();

@@ -1,9 +1,9 @@
-//! Who this process is on its sockets.
+//! The identity that this process shows on its connections, and the peers that it admits.
 //!
-//! A server enlists after it listens, so its party, and for a first coordinator its cluster, may
-//! be set later. Each is set once: a process never becomes another.
-//! It also knows by which names others may be a server: whoever has its certificate, and nobody else. And it knows
-//! whose certificates are blocked: they are not talked to, also on connections that are open.
+//! A server enlists after it listens, so its party may be set later. So may the cluster of a first
+//! coordinator. Each is set once. The identity also holds the certificate name of each known
+//! server, and the blocked names. A blocked peer is refused in the handshake, and on open
+//! connections that this process accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,9 +34,9 @@ struct IdentityState {
     /// The servers that it knows of, with the names in their certificates.
     servers: Mutex<BTreeMap<ServerId, Option<String>>>,
     blocked: Mutex<BTreeSet<Holder>>,
-    /// How often that has changed.
+    /// Counts the changes of `blocked`.
     blockings: AtomicU64,
-    /// By which the peers are known that run for others.
+    /// For TLS with processes of other users and machines.
     #[cfg(feature = "sockets")]
     credentials: OnceLock<Option<Credentials>>,
 }
@@ -75,13 +75,13 @@ impl Identity {
         self.0.cluster.get().copied().unwrap_or_default()
     }
 
-    /// The process is of this cluster from now on, and connections of another are refused: unless it is
-    /// of another already, or this is none. Returns whether it is of this one.
+    /// Sets the cluster, unless one is set already or `cluster` is all zero. Returns whether the
+    /// process now belongs to `cluster`. Connections from other clusters are refused from now on.
     pub fn join(&self, cluster: ClusterId) -> bool {
         cluster != ClusterId::default() && *self.0.cluster.get_or_init(|| cluster) == cluster
     }
 
-    /// Whether the process is of this cluster, or may become so: one side does not know its own yet.
+    /// Whether `cluster` is this process's cluster, or one of the two is not known yet.
     #[must_use]
     pub fn may_join(&self, cluster: ClusterId) -> bool {
         let (ours, unknown) = (self.cluster(), ClusterId::default());
@@ -114,12 +114,12 @@ impl Identity {
         self.0.name.get().map(String::as_str)
     }
 
-    /// The servers of the cluster, each with the name in its certificate, take the place of those known before.
+    /// Replaces the known servers and their certificate names.
     pub fn know_servers(&self, servers: impl IntoIterator<Item = (ServerId, Option<String>)>) {
         *self.0.servers.lock() = servers.into_iter().collect();
     }
 
-    /// These, and nobody else, are not talked to from now on.
+    /// Replaces the set of blocked names.
     pub fn block(&self, blocked: BTreeSet<Holder>) {
         let mut known = self.0.blocked.lock();
         if *known != blocked {
@@ -128,12 +128,12 @@ impl Identity {
         }
     }
 
-    /// As long as this is the same, so is what [`Identity::admit`] says.
+    /// A counter that changes whenever the result of [`Identity::admit`] may change.
     pub(crate) fn blockings(&self) -> u64 {
         self.0.blockings.load(Ordering::Acquire)
     }
 
-    /// Whether who has proved that is talked to at all.
+    /// Refuses a peer whose certificate is blocked.
     pub(crate) fn admit(&self, proved: &Proved) -> Result<(), Refusal> {
         let holder = proved.holder();
         if holder.is_none_or(|holder| !self.0.blocked.lock().contains(&holder)) {
@@ -142,9 +142,9 @@ impl Identity {
         Err(Refusal::Blocked(proved.to_string()))
     }
 
-    /// Whether who has proved that may be this server, as far as is known. A server takes nobody for one that it has
-    /// not heard of, and takes in none before it is one itself. A coordinator judges each request, and others have
-    /// looked for just this one.
+    /// Whether the peer may be the server `said`. A known server needs the matching certificate
+    /// name. An unknown server with a certificate passes in two cases: a coordinator accepts it,
+    /// and checks each request later; or a process that is not an enlisted server connects to it.
     pub(crate) fn may_be_enlisted(&self, said: ServerId, proved: &Proved, accepts: bool) -> bool {
         match self.0.servers.lock().get(&said) {
             Some(name) => proved.is_named(name.as_deref()),
@@ -154,7 +154,7 @@ impl Identity {
         }
     }
 
-    /// The same with a certificate of its own; without one, the shared key is made into one.
+    /// Sets the TLS credentials. By default they are derived from the shared key.
     ///
     /// # Panics
     /// When the identity was in use before.
@@ -169,8 +169,7 @@ impl Identity {
         self
     }
 
-    /// A process that talks to anybody in plain, and takes everybody at their word. Others like it are all that talk
-    /// to it.
+    /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.
     #[cfg(feature = "sockets")]
     #[must_use]
     pub fn insecure() -> Self {
@@ -179,14 +178,14 @@ impl Identity {
         identity
     }
 
-    /// Whether it talks to anybody in plain.
+    /// Whether this is an [insecure](Identity::insecure) identity.
     #[cfg(feature = "sockets")]
     #[must_use]
     pub fn is_insecure(&self) -> bool {
         self.key() == Some(&SharedKey::NO_SECRET)
     }
 
-    /// Whether others will believe that it is this party.
+    /// Whether this process's certificate allows it to be `party`.
     #[cfg(feature = "sockets")]
     #[must_use]
     pub fn may_be(&self, party: Party) -> bool {
@@ -200,7 +199,7 @@ impl Identity {
         self.is_insecure() || self.credentials().is_some()
     }
 
-    /// What it proves itself with to processes that run for others, if it can.
+    /// The TLS credentials, if there is a certificate or a shared key.
     #[cfg(feature = "sockets")]
     pub(crate) fn credentials(&self) -> Option<&Credentials> {
         let of_key = || self.key().map(Credentials::of_key);
@@ -208,16 +207,16 @@ impl Identity {
     }
 }
 
-/// One side of a connection, as it says or as it is.
+/// One side of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartyInCluster {
     pub(crate) party: Party,
     pub(crate) cluster: ClusterId,
 }
 
-/// Why one side may not connect to another, whatever they want of each other (SAFETY 30). A side that does
-/// not know its cluster may only be, or ask, a coordinator: one that forms a group or finds it, or one that
-/// says of which cluster who asks is. A server asks as a server only those of its own cluster.
+/// Checks that both sides belong to one cluster (SAFETY 30). A side may lack a cluster only on a
+/// connection to a coordinator, where it forms a group or learns its cluster. An enlisted server
+/// never makes such a connection.
 pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) -> Result<(), Apart> {
     let unknown = ClusterId::default();
     if connecting.cluster != unknown && accepting.cluster != unknown {
@@ -245,7 +244,7 @@ pub(crate) enum Apart {
 }
 
 impl Apart {
-    /// What a side of this cluster tells the other: who has to know it may learn it from that.
+    /// The refusal to send. It names our cluster, so that the peer can learn it.
     pub(crate) fn refusal(self, ours: ClusterId) -> Refusal {
         match self {
             Self::Unknown if ours == ClusterId::default() => Refusal::NoCluster,
@@ -254,7 +253,7 @@ impl Apart {
     }
 }
 
-/// Whether what is meant for `to` is for `me`: by name, or for whoever is there (SAFETY 6).
+/// Whether an envelope addressed to `to` is for `me`. `NONE` addresses any process (SAFETY 6).
 pub(crate) fn is_for(me: Party, to: Party) -> bool {
     to == Party::NONE || to == me || mutants::IGNORE_SERVER_ID.is_planted()
 }

@@ -1,7 +1,7 @@
 //! Authenticated envelopes over TCP and Unix sockets, polled.
 //!
-//! The rules are pure: [`hello`] opens a connection, [`Expect`] and [`Batch`] judge what comes on
-//! it, [`Service`] and [`Session`] answer. They need no socket, and the simulator runs them.
+//! The rules are pure: [`hello`] opens a connection, [`Expect`] and [`Batch`] check received
+//! envelopes, [`Service`] and [`Session`] answer. They need no socket, and the simulator runs them.
 //!
 //! With the feature `sockets`, the accepting side is a `WorkerPool` whose workers own connections
 //! and run each request to completion where it arrives. The connecting side is a `Link`, which any

@@ -1,7 +1,7 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
-    /// Connections: neither side minds for which process something is meant.
+    /// Connections: neither side checks the addressee.
     IGNORE_SERVER_ID = "ignore-server-id",
     /// Connections: a hello of another cluster is welcomed.
     HELLO_ANY_CLUSTER = "hello-any-cluster",
@@ -9,6 +9,6 @@ planted::mutants! {
     HELLO_UNKNOWN_CLUSTER = "hello-unknown-cluster",
     /// Connections: a wire that has broken is kept.
     KEEP_BROKEN_WIRE = "keep-broken-wire",
-    /// Connections: who called over a wire that has ended is not told.
+    /// Connections: callers are not told that their wire has ended.
     FORGET_LOST_CALLS = "forget-lost-calls",
 }

@@ -1,8 +1,8 @@
 //! When to poll a socket and when to sleep on it.
 //!
-//! Waking a sleeping thread is what costs most in a small request, so whoever waits for bytes polls
-//! first. How long is adapted to the traffic: it doubles as long as a longest spin would bridge the
-//! gap to the next bytes, and halves when it would not. An idle process sleeps.
+//! Waking a thread is the largest cost of a small request, so a task polls before it sleeps. The
+//! polling time adapts: it doubles when bytes arrive within [`MAX_SPIN_MICROS`], and halves
+//! otherwise. An idle process sleeps.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ pub enum PollMode {
 
 /// Text that names no poll mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no poll mode: use adaptive, always or never")]
+#[error("`{0}` is not a poll mode: use adaptive, always or never")]
 pub struct PollModeError(String);
 
 impl FromStr for PollMode {
@@ -53,7 +53,7 @@ impl fmt::Display for PollMode {
 pub const MIN_SPIN_MICROS: u32 = 50;
 /// Longest, in microseconds.
 pub const MAX_SPIN_MICROS: u32 = 1_000;
-/// Idle looks at the socket between two looks at the clock.
+/// Empty polls between two readings of the clock.
 pub const SPINS_PER_CLOCK: u32 = 8;
 
 const _: () = assert!(MIN_SPIN_MICROS < MAX_SPIN_MICROS);
@@ -94,8 +94,7 @@ impl Pace {
         self.start(now);
     }
 
-    /// After a look that found nothing: whether to look again rather than sleep. `clock` is asked
-    /// rarely.
+    /// Whether to poll again after an empty poll, rather than sleep. Calls `clock` rarely.
     pub(crate) fn keeps_on(&mut self, clock: impl FnOnce() -> Micros) -> bool {
         match self.mode {
             PollMode::Never => false,

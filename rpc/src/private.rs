@@ -1,4 +1,4 @@
-//! Directories and key files: of this user or the superuser, and nobody else's to change.
+//! Checks the owner and the permissions of directories and key files.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, Read};
@@ -9,14 +9,14 @@ use zeroize::Zeroizing;
 
 const GROUP_WRITES: u32 = 0o020;
 const ALL_WRITE: u32 = 0o002;
-/// Only its owner removes or renames a file there.
+/// In a sticky directory, users cannot remove or rename each other's files.
 const STICKY: u32 = 0o1000;
 
-/// Makes a directory for this user alone, with those above it, or takes one that is there, if no other user can have
-/// put anything into it. What is in it is for its owner alone by itself.
+/// Creates a directory and its parents with mode 0700. An existing directory must belong to this
+/// user or root and must not be world-writable. If it is this user's, its group loses write access.
 ///
 /// # Errors
-/// The system's, or what is wrong with it and what to do.
+/// When a system call fails, or the owner or the permissions are wrong.
 pub fn take_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let found = fs::metadata(path)?;
@@ -28,8 +28,8 @@ pub fn take_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file, or the files in a directory, are as their owners have left them: others may have added some to a sticky
-/// directory, as Kubernetes mounts secrets.
+/// Checks that a file or directory belongs to this user or root and is not world-writable. The
+/// sticky bit waives the second check, because Kubernetes mounts secrets that way.
 ///
 /// # Errors
 /// As [`take_directory`].
@@ -50,15 +50,13 @@ fn check_writers(found: &Metadata, refused: u32) -> io::Result<()> {
     if found.mode() & refused == 0 {
         return Ok(());
     }
-    refuse(
-        "every user may write to it: use another, or `chmod o-w` it if you know all that is in it",
-    )
+    refuse("every user may write to it: use another, or `chmod o-w` it if you trust its contents")
 }
 
-/// Reads a key. Nobody but its owner may read it; or a group, of a file that the superuser has put there.
+/// Reads a key file that only its owner may read. If root owns it, its group may read it too.
 ///
 /// # Errors
-/// The system's, or what is wrong with the file and what to do.
+/// When a system call fails, or the owner or the permissions are wrong.
 pub fn read_key(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut file = File::open(path)?;
     let found = file.metadata()?;
@@ -72,7 +70,7 @@ pub fn read_key(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(bytes)
 }
 
-/// Whether it belongs to the user that this process runs for.
+/// Whether the file belongs to this process's user.
 pub fn is_mine(found: &Metadata) -> bool {
     found.uid() == rustix::process::geteuid().as_raw()
 }

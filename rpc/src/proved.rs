@@ -1,26 +1,26 @@
-//! What a peer has proved to be, beside what it says.
+//! The result of authenticating a peer.
 
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::{Party, Role};
 
-/// What somebody has proved to be.
+/// The authenticated identity of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Proved {
-    /// It runs for the same user on the same machine, or has the cluster's key, or everybody is let in: whatever it
-    /// says, it may be.
+    /// The peer may claim any party: it runs as the same user on this machine, or has the shared
+    /// key, or this process is insecure.
     #[default]
     Trusted,
-    /// By a certificate of the cluster's authority.
+    /// The peer has a certificate from one of the cluster's authorities.
     Certified {
-        /// What it may be.
+        /// The role in the certificate.
         role: Role,
-        /// Who it is.
+        /// The name in the certificate.
         name: String,
     },
 }
 
 impl Proved {
-    /// Whether it may say that it is this party. Everybody may be without an id yet.
+    /// Whether the peer may claim this party. Any peer may claim to have no id yet.
     #[must_use]
     pub fn may_be(&self, party: Party) -> bool {
         match (self, party.role()) {
@@ -32,7 +32,7 @@ impl Proved {
         }
     }
 
-    /// The client that it is, if it is one that may do only what it was given rights for.
+    /// The name in a client certificate. Only such peers are limited by rights on tables.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         match self {
@@ -44,8 +44,8 @@ impl Proved {
         }
     }
 
-    /// Whose certificate it has, if that can be blocked. Coordinators decide who is: one that is no friend is beyond
-    /// that.
+    /// The name under which this peer can be blocked. Coordinators decide on blocks, so they cannot
+    /// be blocked.
     #[must_use]
     pub fn holder(&self) -> Option<Holder> {
         match self {
@@ -61,7 +61,7 @@ impl Proved {
         }
     }
 
-    /// Whether it may act for a server whose certificate has this name.
+    /// Whether the peer may act for a server whose certificate has this name.
     #[must_use]
     pub fn is_named(&self, server: Option<&str>) -> bool {
         match self {
@@ -70,7 +70,7 @@ impl Proved {
         }
     }
 
-    /// As what it acts that says it is `party`: a certificate says more than a party without an id.
+    /// The role in the peer's certificate; for a trusted peer, the role of the `party` it claims.
     #[must_use]
     pub fn role(&self, party: Party) -> Role {
         match self {

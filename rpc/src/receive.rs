@@ -1,4 +1,4 @@
-//! What came in: the envelopes of one read as a batch.
+//! The envelopes of one read, as a batch.
 //!
 //! # Invariants
 //! 1. An envelope is given out once, whole, with a fitting checksum, meant for this process and
@@ -14,19 +14,19 @@ use ramkeep_wire::{Party, Role};
 use crate::identity::is_for;
 use crate::proved::Proved;
 
-/// Who may be named in the envelopes of a connection.
+/// The sender and the addressee that a connection's envelopes must name.
 #[derive(Clone, Copy, Debug)]
 pub struct Expect {
     to: Party,
     from: Party,
     from_unknown: bool,
-    /// In which role the peer has proved to be, if it had to.
+    /// The role in the peer's certificate, if kinds are checked against it here.
     role: Option<Role>,
 }
 
 impl Expect {
-    /// On a connection that `local` has made to `peer`. Envelopes may also come from nobody in
-    /// particular: from a server that had not enlisted when it began to answer.
+    /// For a connection that `local` made to `peer`. The sender may also be `NONE`: a server that
+    /// had not enlisted when it began to answer.
     #[must_use]
     pub fn made(local: Party, peer: Party) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl Expect {
         }
     }
 
-    /// The same, and only what that role may send.
+    /// Also refuses the kinds that the role in the peer's certificate may not send.
     #[must_use]
     pub fn proved(self, proved: &Proved) -> Self {
         let role = match proved {
@@ -59,13 +59,13 @@ impl Expect {
         }
     }
 
-    /// This process; envelopes may be for it or for nobody in particular.
+    /// This process. Envelopes are addressed to it or to `NONE`.
     #[must_use]
     pub fn to(self) -> Party {
         self.to
     }
 
-    /// The peer as it said hello.
+    /// The peer's party in the handshake.
     #[must_use]
     pub fn from(self) -> Party {
         self.from
@@ -94,7 +94,7 @@ impl Expect {
     }
 }
 
-/// The refusal that answers bytes that are no envelope.
+/// The refusal for an invalid envelope.
 pub(crate) fn refusal_of(error: EnvelopeError) -> Refusal {
     match error {
         EnvelopeError::Version(_) => Refusal::Version(PROTOCOL_VERSION),
@@ -102,8 +102,8 @@ pub(crate) fn refusal_of(error: EnvelopeError) -> Refusal {
     }
 }
 
-/// The envelopes that one read brought, in order. Bytes that are no envelope end it; the
-/// connection is then refused, after what came before was handled.
+/// The envelopes of one read, in order. An invalid envelope ends the batch. The connection is then
+/// refused, after the earlier envelopes are handled.
 #[derive(Debug)]
 pub struct Batch<'a> {
     bytes: &'a [u8],
@@ -114,7 +114,7 @@ pub struct Batch<'a> {
     only: Option<(&'a [u8; KIND_CODES], u8)>,
     failure: Option<Refusal>,
     room: usize,
-    /// Nothing more is given out once so many bytes were.
+    /// The batch yields nothing more once this many bytes are taken.
     turn: usize,
 }
 
@@ -146,7 +146,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The envelopes in `bytes` as they may come on a connection.
+    /// The envelopes in `bytes`, each checked against `expect`.
     #[must_use]
     pub fn expecting(bytes: &'a [u8], expect: Expect) -> Self {
         let mut batch = Self::new(bytes);
@@ -154,19 +154,19 @@ impl<'a> Batch<'a> {
         batch
     }
 
-    /// The same, where so much may be unsent.
+    /// Sets [`Batch::room`].
     #[must_use]
     pub fn with_room(self, room: usize) -> Self {
         Self { room, ..self }
     }
 
-    /// Gives out no more once so many bytes were, until that is lifted with `usize::MAX`.
+    /// Ends the batch once `bytes` bytes are taken. `usize::MAX` lifts the limit.
     pub(crate) fn end_after(&mut self, bytes: usize) {
         self.turn = bytes;
     }
 
-    /// How many bytes of replies may be unsent before no more is answered. Sessions for which clients are few
-    /// may take it to be `MAX_UNSENT`.
+    /// A session stops answering above this many bytes of unsent replies. A service with few
+    /// clients may assume `MAX_UNSENT`.
     #[must_use]
     pub fn room(&self) -> usize {
         self.room
@@ -189,7 +189,7 @@ impl<'a> Batch<'a> {
         self.failure.as_ref()
     }
 
-    /// Room that the envelope after those given out needs, as far as is known.
+    /// The length of the next envelope, or of a header while that is incomplete.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.needed
@@ -201,7 +201,7 @@ impl<'a> Batch<'a> {
         self.header().map(|header| header.kind)
     }
 
-    /// Judges the next header; `None` unless its envelope is whole.
+    /// Checks the next header; `None` unless its envelope is whole.
     fn header(&mut self) -> Option<Header> {
         if self.failure.is_some() || self.at >= self.turn {
             return None;

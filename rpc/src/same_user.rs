@@ -1,11 +1,10 @@
-//! Whose the process at the other end of a connection is, if it is on this machine.
+//! Finds the user of the local process at the other end of a TCP connection.
 //!
-//! The system says so of a Unix socket. Of a TCP connection it is asked who owns the other end, by sock_diag(7), or by
-//! `/proc/net/tcp` where that is not to be had.
+//! The kernel is asked with sock_diag(7). `/proc/net/tcp` is the fallback.
 //!
 //! # Invariants
-//! 1. Only a socket that a process has counts: of one that was closed, or that nobody has accepted yet, the system
-//!    may say that it is the superuser's.
+//! 1. Only a socket that a process holds open counts. The kernel may name root as the owner of a
+//!    socket that is closed or not yet accepted.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,17 +13,17 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 
 /// The state of a socket that waits for connections.
 const LISTEN: u8 = 10;
-/// `SOCK_DIAG_BY_FAMILY`: asks for a socket, and answers.
+/// `SOCK_DIAG_BY_FAMILY`: the message type of the request and of its answer.
 const BY_FAMILY: u16 = 20;
-/// A request: its header, what is asked for, and the two ends.
+/// Bytes of a request: header, query, and the two addresses.
 const REQUEST: usize = 16 + 8 + 48;
-/// Where an answer has the socket's state, its owner, and its inode: 0 if no process has it.
+/// Offsets in an answer: the socket's state, owner and inode (0 if no process holds it).
 const STATE: usize = 16 + 1;
 const OWNER: usize = 80;
 const INODE: usize = 84;
 
-/// The user who owns the end at `theirs` of the TCP connection that this process has at `ours`; `None`: it is on
-/// another machine. An error: it is closed, or the system does not say.
+/// The user who owns the end `theirs` of this process's connection at `ours`. `None`: not a
+/// loopback address. Fails if that end is closed or the kernel does not tell.
 pub(crate) fn owner(theirs: SocketAddr, ours: SocketAddr) -> io::Result<Option<u32>> {
     let canonical =
         |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
@@ -32,25 +31,25 @@ pub(crate) fn owner(theirs: SocketAddr, ours: SocketAddr) -> io::Result<Option<u
     if !theirs.ip().is_loopback() {
         return Ok(None);
     }
-    let owner = match asked(theirs, ours) {
+    let owner = match owner_by_diag(theirs, ours) {
         Ok(Some(owner)) => Some(owner),
-        // One that knows this process' own end can tell that there is none at the other.
-        Ok(None) if matches!(asked(ours, theirs), Ok(Some(_))) => None,
-        _ => listed(theirs, ours)?,
+        // sock_diag finds our end, so it works, and the other end is really gone.
+        Ok(None) if matches!(owner_by_diag(ours, theirs), Ok(Some(_))) => None,
+        _ => owner_by_proc(theirs, ours)?,
     };
     let closed = || io::ErrorKind::ConnectionReset.into();
     owner.map(Some).ok_or_else(closed)
 }
 
-/// Whether that is the user that this process runs for, or the superuser if he counts, too.
+/// Whether `user` is this process's user, or is root and `or_root` is set.
 pub(crate) fn is_mine(user: u32, or_root: bool) -> bool {
-    /// So the system calls users whom this process' namespace does not know. Also `nobody`, who so is not known.
+    /// The id of all users from outside this user namespace, and also of `nobody`.
     const UNKNOWN: u32 = 65_534;
     user != UNKNOWN && ((or_root && user == 0) || user == rustix::process::geteuid().as_raw())
 }
 
-/// The owner of the socket at `local` that is connected to `remote`, as the system answers.
-fn asked(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
+/// The owner of the socket at `local` that is connected to `remote`, from sock_diag.
+fn owner_by_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     let socket = rustix::net::socket_with(
         AddressFamily::NETLINK,
         SocketType::DGRAM,
@@ -58,7 +57,7 @@ fn asked(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
         Some(netlink::SOCK_DIAG),
     )?;
     rustix::net::send(&socket, &request(local, remote), SendFlags::empty())?;
-    // The system answers while it is asked.
+    // The kernel has answered when `send` returns.
     let mut answer = [0; 1_024];
     let (_, len) = rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
     let word = |at: usize| {
@@ -102,8 +101,8 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     out
 }
 
-/// The same by the system's list of connections, which takes longer the more there are.
-fn listed(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
+/// The same from `/proc/net/tcp`, which is slow when there are many connections.
+fn owner_by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     let mut lists = std::fs::read_to_string("/proc/net/tcp")?;
     // Where there is no IPv6, there is no such list.
     lists += &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
@@ -118,7 +117,7 @@ fn listed(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     Ok(lists.lines().find_map(owner))
 }
 
-/// An address as the list has it: words of the address as the machine has them, and the port.
+/// Parses an address of `/proc/net/tcp`: hexadecimal words in native byte order, and the port.
 fn address_in(field: &str) -> Option<SocketAddr> {
     let (ip, port) = field.split_once(':')?;
     let word = |at: usize| {
@@ -166,15 +165,23 @@ mod tests {
                 canonical(accepted.local_addr().unwrap()),
             );
             for (theirs, ours) in [(one, other), (other, one)] {
-                assert_eq!(asked(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");
-                assert_eq!(listed(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");
+                assert_eq!(
+                    owner_by_diag(theirs, ours).unwrap(),
+                    Some(me),
+                    "{theirs} {ours}"
+                );
+                assert_eq!(
+                    owner_by_proc(theirs, ours).unwrap(),
+                    Some(me),
+                    "{theirs} {ours}"
+                );
                 assert_eq!(owner(theirs, ours).unwrap(), Some(me));
             }
             calling.shutdown(std::net::Shutdown::Write).unwrap();
             assert_eq!(owner(one, other).unwrap(), Some(me), "it still listens");
             drop(calling);
-            assert_eq!(asked(one, other).unwrap(), None, "closed");
-            assert_eq!(listed(one, other).unwrap(), None, "closed");
+            assert_eq!(owner_by_diag(one, other).unwrap(), None, "closed");
+            assert_eq!(owner_by_proc(one, other).unwrap(), None, "closed");
             assert!(owner(one, other).is_err());
         }
     }

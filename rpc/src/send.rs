@@ -1,4 +1,4 @@
-//! What goes out: one reused buffer per connection, written by as few system calls as can be.
+//! Bytes to send: one reused buffer per connection, written with few system calls.
 
 use std::io;
 
@@ -7,13 +7,13 @@ use ramkeep_wire::limits::MAX_UNSENT;
 use crate::dispatch::Outbox;
 use crate::socket::{Socket, Transferred};
 
-/// A send buffer that stays allocated when empty; what grew past it is given back.
+/// The capacity that an empty send buffer keeps.
 pub(crate) const SEND_BUFFER: usize = 1 << 20;
-/// What stays of it while the connection sleeps.
+/// The capacity that it keeps while the connection sleeps.
 const RESTING_BUFFER: usize = 64 << 10;
 
-/// Sent bytes at the front are taken away once they are so many, or half of all: rarely enough that
-/// moving up the rest costs little beside the sending.
+/// Sent bytes are removed from the front when they reach this number or half of the buffer. So
+/// moving the rest costs little beside sending.
 const COMPACT_AFTER: usize = MAX_UNSENT / 2;
 
 /// Bytes appended and not yet taken by the socket.
@@ -33,7 +33,8 @@ impl Outbox for SendQueue {
         &mut self.bytes
     }
 
-    /// Bytes that were sent may still be in it. Judged by this, both sides agree on when it is full.
+    /// May include sent bytes, so that the connection and its sessions agree on when the queue is
+    /// full.
     #[inline]
     fn occupied(&self) -> usize {
         if self.compacts() {
@@ -64,7 +65,7 @@ impl Default for SendQueue {
 }
 
 impl SendQueue {
-    /// From now on so much may be in it.
+    /// Sets the size above which the queue is full.
     #[inline]
     pub(crate) fn limit(&mut self, most: usize) {
         self.most = most;

@@ -13,22 +13,22 @@ use crate::wake::Wake;
 /// Who is at the other end of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// As it said hello; `NONE` when it has no id yet.
+    /// The peer's party in the handshake; `NONE` when it has no id yet.
     pub party: Party,
-    /// What it has proved to be.
+    /// The result of authenticating the peer.
     pub proved: Proved,
-    /// The cluster that it is of, as it said hello; all zero when it did not know.
+    /// The cluster that the peer named; all zero if the peer did not know it.
     pub cluster: ClusterId,
-    /// Its address, for people.
+    /// The peer's address, for messages.
     pub address: String,
-    /// Of two connections of this process the one that was accepted later has the higher number.
+    /// Grows with each connection that this process accepts.
     pub number: u64,
 }
 
 /// One role's answers to some kinds of envelopes.
 pub trait Service: Send + Sync + 'static {
-    /// Called when a connection brings its first envelope for this service. `wake` has the
-    /// session's `poll` called; any thread may use it for as long as it likes.
+    /// Called on a connection's first envelope for this service. `wake` asks for a call of the
+    /// session's `poll`; any thread may keep and use it.
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session>;
 }
 
@@ -57,7 +57,7 @@ pub trait Session: Send {
     /// Whether replies are held: the connection goes on polling, or sleeps until woken.
     fn holds(&self) -> bool;
 
-    /// Bytes of replies that are held, if that can be many.
+    /// Bytes of held replies. A session that holds only few need not count them.
     fn held(&self) -> usize {
         0
     }
@@ -70,9 +70,9 @@ pub struct Router {
     table: [u8; KIND_CODES],
 }
 
-/// In the table: nobody.
+/// In the table: no service handles this kind.
 pub(crate) const UNROUTED: u8 = u8::MAX;
-/// In the table: a service, but not for the one who asks.
+/// In the table: the peer's role may not send this kind.
 pub(crate) const NOT_ALLOWED: u8 = UNROUTED - 1;
 
 impl Default for Router {
@@ -91,7 +91,7 @@ impl Router {
         Self::default()
     }
 
-    /// Has `service` answer `kinds`.
+    /// Routes `kinds` to `service`.
     ///
     /// # Panics
     /// When one of them is answered by another service already.
@@ -107,7 +107,7 @@ impl Router {
         self
     }
 
-    /// Which service answers each kind that somebody of this role may send.
+    /// The routing table for a peer of this role.
     pub(crate) fn table_for(&self, role: Role) -> [u8; KIND_CODES] {
         let mut table = self.table;
         for kind in Kind::ALL.iter().filter(|kind| !kind.may_come_from(role)) {
@@ -128,7 +128,7 @@ impl Router {
     }
 }
 
-/// What a service that answers one request at a time needs to be: for control messages.
+/// A closure that opens sessions is a service.
 impl<F> Service for F
 where
     F: Fn(&Peer, Wake) -> Box<dyn Session> + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! A connected socket, in plain or encrypted.
+//! A connected socket, with or without TLS.
 
 use std::io;
 use std::net::Shutdown;
@@ -28,29 +28,29 @@ impl From<Stream> for Socket {
 }
 
 impl Socket {
-    /// What carries the bytes.
+    /// The underlying stream.
     pub(crate) fn stream(&self) -> &Stream {
         &self.stream
     }
 
-    /// What encrypts them, if anything does.
+    /// The TLS channel, if there is one.
     pub(crate) fn channel(&self) -> Option<&Channel> {
         self.channel.get().map(|channel| &**channel)
     }
 
-    /// From now on all goes through `channel`.
+    /// Sends and receives through `channel` from now on.
     pub(crate) fn encrypt(&self, channel: Channel) -> &Channel {
         self.channel.get_or_init(|| Box::new(channel))
     }
 
-    /// Whether there may be something to read that the system does not know of.
+    /// Whether TLS may have buffered bytes to read, which epoll does not see.
     #[inline]
     pub(crate) fn has_left(&self) -> bool {
         self.channel().is_some_and(Channel::has_left)
     }
 
-    /// The same, for who is about to sleep.
-    fn rests(&self) -> bool {
+    /// Frees an empty TLS buffer, and returns whether the caller may sleep on the stream.
+    fn prepare_sleep(&self) -> bool {
         self.channel().is_none_or(|channel| {
             channel.rest();
             !channel.has_left()
@@ -66,7 +66,8 @@ impl Socket {
         }
     }
 
-    /// Writes what the socket takes. When blocked, the same bytes are to come first again.
+    /// Writes as much as the socket takes. After `Blocked`, the next call must start with the same
+    /// bytes.
     #[inline]
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         match self.channel.get() {
@@ -85,7 +86,7 @@ impl Socket {
 
     /// Sleeps until a read may not block. Any number of tasks may.
     pub(crate) async fn readable(&self) -> io::Result<()> {
-        if self.rests() {
+        if self.prepare_sleep() {
             return self.stream.readable().await;
         }
         Ok(())
@@ -98,7 +99,7 @@ impl Socket {
 
     /// As [`Self::readable`], for the one task that owns the socket.
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.rests() {
+        if self.prepare_sleep() {
             return self.stream.poll_readable(cx);
         }
         Poll::Ready(Ok(()))
@@ -109,8 +110,8 @@ impl Socket {
         self.stream.poll_writable(cx)
     }
 
-    /// Runs `read` when the socket may be readable. When blocked, whoever sleeps on it next is
-    /// woken by what comes after `read` looked.
+    /// Runs `read` if the socket may be readable. `Blocked` clears the readiness; bytes that arrive
+    /// later raise it again.
     pub(crate) fn try_read(
         &self,
         read: impl FnOnce(&Self) -> io::Result<Transferred>,

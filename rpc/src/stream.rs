@@ -1,8 +1,8 @@
 //! A connected stream, TCP or Unix, read and written directly and never blocking.
 //!
-//! Polling goes straight to the system call; tokio's readiness is only for sleeping. Bytes taken
-//! by polling leave tokio's readiness raised, so whoever sleeps looks once more under [`Stream::try_io`],
-//! which clears the readiness that it found stale.
+//! Polling goes straight to the system call; tokio's readiness is only for sleeping. Polling leaves
+//! that readiness raised. So before a task sleeps, it reads once more under [`Stream::try_io`],
+//! which clears a stale readiness.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
@@ -23,22 +23,21 @@ use crate::same_user;
 /// Bytes that a Unix socket takes before its peer reads, as far as the system allows.
 const SOCKET_BUFFER: usize = 1 << 20;
 
-/// A TCP connection whose peer acknowledges nothing for this long is broken off, and a new one is tried
-/// again and again: after a cut has healed it is there within a second, while the old one would wait
-/// for its next retransmission, up to two minutes later. A peer that is there and reads nothing for as
-/// long is given up as well.
+/// A TCP connection is closed when its peer acknowledges or reads nothing for this long. After a
+/// cut has healed, a new connection is up within a second. The old one would wait up to two minutes
+/// for its next retransmission.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
-/// An idle TCP connection is asked for a sign of life after this,
+/// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
-/// again after this,
+/// Time between keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// and broken off after so many that stayed without an answer.
+/// Unanswered keepalive probes after which the connection is closed.
 const KEEPALIVE_TRIES: u32 = 3;
 
-/// Where a connection comes from: of one source nobody can pretend to be many.
+/// The origin of a connection, by which unauthenticated connections are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
-    /// An address. Of IPv6 that of the network: a machine has as many in it as it likes.
+    /// An IPv4 address, or an IPv6 /64 network: one machine can use any address in its network.
     Address(IpAddr),
     /// A user of this machine, by a Unix socket.
     User(u32),
@@ -94,11 +93,11 @@ impl Unwatched {
     /// Writes what the socket takes, without waiting.
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        settle(|| rustix::net::send(self, bytes, flags))
+        nonblocking(|| rustix::net::send(self, bytes, flags))
     }
 }
 
-/// What a read or write on a socket came to.
+/// The result of a read or write on a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transferred {
     /// This many bytes; zero of a read is the end of the stream.
@@ -114,7 +113,7 @@ impl Stream {
         let fd = stream.as_fd();
         let unacknowledged = u32::try_from(UNACKNOWLEDGED.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(fd, unacknowledged)?;
-        // The first retransmissions of little data come at even distances, so that a short cut is over soon.
+        // Linear instead of exponential backoff at first, to recover quickly from a short cut.
         SockRef::from(&fd).set_tcp_thin_linear_timeouts(true)?;
         sockopt::set_socket_keepalive(fd, true)?;
         sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
@@ -123,8 +122,8 @@ impl Stream {
         Ok(Self::Tcp(stream))
     }
 
-    /// Takes over a connected Unix stream. What the system has by default holds less than one message
-    /// of replication: each would wait for the peer to run, in the middle.
+    /// Takes over a connected Unix stream and enlarges its send buffer. The default is smaller than
+    /// one replication message, so each send would block halfway.
     pub(crate) fn unix(stream: UnixStream) -> io::Result<Self> {
         sockopt::set_socket_send_buffer_size(stream.as_fd(), SOCKET_BUFFER)?;
         Ok(Self::Unix(stream))
@@ -138,8 +137,8 @@ impl Stream {
         })
     }
 
-    /// Whether the process at the other end runs for the same user on this machine, or `or_root`, who can do as any
-    /// user does. Root also forwards what comes from elsewhere: who has a certificate can ask for one.
+    /// Whether the peer runs on this machine as the same user, or as root if `or_root`. Root often
+    /// forwards remote connections, so a process with credentials does not set `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
         let owner = match self {
             Self::Tcp(stream) => same_user::owner(stream.peer_addr()?, stream.local_addr()?)?,
@@ -148,7 +147,7 @@ impl Stream {
         Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
     }
 
-    /// The peer, for people.
+    /// The peer's address, for messages.
     pub(crate) fn describe_peer(&self) -> String {
         match self {
             Self::Tcp(stream) => match stream.peer_addr() {
@@ -170,12 +169,14 @@ impl Stream {
     /// Reads what is there.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
-        settle(|| rustix::net::recv(self.fd(), &mut *into, RecvFlags::DONTWAIT).map(|(_, len)| len))
+        nonblocking(|| {
+            rustix::net::recv(self.fd(), &mut *into, RecvFlags::DONTWAIT).map(|(_, len)| len)
+        })
     }
 
     /// Appends what is there to `into`, up to its capacity.
     pub(crate) fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<Transferred> {
-        settle(|| {
+        nonblocking(|| {
             rustix::net::recv(self.fd(), spare_capacity(into), RecvFlags::DONTWAIT)
                 .map(|(_, len)| len)
         })
@@ -185,13 +186,13 @@ impl Stream {
     #[inline]
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        settle(|| rustix::net::send(self.fd(), bytes, flags))
+        nonblocking(|| rustix::net::send(self.fd(), bytes, flags))
     }
 
     /// Looks at the next byte without taking it: `byte` has it if there is one.
     pub(crate) fn peek(&self, byte: &mut [u8; 1]) -> io::Result<Transferred> {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        settle(|| rustix::net::recv(self.fd(), &mut *byte, flags).map(|(_, len)| len))
+        nonblocking(|| rustix::net::recv(self.fd(), &mut *byte, flags).map(|(_, len)| len))
     }
 
     /// Sleeps until a read may not block. Any number of tasks may.
@@ -226,8 +227,8 @@ impl Stream {
         }
     }
 
-    /// Runs `operation` when the socket may be ready for it. When blocked, whoever sleeps on it next is
-    /// woken by what comes after `operation` looked.
+    /// Runs `operation` if the socket may be ready. `Blocked` clears the readiness; a later event
+    /// raises it again.
     pub(crate) fn try_io(
         &self,
         interest: Interest,
@@ -260,7 +261,9 @@ impl Stream {
 }
 
 #[inline]
-fn settle(mut operation: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Transferred> {
+fn nonblocking(
+    mut operation: impl FnMut() -> rustix::io::Result<usize>,
+) -> io::Result<Transferred> {
     loop {
         match operation() {
             Ok(bytes) => return Ok(Transferred::Bytes(bytes)),

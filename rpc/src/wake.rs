@@ -13,7 +13,7 @@ pub struct Wake(Arc<WakeState>);
 
 #[derive(Default)]
 struct WakeState {
-    /// Someone woke and the connection hasn't looked since.
+    /// A wake is pending.
     raised: AtomicBool,
     sleeper: Mutex<Option<Waker>>,
 }
@@ -25,7 +25,7 @@ impl Wake {
         Self::default()
     }
 
-    /// Has the connection call its session's `poll` soon. Never blocks for long, never lost.
+    /// Makes the connection poll its sessions soon. Never blocks for long, and no wake is lost.
     pub fn wake(&self) {
         if self.0.raised.swap(true, Ordering::AcqRel) {
             return;
@@ -35,7 +35,7 @@ impl Wake {
         }
     }
 
-    /// Whether it was woken since the last look.
+    /// Clears a pending wake, and returns whether there was one.
     #[must_use]
     pub fn take(&self) -> bool {
         self.0.raised.load(Ordering::Relaxed) && self.0.raised.swap(false, Ordering::AcqRel)

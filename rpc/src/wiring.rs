@@ -1,9 +1,9 @@
-//! Carries out what a core wants of its wires, over sockets: one task a wire, which connects, receives
-//! and notices the end.
+//! Carries out a core's [`WireOutput`]s on sockets. Each wire has a task that connects, receives
+//! and reports the end.
 //!
 //! # Invariants
-//! 1. A handler hears of a wire's up before anything is received on it, of its down once and last, and
-//!    of nothing that happens after the core has closed it, but for what is being handed over just then.
+//! 1. A handler gets `up` before any envelope, and `down` once and last. After the core closes a
+//!    wire, only a delivery that is under way still reaches the handler.
 //! 2. No lock of this file is held while a handler is called.
 
 use std::collections::BTreeMap;
@@ -22,14 +22,13 @@ use crate::link::{ConnectError, Link};
 use crate::polling::PollMode;
 use crate::wires::{Attempt, Reach, WireEnd, WireId, WireOutput};
 
-/// Hears what becomes of wires: from any thread, and never twice at a time for one wire.
+/// Receives the events of wires: on any thread, but never concurrently for one wire.
 pub trait WireHandler: Send + Sync + 'static {
-    /// A wire is up: who this process said it was, who is there, and the cluster of who is there, as far as
-    /// that knew it.
+    /// A wire is up. The arguments are both parties and the peer's cluster, from the handshake.
     fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId);
     /// An envelope came.
     fn received(&self, wire: WireId, envelope: &Envelope<'_>);
-    /// All that had come was handed over: time to draw the conclusions.
+    /// All available envelopes were passed to `received`.
     fn received_all(&self) {}
     /// A wire has ended, or could not be made.
     fn down(&self, wire: WireId, end: WireEnd);
@@ -62,7 +61,7 @@ impl Wiring {
         }
     }
 
-    /// Does what a core wants done.
+    /// Carries out one output of a core.
     pub fn perform(&self, output: WireOutput, handler: &Arc<impl WireHandler>) {
         match output {
             WireOutput::Connect {
@@ -91,7 +90,7 @@ impl Wiring {
         to: Party,
         handler: Arc<impl WireHandler>,
     ) {
-        // Locked until it is in the table: the task may be quicker.
+        // Hold the lock until the wire is in the table, because the task may start at once.
         let mut wires = self.wires.lock();
         let reach = Reach::new(addresses, to);
         let task = self
@@ -102,8 +101,7 @@ impl Wiring {
 
     fn send(&self, wire: WireId, bytes: &[u8]) {
         let Some(link) = self.link(wire) else { return };
-        // One that is closed is found closed by its task; from one that does not read, the answer is
-        // missed.
+        // The wire's task reports a closed link. A full link shows as a missing answer.
         if let Err(error) = link.send(|out| out.extend_from_slice(bytes)) {
             tracing::debug!(peer = ?link.peer(), %error, "an envelope is lost");
         }
@@ -118,7 +116,7 @@ impl Wiring {
         }
     }
 
-    /// One wire, from the wish for it to its end.
+    /// Connects one wire and receives until it ends.
     async fn run(self, wire: WireId, reach: Reach, to: Party, handler: Arc<impl WireHandler>) {
         let end = match self.reach(reach, to).await {
             Ok(link) => {
@@ -167,7 +165,7 @@ impl Wiring {
     }
 }
 
-/// Hands over what comes until the link is closed.
+/// Passes envelopes to the handler until the link is closed.
 async fn receive(wire: WireId, link: &Link, handler: &impl WireHandler) {
     loop {
         let mut any = false;
@@ -185,7 +183,7 @@ async fn receive(wire: WireId, link: &Link, handler: &impl WireHandler) {
     }
 }
 
-/// What a failed connect says of who was looked for.
+/// Classifies a failure to connect.
 pub(crate) fn attempt(error: &ConnectError) -> Attempt {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     if let Some(refusal) = error.refusal() {

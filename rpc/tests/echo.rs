@@ -1,4 +1,4 @@
-//! Requests go out and answers come back, whatever the socket and whoever waits.
+//! Calls get their answers in every poll mode.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;

@@ -1,4 +1,4 @@
-//! How bytes flow: in pieces, in floods, held back, and to a stop.
+//! Flow control: partial envelopes, floods, held replies, and stopping.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;

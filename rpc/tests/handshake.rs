@@ -1,4 +1,4 @@
-//! Who may talk to whom.
+//! Which peers a handshake over real sockets admits and refuses.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;

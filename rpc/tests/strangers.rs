@@ -1,4 +1,4 @@
-//! Who is talked to that does not run for the same user: by its key, by its certificate, or not at all.
+//! Processes of other users are admitted only with the shared key or a certificate.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;
@@ -25,7 +25,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClientId, Party, Role, ServerId, postcards};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-/// Who gives certificates.
+/// A certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -42,7 +42,7 @@ impl Authority {
         Self { issuer, pem }
     }
 
-    /// Writes what somebody in this role proves itself with.
+    /// Writes the credentials for this role.
     fn certify(&self, role: Role, directory: &Path) {
         self.certify_as(role, "one", directory);
     }
@@ -144,7 +144,8 @@ async fn who_is_blocked_is_not_talked_to_also_on_a_connection_that_is_open() {
     assert!(connect(&server, &client).await.is_ok());
 }
 
-/// Whether two servers connect when each has this name in its certificate, and knows the other under that one.
+/// Whether two servers connect when each has this name in its certificate, and knows the other
+/// under that one.
 async fn meet(names: [&str; 2], known: [Option<&str>; 2]) -> bool {
     let authority = Authority::new("ours");
     let ids = [ServerId(1), ServerId(2)];
@@ -173,7 +174,7 @@ async fn no_server_is_taken_for_another() {
     assert!(!meet(["a", "b"], [Some("a"), Some("c")]).await, "connects");
     assert!(!meet(["a", "b"], [Some("c"), Some("b")]).await, "accepts");
     assert!(!meet(["a", "b"], [Some("a"), None]).await, "not enlisted");
-    // Nobody is known to one that has just begun.
+    // A server that has just started knows no other server.
     let authority = Authority::new("ours");
     let server = Server::start_as(PollMode::Never, &authority.identity(Role::Server));
     let other = authority.identity(Role::Server);
@@ -184,7 +185,7 @@ async fn no_server_is_taken_for_another() {
     ));
 }
 
-/// Whether the two sides did not believe each other.
+/// Whether one side rejected the other's certificate.
 fn is_disbelief(error: &ConnectError) -> bool {
     let ConnectError::Handshake { error, .. } = error else {
         return false;
@@ -209,7 +210,7 @@ async fn who_may_not_accept_is_not_connected_to() {
 #[tokio::test]
 async fn another_authority_or_key_is_not_believed_by_either_side() {
     let (ours, theirs) = (Authority::new("one"), Authority::new("one"));
-    // It believes the server, which does not believe it.
+    // The client trusts the server, but the server does not trust the client.
     let mut believing = Authority::new("two");
     believing.pem.clone_from(&ours.pem);
     let servers = [
@@ -240,7 +241,7 @@ async fn who_falls_silent_in_the_middle_holds_up_nobody() {
     drop(silent);
 }
 
-/// A connection on which somebody began with TLS, and said no more.
+/// A connection that starts a TLS handshake and then stays silent.
 fn begun(server: &Server) -> TcpStream {
     let (listener, mut stream) = (
         TcpListener::bind("127.0.0.1:0").unwrap(),
@@ -371,7 +372,8 @@ fn no_key_is_used_that_others_may_read_or_that_is_short() {
     }
 }
 
-/// Passes bytes on between a client and a server; `each` sees them on their way, and may change them.
+/// Passes bytes on between a client and a server; `each` sees them on their way, and may change
+/// them.
 fn relay(server: &Server, each: impl FnMut(&mut [u8]) + Clone + Send + 'static) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (between, behind) = (
@@ -414,8 +416,8 @@ fn changing(kept: usize) -> impl FnMut(&mut [u8]) + Clone + Send {
 
 const REQUEST: [u8; 1_000] = [7; 1_000];
 
-/// Whether a request that a relay changes at one place is answered, and with what it held. One whose length is changed
-/// is waited for: then nothing comes.
+/// Whether a request that a relay changes at one place is answered, and with what it held. One
+/// whose length is changed is waited for: then nothing comes.
 async fn is_answered(address: Address) -> bool {
     const A_WHILE: Duration = Duration::from_secs(1);
     let link = Link::connect(&address, &encrypting(&key(1)), Party::NONE, PollMode::Never).await;
@@ -452,7 +454,7 @@ async fn nothing_can_be_read_on_its_way() {
     assert!(!heard.windows(8).any(|eight| eight == &REQUEST[..8]));
 }
 
-/// What comes of it when another user of this machine does that, if this one may act for others.
+/// Runs the action as another user, if this process may change its user.
 fn as_another_user<T: Send>(act: impl FnOnce() -> T + Send) -> Option<T> {
     if !rustix::process::geteuid().is_root() {
         return None;
@@ -517,7 +519,7 @@ async fn who_lets_everybody_in_is_talked_to_by_nobody_who_does_not() {
     assert!(connect(&open, &encrypting(&key(1))).await.is_err());
 }
 
-/// Certified by one authority, while these are believed.
+/// Has a certificate from one authority, and trusts the given ones.
 fn believing(members: &str, clients: &str, by: &Authority, role: Role) -> Identity {
     let directory = tempfile::tempdir().unwrap();
     by.certify(role, directory.path());

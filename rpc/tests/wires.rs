@@ -1,4 +1,4 @@
-//! Wires over real sockets: what a core hears of them.
+//! The events that a core gets from wires over real sockets.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
@@ -78,7 +78,7 @@ impl Caller {
     }
 }
 
-/// What the wiring tells.
+/// Receives the wiring's events.
 struct Ear(Arc<Caller>);
 
 impl WireHandler for Ear {

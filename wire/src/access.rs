@@ -1,8 +1,8 @@
-//! What clients may do with which tables, and whose certificates count no more.
+//! The rights of clients on tables, and the blocked certificate names.
 //!
-//! Rights are given to the client whose certificate has a name, or to all clients, and on one table or on all of
-//! them, those to come included. What a client may do is the sum of what fits. Operators may do everything, and so may
-//! who needs no certificate. Who is blocked may do nothing at all.
+//! A grant is for one certificate name or for all clients. It covers one table or all tables,
+//! future ones included. A client has the union of all grants that match. Operators and trusted
+//! peers have all rights. A blocked name has none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,9 +23,9 @@ impl Rights {
     pub const NONE: Self = Self(0);
     /// Read objects.
     pub const READ: Self = Self(1);
-    /// Set and remove them. Who may do that with conditions learns whether there is an object, and its version.
+    /// Write and remove objects. The answers reveal whether an object exists, and its version.
     pub const WRITE: Self = Self(2);
-    /// Drop the table, and say what others may do with it; on all tables also: make new ones.
+    /// Drop the table and change its grants. On all tables, this also allows creating tables.
     pub const ADMIN: Self = Self(4);
     /// All of that.
     pub const ALL: Self = Self(7);
@@ -36,7 +36,7 @@ impl Rights {
         (Self::ADMIN, "admin"),
     ];
 
-    /// What an operation takes. A counter is shown to who adds to it.
+    /// The rights that an operation needs. An increment returns the counter, so it needs `READ`.
     #[must_use]
     #[inline]
     pub fn of(op: Op) -> Self {
@@ -47,19 +47,19 @@ impl Rights {
         }
     }
 
-    /// These and those.
+    /// The union with `other`.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self((self.0 | other.0) & Self::ALL.0)
     }
 
-    /// These but those.
+    /// These rights minus `other`.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0 & Self::ALL.0)
     }
 
-    /// Whether all of those are among these.
+    /// Whether these rights include all of `wanted`.
     #[must_use]
     #[inline]
     pub const fn has(self, wanted: Self) -> bool {
@@ -91,13 +91,15 @@ impl FromStr for Rights {
             match known {
                 Some((right, _)) => Ok(all.with(*right)),
                 None if word == "all" => Ok(Self::ALL),
-                None => Err(format!("`{word}` is none of read, write, admin and all")),
+                None => Err(format!(
+                    "`{word}` is not a right: use read, write, admin or all"
+                )),
             }
         })
     }
 }
 
-/// For whom and where rights count.
+/// The clients and tables that a grant covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Scope {
     /// The name in a client's certificate; none: every client.
@@ -106,28 +108,28 @@ pub struct Scope {
     pub table: Option<TableId>,
 }
 
-/// Rights that are given or taken.
+/// A grant or a revocation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessChange {
-    /// For whom and where.
+    /// The clients and tables.
     pub scope: Scope,
-    /// Which.
+    /// The rights to grant or revoke.
     pub rights: Rights,
-    /// Whether they are given.
+    /// True grants, false revokes.
     pub granted: bool,
 }
 
-/// Whose certificates these are: all that have this name.
+/// The holder of all certificates with one name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Holder {
-    /// A user's: as a client and as an operator.
+    /// Client and operator certificates.
     User(String),
-    /// A server's.
+    /// Server certificates.
     Server(String),
 }
 
 impl Holder {
-    /// The name in them.
+    /// The name in the certificates.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -145,7 +147,7 @@ impl fmt::Display for Holder {
     }
 }
 
-/// What all clients may do, and who may do nothing.
+/// All grants and blocked names of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     rights: BTreeMap<Scope, Rights>,
@@ -153,7 +155,7 @@ pub struct Access {
 }
 
 impl Default for Access {
-    /// Every client may do everything, until somebody says otherwise.
+    /// In a new cluster every client has all rights.
     fn default() -> Self {
         Self::of_rights([(Scope::default(), Rights::ALL)].into())
     }
@@ -165,7 +167,7 @@ impl Access {
         Self { rights, blocked }
     }
 
-    /// Blocks somebody, or lets them in again.
+    /// Blocks or unblocks a name.
     ///
     /// # Errors
     /// The limit that is reached; nothing has changed then.
@@ -181,13 +183,13 @@ impl Access {
         Ok(())
     }
 
-    /// Who may do nothing.
+    /// The blocked names.
     #[must_use]
     pub fn blocked(&self) -> &BTreeSet<Holder> {
         &self.blocked
     }
 
-    /// Gives or takes rights.
+    /// Grants or revokes rights in exactly one scope. Grants of wider scopes still apply.
     ///
     /// # Errors
     /// The limit that is reached; nothing has changed then.
@@ -220,7 +222,7 @@ impl Access {
         Ok(())
     }
 
-    /// Forgets the tables that are not there any more. Whether there were any.
+    /// Removes the grants on tables that no longer exist. Returns whether there were any.
     pub fn retain(&mut self, is_there: impl Fn(TableId) -> bool) -> bool {
         let before = self.rights.len();
         self.rights
@@ -228,12 +230,12 @@ impl Access {
         self.rights.len() < before
     }
 
-    /// All that was given, by user and table.
+    /// All grants, ordered by user and table.
     pub fn iter(&self) -> impl Iterator<Item = (&Scope, Rights)> {
         self.rights.iter().map(|(scope, rights)| (scope, *rights))
     }
 
-    /// What of it counts for a client.
+    /// The grants that apply to one client.
     #[must_use]
     pub fn of(&self, user: &str) -> Self {
         let counts = |scope: &Scope| scope.user.as_deref().is_none_or(|named| named == user);
@@ -248,7 +250,7 @@ impl Access {
         self.of(user).sum()
     }
 
-    /// What those of a scope may do there.
+    /// The effective rights of a scope's clients on its tables.
     #[must_use]
     pub fn on(&self, scope: &Scope) -> Rights {
         // No certificate has an empty name.
@@ -277,7 +279,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// With a table; without one: with all, those to come included.
+    /// The rights on a table. For `None`, the rights that hold on all tables.
     #[must_use]
     pub fn on(&self, table: Option<TableId>) -> Rights {
         let here = table.and_then(|table| self.tables.get(&table));

@@ -1,5 +1,5 @@
-//! What is asked of a backup beside replication. Postcard, but for the bytes of a fetch, which
-//! follow the postcard part of the response.
+//! Requests to a backup other than replication, encoded with postcard. The bytes of a fetch follow
+//! the encoded response.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,40 +7,40 @@ use crate::certificate::{Certificate, SegmentKind};
 use crate::ids::{BootId, ReplicationEpoch, SegmentId, ServerId};
 use crate::postcards::Malformed;
 
-/// What is asked.
+/// A request to a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupRequest {
     /// The master frees its replicas of these segments, however old.
     Free {
-        /// Whose: must be the sender.
+        /// The master, which must be the sender.
         master: ServerId,
-        /// Which.
+        /// The segments.
         segments: Vec<SegmentId>,
     },
-    /// The master's log has just these segments: its replicas of others are freed. The first word on each of its
-    /// connections.
+    /// The master's log has only these segments, so its other replicas are freed. A master sends
+    /// this first on each connection.
     Keep {
-        /// Whose: must be the sender.
+        /// The master, which must be the sender.
         master: ServerId,
-        /// Which, in growing order; at most `limits::MAX_SEGMENTS_PER_LOG`.
+        /// The segments, ascending; at most `limits::MAX_SEGMENTS_PER_LOG`.
         segments: Vec<SegmentId>,
     },
     /// What replicas of this master's segments are held? Answered in pages of at most
     /// `limits::MAX_INVENTORY` in order of segments; a shorter page is the last. For anyone but the
     /// master itself the backup must have fenced the master first.
     Inventory {
-        /// Whose.
+        /// The master of the replicas.
         master: ServerId,
         /// Only segments after this one.
         after: Option<SegmentId>,
     },
     /// Bytes of a replica.
     Fetch {
-        /// Whose.
+        /// The master of the replica.
         master: ServerId,
         /// Which segment.
         segment: SegmentId,
-        /// From where.
+        /// The offset of the first byte.
         offset: u32,
         /// How many at most; bounded by `limits::MAX_REPLICATE_BYTES`.
         length: u32,
@@ -50,7 +50,7 @@ pub enum BackupRequest {
 /// One replica as a backup holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
-    /// Whose.
+    /// The master of the segment.
     pub master: ServerId,
     /// Which segment.
     pub segment: SegmentId,
@@ -60,7 +60,7 @@ pub struct ReplicaInfo {
     pub epoch: ReplicationEpoch,
     /// Bytes under the certificate.
     pub length: u32,
-    /// Nothing follows.
+    /// The replica is closed.
     pub closed: bool,
     /// The certificate of those bytes.
     pub certificate: Certificate,
@@ -79,7 +79,7 @@ pub enum BackupResponse {
     Inventory(Vec<ReplicaInfo>),
     /// The replica, and how many of its bytes follow this message in the payload.
     Bytes {
-        /// As held.
+        /// The replica's state.
         replica: ReplicaInfo,
         /// Bytes that follow.
         length: u32,
@@ -91,7 +91,7 @@ pub enum BackupResponse {
         /// How long, microseconds.
         wait_us: u64,
     },
-    /// The request makes no sense, or is not the sender's to make.
+    /// The request is invalid, or the sender may not make it.
     Refused(String),
 }
 

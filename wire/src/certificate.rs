@@ -1,10 +1,10 @@
-//! Certificates: what proves a replica's contents to one who has the master's key.
+//! Certificates prove a replica's contents to a process that has the master's key.
 //!
-//! Keyed BLAKE3 (SAFETY 16) over the segment's contents followed by a fixed trailer that names
-//! cluster, master, segment, kind, epoch, length and closed. The key is random, one per master,
-//! lives in the coordinator's state, and no backup ever has it: who only holds bytes can neither
-//! forge nor splice. Contents come first so that appending hashes only the appended bytes; the
-//! trailer has a fixed length and holds the contents' length, so no two inputs collide by shifting.
+//! A certificate is keyed BLAKE3 (SAFETY 16) over the segment's contents and a trailer with
+//! cluster, master, segment, kind, epoch, length and closed. Each master has a random key, kept in
+//! the coordinator's state. Backups do not get the key, so they can neither forge nor splice
+//! replicas. Contents come first, so that appending hashes only the new bytes. The trailer has a
+//! fixed length and holds the contents' length, so no two inputs collide by shifting.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub const BLAKE3_KEYED: u8 = 1;
 pub struct CertificateKey(pub [u8; 32]);
 
 impl CertificateKey {
-    /// A hash of an object's key that nobody can choose keys for who does not have this one.
+    /// A keyed hash of an object's key. Clients cannot choose keys that collide in it.
     #[must_use]
     pub fn fingerprint(&self, table: TableId, key: &[u8]) -> u128 {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
@@ -46,7 +46,7 @@ pub enum SegmentKind {
     Head = 1,
     /// Written by the cleaner.
     Survivor = 2,
-    /// Outside the log until it is fused into it.
+    /// Reserved for side logs. Nothing writes this kind yet.
     Side = 3,
 }
 
@@ -119,11 +119,11 @@ impl fmt::Debug for Certificate {
 pub struct Claim {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Whose log.
+    /// The master of the log.
     pub master: ServerId,
     /// Which segment of it.
     pub segment: SegmentId,
-    /// What for.
+    /// The kind of segment.
     pub kind: SegmentKind,
     /// The replication epoch of the replica.
     pub epoch: ReplicationEpoch,

@@ -1,16 +1,16 @@
 //! Which client leases have ended, told page by page.
 //!
-//! Client ids are issued in growing order and never again, so that all that can be said of them is who
-//! still holds a lease. That may be very many; one message names a page of them: a range of ids, and
-//! those of the range that hold a lease. All others of it have ended. Who is told asks for one page after
-//! the other, and for the first again after the last.
+//! Client ids ascend and are never reused, so it is enough to list the clients that still hold a
+//! lease. One message holds one page: a range of ids, and the lease holders in it. All other leases
+//! in the range have ended. The receiver asks for the pages in order, and starts again after the
+//! last.
 //!
 //! # Invariants
-//! 1. What was once true stays true: a lease that has ended is not taken up again.
-//! 2. Every page is bounded, and a round over all pages has at most as many as the clients that held a
-//!    lease when it began take, and one: the end of every lease is told within two rounds, however many
-//!    clients live and however many come meanwhile (SAFETY 29).
-//! 3. Who tells keeps nothing of who is told.
+//! 1. A page stays true: a lease that has ended never starts again.
+//! 2. Every page is bounded. A round has at most one page more than the lease holders at its start
+//!    fill. So the end of every lease is reported within two rounds, however many clients come
+//!    meanwhile (SAFETY 29).
+//! 3. The sender keeps no state about receivers.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,12 @@ use serde::{Deserialize, Serialize};
 use crate::ids::ClientId;
 use crate::limits::MAX_CLIENTS_NAMED;
 
-/// A page: of the clients from `from` on and below `below` the leases of all have ended but of those
-/// named.
+/// A page: all leases in `from..below` have ended, except those listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedClients {
-    /// The first that something is said of.
+    /// The first id of the range.
     pub from: ClientId,
-    /// Nothing is said of this one and those above.
+    /// The end of the range, exclusive.
     pub below: ClientId,
     /// Those of the range that hold a lease, in growing order; at most [`MAX_CLIENTS_NAMED`].
     pub except: Vec<ClientId>,
@@ -34,8 +33,8 @@ pub struct EndedClients {
 }
 
 impl EndedClients {
-    /// What can be said from `from` on when just `holding` hold leases from there on, in growing order,
-    /// and `next` is the next id to be issued.
+    /// The page that starts at `from`. `holding` yields the lease holders from there on, ascending.
+    /// `next` is the next id to be issued.
     #[must_use]
     pub fn page(
         from: ClientId,
@@ -58,7 +57,7 @@ impl EndedClients {
         Self::page(ClientId(0), holding, next)
     }
 
-    /// Whether it makes sense by itself.
+    /// Whether the page is well-formed.
     fn is_sound(&self) -> bool {
         let inside = |client: &ClientId| (self.from..self.below).contains(client);
         self.from <= self.below
@@ -67,7 +66,7 @@ impl EndedClients {
     }
 }
 
-/// All that was told so far.
+/// The ended leases of all pages received so far.
 #[derive(Clone, Debug, Default)]
 pub struct KnownEnded {
     /// Nothing is known of this one and those above.
@@ -83,8 +82,8 @@ impl KnownEnded {
         client < self.below && !self.living.contains(&client)
     }
 
-    /// Takes in a page; true if it says more than was known. One that leaves a gap, or that makes no
-    /// sense, says nothing.
+    /// Adds a page, and returns whether it held news. Ignores a page that is malformed or leaves a
+    /// gap.
     pub fn learn(&mut self, page: &EndedClients) -> bool {
         if page.from > self.below || !page.is_sound() {
             return false;
@@ -106,16 +105,16 @@ impl KnownEnded {
     }
 }
 
-/// How far a round over all pages is. Who is told goes through one after the other.
+/// The receiver's progress in a round over all pages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EndedRound {
     told: ClientId,
-    /// Ids that were not issued when it began are no part of it. None: the first page is to come.
+    /// The first id that was not issued when the round began. `None` before the first page.
     until: Option<ClientId>,
 }
 
 impl EndedRound {
-    /// From where on the next page is wanted.
+    /// The start of the next page to ask for.
     #[must_use]
     pub fn wants(&self) -> ClientId {
         if self.is_complete() {

@@ -1,5 +1,5 @@
-//! Names of files by which a directory shows whose it is: a process of one role makes no files beside those
-//! of the other.
+//! The files that show which role a directory belongs to. A process creates no files in a directory
+//! of the other role.
 
 /// In a coordinator's directory, from its first start on.
 pub const JOURNAL: &str = "journal";

@@ -16,8 +16,9 @@
 //!  digest       count u32 | count * (segment u64 | length u32 | certificate 33)
 //!  active       previous head's segment u64
 //! ```
-//! A completion's `key_len` is how far the client's ack id was behind its rpc id. An object without optional fields costs 24 bytes beside key and value. Types 32 to 47 are
-//! reserved for transactions; every type not named here is refused.
+//! A completion's `key_len` is how far the client's ack id was behind its rpc id. An object without
+//! optional fields costs 24 bytes beside key and value. Types 32 to 47 are reserved for
+//! transactions; every type not named here is refused.
 
 use crate::bytes::{FieldWriter, Reader, Short};
 use crate::certificate::{Certificate, SegmentKind};
@@ -31,9 +32,9 @@ use crate::limits::{
 pub const HEADER_LEN: usize = 12;
 /// Format of segments, in each segment's header.
 pub const SEGMENT_FORMAT: u16 = 1;
-/// Flag of an object: an expiry time follows the version.
+/// Flag of an object: an expiry time follows the version. Reserved: no operation sets it yet.
 pub const FLAG_EXPIRY: u8 = 1;
-/// Flag of an object: the segment follows in which the version before stood.
+/// Flag of an object: the entry names the segment of the previous version.
 pub const FLAG_REPLACES: u8 = 2;
 
 const OBJECT: u8 = 1;
@@ -45,7 +46,7 @@ const DIGEST: u8 = 6;
 const ACTIVE: u8 = 7;
 
 const OBJECT_FIXED: usize = 4 + 8;
-/// Of each optional field of an object.
+/// Bytes of each optional field of an object.
 pub const OPTIONAL_LEN: usize = 8;
 const TOMBSTONE_FIXED: usize = 4 + 8 + 8;
 const COMPLETION_FIXED: usize = 8 + 8 + 4 + 8 + 8;
@@ -63,9 +64,10 @@ pub struct Object<'a> {
     pub table: TableId,
     /// Its version.
     pub version: Version,
-    /// Microseconds since 1970 after which it is dead, if ever.
+    /// Reserved for an expiry time, in microseconds since 1970. No operation sets it yet.
     pub expiry: Option<u64>,
-    /// Where in this log the object of the version before stood, which has no tombstone: this entry is it as well.
+    /// The segment of this log that held the previous version. This entry also acts as that
+    /// version's tombstone.
     pub replaces: Option<SegmentId>,
     /// Its key.
     pub key: &'a [u8],
@@ -81,7 +83,7 @@ impl<'a> Object<'a> {
         self.lasting_len() + usize::from(self.replaces.is_some()) * OPTIONAL_LEN
     }
 
-    /// Bytes of its entry once what it replaces has left the log.
+    /// Bytes of its entry without `replaces`, which is dropped when that segment leaves the log.
     #[must_use]
     #[inline]
     pub fn lasting_len(&self) -> usize {
@@ -89,7 +91,8 @@ impl<'a> Object<'a> {
         object_len(self.key.len(), self.value.len()) + expiry
     }
 
-    /// The tombstone that its entry is as well: needed once the object is dead, while what it replaced is in the log.
+    /// The tombstone of the replaced version. It is needed when this object dies while the replaced
+    /// one is still in the log.
     #[must_use]
     pub fn tombstone(&self) -> Option<Tombstone<'a>> {
         Some(Tombstone {
@@ -108,33 +111,33 @@ pub struct Tombstone<'a> {
     pub table: TableId,
     /// The version it had.
     pub version: Version,
-    /// Where it stood. Dead once that segment has left the log.
+    /// The object's segment. The tombstone is dead once that segment has left the log.
     pub segment: SegmentId,
     /// Its key.
     pub key: &'a [u8],
 }
 
-/// Saves the result of an rpc that changed something, so that a retry gets it instead of running again.
+/// Saves the result of an rpc that changed something, so that a retry gets it instead of running
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// Who called.
+    /// The client.
     pub client: ClientId,
     /// Which call.
     pub rpc: RpcId,
-    /// All calls of the client up to this one were over, by its own word; from 1 to
-    /// [`MAX_RPC_WINDOW`] below `rpc`.
+    /// The client's ack id at the time: 1 to [`MAX_RPC_WINDOW`] below `rpc`.
     pub ack: RpcId,
-    /// The table it was on; with the key hash, what it moves with when its tablet moves.
+    /// The call's table. With `hash`, it decides which tablet the completion belongs to.
     pub table: TableId,
-    /// Of the key it was on.
+    /// The hash of the call's key.
     pub hash: KeyHash,
     /// The version it made, or removed.
     pub version: Version,
-    /// What it made of a counter.
+    /// The new value, if the call was an increment.
     pub counter: Option<i64>,
 }
 
-/// Says whose segment this is; the first entry of each.
+/// Identifies a segment; the first entry of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// What the segment is for.
@@ -203,7 +206,7 @@ pub enum Entry<'a> {
     Completion(Completion),
     /// Versions of new keys are at least this.
     SafeVersion(Version),
-    /// Whose segment this is.
+    /// The segment's identity.
     SegmentHeader(SegmentHeader),
     /// The segments of the log.
     Digest(Digest<'a>),
@@ -257,7 +260,7 @@ pub enum NewEntry<'a> {
     Digest(&'a [DigestItem]),
     /// See [`Entry::Active`].
     Active(SegmentId),
-    /// An entry as it stands elsewhere, checksum included: what replay copies.
+    /// An encoded entry with its checksum, as replay copies it.
     Verbatim(&'a [u8]),
 }
 
@@ -331,7 +334,7 @@ impl NewEntry<'_> {
                 (OBJECT, expiry | replaces, o.key.len() as u16)
             }
             Self::Tombstone(t) => (TOMBSTONE, 0, t.key.len() as u16),
-            // Fits: the window is that wide.
+            // Fits, because `MAX_RPC_WINDOW` does.
             Self::Completion(c) => (COMPLETION, 0, (c.rpc.0 - c.ack.0) as u16),
             Self::SafeVersion(_) => (SAFE_VERSION, 0, 0),
             Self::SegmentHeader(_) => (SEGMENT_HEADER, 0, 0),

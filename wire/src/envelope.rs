@@ -19,7 +19,7 @@ pub const PROTOCOL_VERSION: u16 = 9;
 /// Bytes before the payload.
 pub const HEADER_LEN: usize = 40;
 
-/// Who may send a kind of envelope. Each kind names one of these.
+/// The roles that may send a kind of envelope. Each kind names one of these lists.
 const ANYBODY: &[Role] = &[
     Role::Unknown,
     Role::Server,
@@ -49,7 +49,7 @@ macro_rules! kinds {
                 match code { $($code => Some(Self::$name),)+ _ => None }
             }
 
-            /// Whether somebody of this role may send it.
+            /// Whether a peer of this role may send this kind.
             #[must_use]
             pub fn may_come_from(self, role: Role) -> bool {
                 let senders = match self { $(Self::$name => $senders),+ };
@@ -90,13 +90,13 @@ kinds! {
     OrderReply = 33 by SERVERS,
     /// Between the coordinators of a group: a message of `paxos`.
     Group = 34 by COORDINATORS,
-    /// A person asks a server how it is: [`crate::order::ServerStatus`].
+    /// Asks a server for its [`crate::order::ServerStatus`].
     StatusRequest = 40 by ANYBODY,
     /// Its answer.
     StatusResponse = 41 by SERVERS,
     /// A server asks another whether it is there. Empty.
     Probe = 42 by SERVERS,
-    /// It is. Empty.
+    /// Answers a probe. Empty.
     ProbeReply = 43 by SERVERS,
 }
 
@@ -117,7 +117,7 @@ impl Kind {
     }
 }
 
-/// Why an envelope is not one. The connection that carried it is closed.
+/// Why an envelope is invalid. The connection that carried it is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
     /// The first bytes are not Ramkeep's.
@@ -146,9 +146,9 @@ pub struct Header {
     pub len: u32,
     /// Chosen by the asker, repeated in the answer.
     pub correlation: u64,
-    /// Whom it is meant for.
+    /// The addressee.
     pub to: Party,
-    /// Who sends it.
+    /// The sender.
     pub from: Party,
 }
 

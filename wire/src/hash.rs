@@ -1,9 +1,10 @@
 //! The key hash: places a key in a tablet, a partition and the index.
 //!
-//! PolymurHash 2.0 (Orson Peters): a polynomial over the key modulo 2^61 - 1, at a secret point. Two keys that are
-//! chosen without knowing the secret meet with a probability of at most their length times 2^-60.2, which is proven;
-//! so nobody who only chooses keys can have many of them meet. Each cluster draws its own secret, and keeps it: hashes
-//! stand in tablet bounds, scan cursors and logs. The function is fixed for good by golden values of the reference.
+//! PolymurHash 2.0 (Orson Peters): a polynomial over the key modulo 2^61 - 1, at a secret point.
+//! Two keys chosen without the secret collide with a proven probability of at most their length
+//! times 2^-60.2. Each cluster draws its own secret and never changes it, because tablet bounds,
+//! scan cursors and logs contain hashes. Golden values from the reference implementation pin the
+//! function.
 
 use std::fmt;
 
@@ -30,8 +31,9 @@ impl KeyHash {
     }
 }
 
-/// A place in the order of an index and of scans. The keys of a master share high bits of their hashes, since tablets are
-/// ranges of hashes; here these come last, so that they fill its whole index.
+/// A position in the order of an index and of scans: the key hash, rotated. Tablets are hash
+/// ranges, so a master's hashes share their high bits. The rotation puts these bits last, so that
+/// keys spread over the whole index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Spot(pub u64);
 
@@ -49,8 +51,8 @@ impl fmt::Debug for Spot {
     }
 }
 
-/// The secret of a cluster's key hashes. Whoever has it can choose keys of one hash, so it is for servers and clients
-/// only.
+/// The secret of a cluster's key hashes. Its holder can choose colliding keys, so it stays within
+/// the cluster and its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HashSeed(pub [u8; 16]);
 
@@ -62,7 +64,7 @@ impl fmt::Debug for HashSeed {
 
 /// The modulus: a Mersenne prime.
 const PRIME: u64 = (1 << 61) - 1;
-/// All but 0 are powers of it, modulo [`PRIME`].
+/// Generates the multiplicative group modulo [`PRIME`].
 const GENERATOR: u64 = 37;
 /// The prime factors of `PRIME - 1`.
 const FACTORS: [u64; 11] = [3, 5, 7, 11, 13, 31, 41, 61, 151, 331, 1321];
@@ -98,7 +100,7 @@ impl KeyHasher {
             let k2 = fold(times(k, k));
             let (k3, k4) = (times(k, k2), times(k2, k2));
             let k7 = fold(times(k3, k4));
-            // Then no sum below runs over.
+            // With this bound no sum below overflows.
             if k7 < (1 << 60) - (1 << 56) {
                 return Self {
                     k,
@@ -162,7 +164,7 @@ impl KeyHasher {
 }
 
 impl Default for KeyHasher {
-    /// That of the seed of zeros, for tests.
+    /// The hasher of the all-zero seed, for tests.
     fn default() -> Self {
         const OF_ZEROS: KeyHasher = KeyHasher::new(HashSeed([0; 16]));
         OF_ZEROS
@@ -239,7 +241,7 @@ fn eight(key: &[u8], at: usize) -> u64 {
     )
 }
 
-/// Seven bytes from `at` on; there are eight.
+/// Seven bytes from `at` on. The key must have eight there.
 #[inline]
 fn word(key: &[u8], at: usize) -> u64 {
     eight(key, at) & ((1 << 56) - 1)
@@ -303,8 +305,8 @@ mod tests {
         assert_eq!(all, 0x8411_e963_199e_fd99, "{all:#x}");
     }
 
-    /// All of these had one hash while that was XXH3 with a seed that everybody knows: the first eight bytes cancel
-    /// the eight after them.
+    /// All of these had one hash while that was XXH3 with a seed that everybody knows: the first
+    /// eight bytes cancel the eight after them.
     #[test]
     fn keys_that_are_chosen_for_one_hash_are_spread() {
         const CANCELS: u64 = 0xbe4b_a423_396c_feb8;

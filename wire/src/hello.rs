@@ -7,8 +7,9 @@
 //!                                   <- Welcome { cluster, nonce_s, mac = M(accepting) }
 //!   Proof { mac = M(connecting) }   ->
 //! ```
-//! M(side) is keyed BLAKE3, under the cluster's shared key, of the side's label and all that both sides
-//! have said: see [`mac`]. Without a key both macs are zero. The protocol version is in every header.
+//! M(side) is keyed BLAKE3, under the cluster's shared key, of the side's label and all that both
+//! sides have said: see [`mac`]. Without a key both macs are zero. The protocol version is in every
+//! header.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
@@ -32,8 +33,8 @@ impl std::fmt::Debug for SharedKey {
 }
 
 impl SharedKey {
-    /// The key of clusters that need none: their processes talk to anybody, and so to none of other clusters, where
-    /// that would let everybody in.
+    /// The key of insecure processes. It differs from having no key, so a secure process refuses an
+    /// insecure peer.
     pub const NO_SECRET: Self = Self([0; 32]);
 
     /// The key made from the contents of a key file: at least 16 bytes after trimming white space.
@@ -59,9 +60,9 @@ impl SharedKey {
 pub struct Hello {
     /// The cluster the sender belongs to; zero when it doesn't know yet.
     pub cluster: ClusterId,
-    /// Who connects; `NONE` for one without an id yet.
+    /// The connecting party; `NONE` if it has no id yet.
     pub from: Party,
-    /// Whom it means to reach; `NONE` when any will do.
+    /// The expected peer; `NONE`: any.
     pub to: Party,
     /// Fresh random bytes.
     pub nonce: [u8; 16],
@@ -72,7 +73,7 @@ pub struct Hello {
 pub struct Welcome {
     /// The cluster the accepting side belongs to; zero when it doesn't know yet.
     pub cluster: ClusterId,
-    /// Who accepts.
+    /// The accepting party.
     pub party: Party,
     /// Fresh random bytes.
     pub nonce: [u8; 16],
@@ -105,28 +106,28 @@ pub enum Refusal {
     /// Too many connections.
     #[error("the peer takes no more connections")]
     Busy,
-    /// The envelope was not one.
+    /// An envelope or its payload is invalid.
     #[error("the peer could not read what it was sent: {0}")]
     Malformed(String),
     /// The process is stopping.
     #[error("the peer is stopping")]
     Stopping,
-    /// One side does not know its cluster yet, and only coordinators are asked by such, or ask.
+    /// One side does not know its cluster yet, which only a connection to a coordinator allows.
     #[error("one of the two sides does not know its cluster yet")]
     NoCluster,
-    /// Others may send that, but not one of this role.
+    /// The sender's role does not allow this.
     #[error("the peer takes no {0}")]
     Role(String),
-    /// In plain only processes of the same user on the same machine are talked to, and some not even that.
+    /// TLS is required: the peer is another user or machine, or `--encrypt` is set.
     #[error("the peer talks to this process only with the cluster's key or a certificate")]
     Stranger,
-    /// Its certificate counts no more.
+    /// The name in the certificate is blocked.
     #[error("{0} is blocked; `ramkeep user` shows who is")]
     Blocked(String),
 }
 
 impl Refusal {
-    /// Whether the next try will end as this one, unless somebody changes something.
+    /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(

@@ -56,7 +56,7 @@ id!(
     MapVersion(u64), "map-");
 
 impl Version {
-    /// The version that follows. The last has none but itself: only a master that lies gives it out.
+    /// The next version. Saturates at the maximum, which only a malicious master can reach.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -98,7 +98,7 @@ opaque16!(
 pub struct Ballot {
     /// Grows with each attempt to lead.
     pub round: u64,
-    /// Who proposed.
+    /// The proposer.
     pub peer: PeerId,
 }
 
@@ -108,7 +108,7 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// What somebody is in a cluster.
+/// The role of a peer in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Without an id: a client that has no lease, a server that is not enlisted, a person.
@@ -119,16 +119,16 @@ pub enum Role {
     Client,
     /// One of the group.
     Coordinator,
-    /// A person who runs the cluster. Nobody says so; a certificate does.
+    /// A person who runs the cluster. Only a certificate gives this role, never a party.
     Operator,
 }
 
-/// Who sent an envelope, or whom it is for: a server, a client, a coordinator, or not known yet.
+/// The sender or addressee of an envelope: a server, a client, a coordinator, or not known yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Party(pub u64);
 
 impl Party {
-    /// Not known yet, or of no matter.
+    /// Not known yet, or any party.
     pub const NONE: Self = Self(0);
     const TAG_SHIFT: u32 = 62;
     const CLIENT: u64 = 1;
@@ -152,7 +152,7 @@ impl Party {
         Self(Self::COORDINATOR << Self::TAG_SHIFT | u64::from(id.0))
     }
 
-    /// What it is.
+    /// The party's role.
     #[must_use]
     pub fn role(self) -> Role {
         match self.0 >> Self::TAG_SHIFT {
@@ -234,7 +234,7 @@ impl LogPosition {
         (self.0 & ((1 << Self::OFFSET_BITS) - 1)) as u32
     }
 
-    /// Bytes from an earlier position to this one, as far as this one's segment has them.
+    /// Bytes since an earlier position, counting only those in this position's segment.
     #[must_use]
     pub fn bytes_since(self, earlier: Self) -> u32 {
         let is_same = earlier.segment() == self.segment();

@@ -1,8 +1,9 @@
-//! What a client shows of its lease, so that nobody else can act in its name.
+//! Seals of client leases, which keep one client from acting as another.
 //!
-//! A client id is no secret: ids grow by one. So a lease has a seal, which coordinators make and masters check with
-//! the same secret. They keep nothing for it, and an id that was never issued has none that anybody could know.
-//! The seal is also over the name in its holder's certificate: whoever else gets hold of it can do nothing with it.
+//! Client ids count up, so they are easy to guess. A lease therefore has a seal. Coordinators make
+//! seals and masters check them with one shared secret, and neither stores them. If the holder has
+//! a client certificate, the seal also covers its name, so a client with another name cannot use
+//! the lease.
 
 use std::fmt;
 
@@ -11,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::hash::HashSeed;
 use crate::ids::ClientId;
 
-/// What proves that a client id was issued to who shows it: parts of keyed BLAKE3 hashes of the id, and of the id with
-/// its holder's name.
+/// Proves that a client id was issued to the sender. Made from two keyed BLAKE3 hashes: of the id,
+/// and of the id with its holder's name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct LeaseSeal(pub u64);
 
@@ -25,20 +26,20 @@ impl fmt::Debug for LeaseSeal {
 /// A client lease as its holder has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct ClientLease {
-    /// Who holds it.
+    /// The holder.
     pub client: ClientId,
-    /// Proves that.
+    /// Proves that the id was issued.
     pub seal: LeaseSeal,
 }
 
 impl ClientLease {
-    /// No lease: of nobody, whose calls are not remembered.
+    /// No lease: calls are sent without exactly-once tracking.
     pub const NONE: Self = Self {
         client: ClientId(0),
         seal: LeaseSeal(0),
     };
 
-    /// Whether it is one.
+    /// Whether the lease names a client.
     #[must_use]
     #[inline]
     pub fn is_some(self) -> bool {
@@ -56,12 +57,12 @@ impl fmt::Debug for LeaseSecret {
     }
 }
 
-/// Bits of a seal that are over the id alone. By them a process knows the leases of a client with a certificate that
-/// runs for the same user on the same machine, and so talks to it without one.
+/// The bits of a seal that depend on the id alone. Only these are checked when the sender's name is
+/// unknown, as when a client with a certificate reaches a local server in plaintext.
 const ID_BITS: u64 = 0xff_ffff;
 
 impl LeaseSecret {
-    /// The lease of a client without a name, sealed: it is good for whoever shows it.
+    /// The sealed lease of a client without a name. Any client that knows it can use it.
     #[must_use]
     pub fn lease(&self, client: ClientId) -> ClientLease {
         let seal = LeaseSeal(self.hash(client, ""));
@@ -78,8 +79,8 @@ impl LeaseSecret {
         lease
     }
 
-    /// Whether the lease was issued to who shows it: a client with this name in its certificate, or one that may be
-    /// anybody.
+    /// Whether the sender may use the lease. `user` is the name in its client certificate; `None`
+    /// for an operator or a trusted peer.
     #[must_use]
     pub fn has_sealed(&self, lease: ClientLease, user: Option<&str>) -> bool {
         let unnamed = self.lease(lease.client);
@@ -97,7 +98,7 @@ impl LeaseSecret {
     }
 }
 
-/// What a cluster draws when it is made, and never tells to who is no part of it.
+/// The random secrets that a cluster draws when it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Secrets {
     /// Of the key hashes; clients get it, too.

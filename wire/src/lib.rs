@@ -1,7 +1,8 @@
 //! Ramkeep's bytes and their meaning: ids, log entries, segments, certificates and messages.
 //!
-//! Pure: no IO, no clock, no randomness, no unsafe. Every role depends on this crate and on no other
-//! role; they meet here. The layouts are drawn in `docs/format.md` and pinned by golden files.
+//! Pure: no IO, no clock, no randomness, no unsafe. Every role depends on this crate and on no
+//! other role; they meet here. The layouts are drawn in `docs/format.md` and pinned by golden
+//! files.
 #![forbid(unsafe_code)]
 
 pub mod access;

@@ -6,8 +6,8 @@ use std::time::Duration;
 pub const SEGMENT_SIZE: usize = 8 << 20;
 /// The smallest segments that the longest entry group fits in with room to spare.
 pub const LEAST_SEGMENT_SIZE: usize = 2 << 20;
-/// Segments that a master's memory is cut into, where that gives them a size that they may have: enough that those
-/// which are never full take little of it, few enough that a digest of them is short.
+/// The target number of segments in a master's memory. With this many, partly filled segments waste
+/// little, and a digest is still short.
 const SEGMENTS_OF_MEMORY: u64 = 512;
 /// Longest key.
 pub const MAX_KEY: usize = (64 << 10) - 1;
@@ -28,16 +28,18 @@ pub const RESPONSE_SPLIT: usize = 256 << 10;
 pub const MAX_ITEMS: usize = 1_024;
 /// Data items in flight on one connection; a client that has more waits.
 pub const MAX_IN_FLIGHT_ITEMS: usize = 8_192;
-/// A client's rpc ids are at most so far above its ack id: what a master may have to remember of it.
+/// How far a client's rpc ids may be above its ack id. Bounds the results that a master keeps for
+/// one client.
 pub const MAX_RPC_WINDOW: u64 = (1 << 16) - 1;
 /// Clients named in one page when a coordinator tells which leases have ended.
 pub const MAX_CLIENTS_NAMED: usize = 1_024;
 /// Bytes of replies held or unsent on one connection, past which the server stops reading from it.
 pub const MAX_UNSENT: usize = 8 << 20;
-/// Bytes that all clients of a listener together may leave unread, before each of them may leave no more than
-/// [`MIN_UNSENT`].
+/// Bytes that all clients of a listener together may leave unread, before each of them may leave no
+/// more than [`MIN_UNSENT`].
 pub const MAX_UNREAD: usize = 64 << 20;
-/// Bytes that a client may leave unread however many others do; past that it gets one reply at a time.
+/// Bytes that a client may leave unread however many others do; past that it gets one reply at a
+/// time.
 pub const MIN_UNSENT: usize = 256 << 10;
 /// Largest page of a scan, in bytes, unless its first object alone is larger.
 pub const MAX_SCAN_PAGE: usize = 256 << 10;
@@ -51,32 +53,34 @@ pub const MAX_REPLICATES_IN_FLIGHT: usize = 8;
 pub const MAX_DAMAGED_REPORTED: usize = 256;
 /// Replicas in one page of an inventory.
 pub const MAX_INVENTORY: usize = 4_096;
-/// Tries that one recovery master has at a time: those it works on, and those whose outcome it keeps.
+/// Tries that one recovery master has at a time: those it works on, and those whose outcome it
+/// keeps.
 pub const MAX_TRIES_HELD: usize = 64;
 /// Segments of one log that can be given up.
 pub const MAX_GIVEN_UP: usize = 2_048;
 /// Servers that are asserted dead with them.
 pub const MAX_ASSERTED_DEAD: usize = 1_024;
-/// Of a backup's frames one in so many is kept for recovery: a log is copied anew before its old
+/// One in this many frames of a backup is reserved for recovery, which copies a log before its old
 /// replicas are freed.
 pub const KEPT_OF_FRAMES: usize = 4;
-/// Rates of two machines' clocks differ by less than one part in this many. The margin is on one
-/// side only: who granted a lease waits that much longer than the lease before it takes it for over
-/// (backups before they answer recovery, the coordinator before it takes a master for fenced). Who
-/// holds a lease counts its whole length, from when it sent the request.
+/// The rates of two machines' clocks differ by less than one part in this many. Only the grantor of
+/// a lease adds this margin: a backup before it answers recovery, the coordinator before it treats
+/// a master as fenced. The holder counts the full length, from when it sent the request.
 pub const CLOCK_RATE_PARTS: u64 = 100;
-/// A server probes one of the others about as often.
+/// The average time between two probes that a server sends.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A probe without an answer for so long is a symptom, which the coordinator verifies.
 pub const PROBE_PATIENCE: Duration = Duration::from_millis(50);
-/// With no tick for so long who probes was itself not running: what it did not hear is its own doing.
+/// A gap this long between ticks means that the prober itself was paused. The gap does not count as
+/// silence of others.
 pub const PROBE_PAUSE: Duration = Duration::from_millis(30);
 /// Copies beside the master's own.
 pub const MAX_REPLICAS: usize = 7;
 /// Longest table name, in bytes of UTF-8.
 pub const MAX_TABLE_NAME: usize = 255;
 
-/// Whether a table can have that name: nothing in it moves a terminal's cursor or turns what follows around.
+/// Whether a table name is valid: within its length, and without control characters or marks that
+/// change the direction of text.
 #[must_use]
 pub fn is_table_name(name: &str) -> bool {
     let turns = |one: char| matches!(one, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
@@ -88,16 +92,16 @@ pub fn is_table_name(name: &str) -> bool {
 pub const MAX_TABLES: usize = 16_384;
 /// Tablets one table may be cut into.
 pub const MAX_TABLETS_PER_TABLE: usize = 1_024;
-/// Tablets that one order gives to a server, of whatever tables, and tables that one order drops; who owes more
-/// gives several, one after the other.
+/// Tablets that one order gives to a server, and tables that one order drops. The leader sends
+/// several orders for more.
 pub const MAX_TABLETS_PER_ORDER: usize = 1_024;
 /// Servers in a server list (living and kept as crashed).
 pub const MAX_SERVERS: usize = 4_096;
 /// Coordinators that a process can be given, and learns of.
 pub const MAX_COORDINATORS: usize = 16;
-/// Rights that are given to clients: for so many pairs of a client and a table.
+/// Grants in a cluster; each is for one pair of client and table.
 pub const MAX_GRANTS: usize = 2_048;
-/// Of those, on one table: who administers it can take no more.
+/// Grants on one table, so that its administrator cannot use up all grants.
 pub const MAX_GRANTS_PER_TABLE: usize = 64;
 /// Names whose certificates are blocked.
 pub const MAX_BLOCKED: usize = 1_024;
@@ -105,13 +109,14 @@ pub const MAX_BLOCKED: usize = 1_024;
 pub const MAX_NAME: usize = 40;
 /// Most bytes of rights and blocked names in a server list.
 pub const MAX_ACCESS_BYTES: usize = (MAX_GRANTS + MAX_BLOCKED) * (MAX_NAME + 16);
-/// Connections a process accepts.
+/// Client connections that a listener accepts.
 pub const MAX_CONNECTIONS: usize = 4_096;
-/// Further connections of one process: of servers and coordinators, and of those in their handshake.
+/// Further connections of one process: of servers and coordinators, and of those in their
+/// handshake.
 pub const RESERVED_CONNECTIONS: usize = 512;
 /// A hello must be complete within this many bytes.
 pub const MAX_HELLO: usize = 1_024;
-/// Addresses of one process.
+/// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;
 
 /// The size of segments that suits masters with so much memory.
@@ -128,20 +133,22 @@ const _: () = assert!(MAX_GROUP + (64 << 10) < LEAST_SEGMENT_SIZE);
 const _: () = assert!(MAX_REPLICATE_BYTES + 256 <= MAX_PAYLOAD);
 const _: () = assert!(MAX_SEGMENTS_PER_LOG * 48 < SEGMENT_SIZE / 2);
 const _: () = assert!(MAX_INVENTORY * 128 < MAX_PAYLOAD);
-// A page of clients is never long beside what else an answer carries.
+// A page of clients is small beside the rest of an answer.
 const _: () = assert!(MAX_CLIENTS_NAMED * 10 + 64 < (64 << 10));
 // A tablet with a position takes at most 45 bytes.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * 45 + 1_024 < MAX_PAYLOAD);
 const _: () = assert!(MIN_UNSENT < MAX_UNSENT && MAX_UNSENT <= MAX_UNREAD);
 const _: () = assert!(MAX_ITEMS <= MAX_IN_FLIGHT_ITEMS);
 
-/// How far a number that only grows is above the last one that was told, at most: the round of a ballot, the version of
-/// a list, the id of a segment. Nobody who counts honestly gets so far unheard, a million times a second for nine years.
+/// The largest accepted step of a number that only grows: a ballot's round, a list version, a
+/// segment id. An honest process would have to count a million times a second for nine years to get
+/// that far.
 pub const MAX_JUMP: u64 = 1 << 48;
-/// Highest replication epoch of a segment. Each change of its backups takes one; nobody lives to see that many.
+/// Highest replication epoch of a segment. Each change of its backups takes one, so an honest
+/// master never reaches it.
 pub const MAX_EPOCH: u32 = 1 << 31;
 
-/// Whether a number that only grows can be `told` to who knows of `known`.
+/// Whether `told` is at most [`MAX_JUMP`] above `known`.
 #[must_use]
 pub fn is_in_reach(known: u64, told: u64) -> bool {
     told <= known.saturating_add(MAX_JUMP)

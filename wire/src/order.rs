@@ -48,7 +48,7 @@ impl LogEnd {
         certificate: Certificate::NONE,
     };
 
-    /// Whether it is that of a closed segment.
+    /// Whether the log ends with a closed segment.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.epoch == ReplicationEpoch(0)
@@ -75,28 +75,28 @@ pub struct RecoveredTablet {
 }
 
 /// One partition of a crashed master's tablets, for one recovery master. All of it but
-/// [`ended`](Self::ended) and [`last`](Self::last) is the same whenever an order names the same [`TryId`].
+/// [`ended`](Self::ended) and [`last`](Self::last) is the same whenever an order names the same
+/// [`TryId`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryOrder {
-    /// Whose log is replayed.
+    /// The crashed master.
     pub master: ServerId,
     /// Proves its segments; handed to its recovery masters only (SAFETY 16).
     pub key: CertificateKey,
     /// Where the log ends.
     pub end: LogEnd,
-    /// Grows whenever a partition is given to another, or again.
+    /// Grows each time a partition is assigned.
     pub attempt: u32,
     /// What to recover.
     pub tablets: Vec<LostTablet>,
-    /// If an operator has accepted a loss: the segments that may be missing. What came after the end
-    /// may be lost, too.
+    /// If an operator has accepted a loss: the segments that may be missing. What came after the
+    /// end may be lost, too.
     pub given_up: Option<Vec<SegmentId>>,
-    /// Client leases that have ended, a page with each order, round after round. The crashed master may
-    /// have forgotten what these clients did, so that nothing of theirs may run any more: the try is not
-    /// done before it has heard a whole round. Knowledge beside the try: it grows, and a try goes on
-    /// whatever is learned meanwhile.
+    /// One page of ended client leases; each order carries the next. The crashed master may have
+    /// dropped these clients' completions, so their calls must not run again. A try therefore
+    /// finishes only after a whole round of pages. A new page does not restart the try.
     pub ended: EndedClients,
-    /// What the crashed master last reported, if the leader heard it. Knowledge, too.
+    /// The crashed master's last report, if the leader has it. A change does not restart the try.
     pub last: Option<LastReport>,
 }
 
@@ -124,12 +124,11 @@ pub enum OrderCommand {
     DropTables(Vec<TableId>),
     /// The server list has changed.
     UpdateServers(ServerList),
-    /// Replay these tablets of a crashed master. Repeated to ask how far it is, and to tell what was
-    /// learned meanwhile: a try begins once, and fails once.
+    /// Replay these tablets of a crashed master. The leader repeats the order to ask for progress
+    /// and to pass on news. A try begins once, and fails once.
     Recover(RecoveryOrder),
-    /// Serve these tablets from now on, with what was replayed of them; bounded as `TakeTablets`. One is not
-    /// taken if the replay that began there is not known any more: an empty tablet in its place would be a
-    /// hole.
+    /// Serve these replayed tablets from now on; bounded as `TakeTablets`. The server refuses a
+    /// tablet whose replay it no longer has, because serving it empty would lose data.
     TakeRecovered(Vec<RecoveredTablet>),
 }
 
@@ -147,8 +146,8 @@ pub struct Order {
 pub enum OrderReply {
     /// Done (again).
     Done,
-    /// To `TakeTablets` and `TakeRecovered`: where the log stood at takeover, for each tablet in the order of
-    /// the grants. None: this one can't be taken; the others are.
+    /// To `TakeTablets` and `TakeRecovered`: where the log stood at takeover, for each tablet in
+    /// the order of the grants. None: this one can't be taken; the others are.
     Taken(Vec<Option<LogPosition>>),
     /// Can't be done yet; the coordinator asks again.
     NotReady,
@@ -169,25 +168,27 @@ pub enum OrderReply {
     /// To `Recover`: it can't be done here, or not with the backups that are there. A try that has
     /// begun stays failed; another one may succeed.
     CannotRecover(String),
-    /// To `Recover`: no copy that is there proves what the log's digest says of these segments. All
-    /// others were proved. The try has failed.
+    /// To `Recover`: no available replica of these segments matches the log's digest. All other
+    /// segments were proved. The try has failed.
     CannotProve {
         /// In order, as many of them as can be given up: at most
         /// [`MAX_GIVEN_UP`](crate::limits::MAX_GIVEN_UP).
         segments: Vec<SegmentId>,
-        /// For people.
+        /// An explanation for the operator.
         why: String,
     },
-    /// To `Recover`: there is no memory for what counts of the log. Nothing was appended; the try has failed.
+    /// To `Recover`: the log's live data does not fit in memory. Nothing was appended; the try has
+    /// failed.
     NoRoom {
-        /// Bytes that it takes, in log and index.
+        /// Bytes needed in log and index.
         needs: u64,
-        /// Bytes that are to be had.
+        /// Bytes available.
         room: u64,
     },
 }
 
-/// What a crashed master last reported of its log: not more than a few hundred milliseconds before its death.
+/// What a crashed master last reported of its log: not more than a few hundred milliseconds before
+/// its death.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastReport {
     /// Bytes of the tombstones that its objects may need.
@@ -198,16 +199,16 @@ pub struct LastReport {
     pub unused: u64,
 }
 
-/// How a server is, for a person who asks it directly.
+/// A server's answer to a status request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerStatus {
-    /// Who.
+    /// The server's id.
     pub server: ServerId,
     /// The server list it has.
     pub list: ListVersion,
-    /// Of its master.
+    /// Its master's figures.
     pub master: Option<MasterStats>,
-    /// Of its backup.
+    /// Its backup's figures.
     pub backup: Option<BackupStats>,
     /// Tablets it serves.
     pub tablets: Vec<TabletGrant>,

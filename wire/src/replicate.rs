@@ -1,14 +1,15 @@
-//! Replication: what a master tells a backup to make of a replica, and the acknowledgement.
+//! Replication: a master's message to a backup, and the acknowledgement.
 //!
-//! One message states a replica's wished state; a backup that already has it acknowledges again,
-//! so repeats are harmless. Layout of [`Replicate`] (payload of `Kind::Replicate`):
+//! One message states a replica's target state. A backup that has reached it acknowledges again, so
+//! repeats are harmless. Layout of [`Replicate`] (payload of `Kind::Replicate`):
 //! ```text
 //!  0        8      12     16     20     21      22   24           57
 //!  | segment| epoch|offset|length| kind | flags | 0  | certificate | bytes ...
 //!  |  u64   |  u32 | u32  | u32  |  u8  |  u8   |u16 |  33 bytes   | length - offset bytes, or none
 //! ```
-//! The master is the envelope's `from`. Once a backup has accepted a later connection of the master, it refuses what is
-//! left of those before. Every message is answered once, in order. Layout of [`ReplicateAck`]:
+//! The master is the envelope's `from`. Once a backup has accepted a later connection of the
+//! master, it refuses what is left of those before. Every message is answered once, in order.
+//! Layout of [`ReplicateAck`]:
 //! ```text
 //!  0        8      12     16     17      18  20
 //!  | segment| epoch|length|status| flags | 0 | lease grant, microseconds u32 |
@@ -29,14 +30,15 @@ pub mod flags {
     pub const COMPLETE: u8 = 4;
     /// Asks for a lease grant; set on messages for heads not yet durably closed.
     pub const LEASE: u8 = 8;
-    /// It is opened for the cleaner, which gives back more: it may have a frame that others are refused.
+    /// The replica is opened for the cleaner, which frees more than it takes. It may get a frame
+    /// that others are refused.
     pub const CLEANS: u8 = 32;
-    /// Of a [`ReplicateAck`](super::ReplicateAck): few frames are left beside those kept for recovery. The
-    /// master had better clean than grow.
+    /// In a [`ReplicateAck`](super::ReplicateAck): few frames are left beside those kept for
+    /// recovery. The master should clean rather than grow.
     pub const FEW_FRAMES: u8 = 16;
 }
 
-/// A replica's wished state.
+/// A replica's target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replicate<'a> {
     /// Which segment.
@@ -140,7 +142,7 @@ pub enum ReplicateError {
     Trailing,
 }
 
-/// What a backup says of a [`Replicate`].
+/// The outcome of a [`Replicate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ReplicateStatus {
@@ -187,7 +189,7 @@ pub struct ReplicateAck {
     pub epoch: ReplicationEpoch,
     /// The replica's length now.
     pub length: u32,
-    /// What came of the message.
+    /// The outcome.
     pub status: ReplicateStatus,
     /// COMPLETE of [`flags`]: the certificate on record covers `length` bytes at `epoch`. CLOSED:
     /// the replica is closed. FEW_FRAMES: see there.

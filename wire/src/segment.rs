@@ -39,9 +39,9 @@ pub enum SegmentError {
     /// An entry is damaged.
     #[error("entry at offset {offset}: {error}")]
     Entry {
-        /// Where.
+        /// The entry's offset.
         offset: usize,
-        /// How.
+        /// The damage.
         error: EntryError,
     },
     /// The first entry is not the header, or it names something else than was claimed.
@@ -98,7 +98,7 @@ impl<'a> UnverifiedSegment<'a> {
 }
 
 impl<'a> VerifiedSegment<'a> {
-    /// What was claimed, and holds.
+    /// The verified claim.
     #[must_use]
     pub fn claim(&self) -> &Claim {
         &self.claim

@@ -1,25 +1,25 @@
-//! Tries of recovery masters: what names them, and what is said of them in reports.
+//! Tries: attempts of recovery masters to replay a partition.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogPosition, ServerId};
 
-/// Names one try at one partition of a crashed master's tablets, for good: no other try, of whatever
-/// partition, ever has the same name.
+/// Identifies one try at one partition of a crashed master's tablets. Never reused, not even for
+/// another partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TryId {
-    /// Whose log is replayed.
+    /// The crashed master.
     pub master: ServerId,
-    /// Grows whenever a partition of it is given to another, or again.
+    /// Grows each time a partition of this master is assigned.
     pub attempt: u32,
 }
 
-/// A try that a recovery master has, whatever came of it.
+/// A try that a recovery master holds: running, finished or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldTry {
-    /// Which.
+    /// The try's id.
     pub id: TryId,
-    /// If all is replayed: where its recovery master's log stood when the replay began, which is what its
-    /// tablets are taken over at.
+    /// Set when the replay is complete: the recovery master's log position at its start. The
+    /// tablets are taken over at this position.
     pub takeover: Option<LogPosition>,
 }

@@ -1,14 +1,14 @@
-//! The sessions of one accepted connection: which of them is offered what came, and when.
+//! Routes the envelopes of one accepted connection to its sessions.
 //!
 //! # Invariants
-//! 1. Envelopes are offered in the order in which they came, in runs of one service; each is meant
-//!    for this process and from the peer that said hello, and of a kind that its role may send.
-//! 2. While more than [`Outbox::most`] bytes of replies wait to be sent, no session is offered anything:
-//!    what it would see as full is full.
-//! 3. What came before an envelope that ends the connection is handled.
+//! 1. Sessions get envelopes in order of arrival. Each envelope is for this process, comes from the
+//!    peer of the handshake, and has a kind that the peer's role may send.
+//! 2. While more than [`Outbox::most`] bytes of replies wait to be sent, no session gets an
+//!    envelope.
+//! 3. If an envelope ends the connection, all earlier envelopes are still handled.
 //! 4. After [`MAX_TURN`] bytes of requests the other connections of the worker have their turn.
-//! 5. A session that takes nothing holds replies, or finds the queue full; otherwise it would never
-//!    take anything, and the connection ends.
+//! 5. A session may take no envelope only while replies are held or unsent. Otherwise it would
+//!    never make progress, so the connection is closed.
 
 use std::sync::Arc;
 
@@ -21,19 +21,19 @@ use crate::receive::{Batch, Expect, KIND_CODES};
 use crate::service::{NOT_ALLOWED, Peer, Router, Session, UNROUTED};
 use crate::wake::Wake;
 
-/// Bytes of requests that are offered in one go, with the rest of the last envelope: 3,855 of the shortest operations, and
-/// `MAX_ITEMS` more.
+/// Bytes of requests that are handled in one turn; the last envelope may go beyond this. That is
+/// 3,855 of the shortest operations, plus `MAX_ITEMS`.
 const MAX_TURN: usize = 64 << 10;
 
 /// Where replies wait to be sent.
 pub trait Outbox {
     /// Where whole envelopes are appended.
     fn buffer(&mut self) -> &mut Vec<u8>;
-    /// The length that whoever appends finds the buffer to have.
+    /// The length of the vector that [`Outbox::buffer`] returns.
     fn occupied(&self) -> usize;
     /// Bytes that the peer was not sent yet.
     fn unsent(&self) -> usize;
-    /// More than this is not to be in it.
+    /// The outbox is full above this many bytes.
     fn most(&self) -> usize {
         MAX_UNSENT
     }
@@ -62,25 +62,26 @@ pub struct Dispatch {
 
 struct ServiceSessions {
     peer: Peer,
-    /// By kind, which of them is offered what this peer sends.
+    /// For each kind of envelope: an index into `by_service`, `UNROUTED` or `NOT_ALLOWED`.
     table: [u8; KIND_CODES],
     wake: Wake,
     by_service: Vec<Option<Box<dyn Session>>>,
 }
 
-/// What came of bytes that were offered.
+/// The result of [`Dispatch::handle`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Dispatched {
     /// Bytes that are handled; the rest is to be offered again.
     pub taken: usize,
     /// Room that the first envelope of the rest needs to be whole; 0 if it is.
     pub needed: usize,
-    /// False: the sessions left it all, for later.
+    /// `Ok(false)`: whole envelopes are waiting, but the sessions took none.
     pub outcome: Result<bool, Parting>,
 }
 
 impl Dispatch {
-    /// No sessions yet: each is opened by its first envelope. Whoever has `wake` has them polled.
+    /// Starts without sessions; a service's first envelope opens its session. Sessions use `wake`
+    /// to ask for a poll.
     #[must_use]
     pub fn new(router: Arc<Router>, peer: Peer, wake: Wake) -> Self {
         let by_service = (0..router.len()).map(|_| None).collect();
@@ -103,7 +104,7 @@ impl Dispatch {
         &self.sessions.peer
     }
 
-    /// Whether sessions may be offered something now.
+    /// Whether `out` has room for more replies.
     #[must_use]
     pub fn may_offer(out: &impl Outbox) -> bool {
         out.occupied() <= out.most()
@@ -129,7 +130,7 @@ impl Dispatch {
         open.map(|session| session.held()).sum()
     }
 
-    /// Lets sessions release what they hold, if there is room for it. Says whether something was appended.
+    /// Lets sessions release held replies, if `out` has room. Returns whether any were appended.
     pub fn poll(&mut self, now: Micros, out: &mut impl Outbox) -> bool {
         if !Self::may_offer(out) {
             return false;
@@ -142,7 +143,7 @@ impl Dispatch {
         wrote
     }
 
-    /// Offers all bytes that were received and not taken. `local` is this process as it is now.
+    /// Offers the received bytes to the sessions. `local` is the current party of this process.
     pub fn handle(
         &mut self,
         now: Micros,

@@ -1,4 +1,4 @@
-//! Sessions behind a connection, by the bytes that they are offered.
+//! Tests of dispatching, with bytes in and bytes out.
 
 use parking_lot::Mutex;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -27,8 +27,8 @@ fn sent(kind: Kind, payload: &[u8]) -> Vec<u8> {
 /// What sessions were offered: the name of each, and payloads.
 type Log = Arc<Mutex<Vec<(&'static str, Vec<u8>)>>>;
 
-/// Answers with the payload, holds `hold`, refuses `refuse`, fills the queue with `fill`, and takes no
-/// `later` before it was polled.
+/// Answers with the payload, holds `hold`, refuses `refuse`, fills the queue with `fill`, and takes
+/// no `later` before it was polled.
 struct Actor {
     name: &'static str,
     log: Log,

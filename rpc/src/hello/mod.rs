@@ -3,12 +3,13 @@
 //!
 //! # Invariants
 //! 1. Before a peer has proved the key, at most `MAX_HELLO` bytes of it are kept.
-//! 2. A peer is nobody that it has not proved to be.
-//! 3. A side judges by what it says and proves, also if its process enlists meanwhile.
+//! 2. A peer can only claim a party that its credentials allow.
+//! 3. A side checks against the party and cluster that it sent, even if its process enlists
+//!    meanwhile.
 //! 4. A side that refuses says why: its refusal is the last that it appends.
-//! 5. A link is of one cluster; one with a side that does not know its own leads to a coordinator only, and
-//!    no server is its other end (SAFETY 30).
-//! 6. What is meant for another process is refused by both sides (SAFETY 6).
+//! 5. Both sides belong to one cluster. If one side does not know its cluster, the accepting side
+//!    is a coordinator and the connecting side is not an enlisted server (SAFETY 30).
+//! 6. Both sides refuse a connection that is meant for another process (SAFETY 6).
 
 mod refusing;
 mod states;
@@ -37,7 +38,7 @@ pub struct Opened {
     pub peer: Party,
     /// This side's party, as this side said.
     pub local: Party,
-    /// The cluster that the peer is of, as the peer said; all zero if it did not know.
+    /// The cluster that the peer named; all zero if the peer did not know it.
     pub cluster: ClusterId,
     /// What the peer has proved to be.
     pub proved: Proved,
@@ -46,7 +47,7 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// What the peer acts as.
+    /// The peer's role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.proved.role(self.peer)
@@ -63,8 +64,9 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// The side that connects, and means to reach `to` (`NONE`: whoever is there). `proved` says what is known
-    /// of who accepts; `nonce` is fresh random bytes. Appends the hello to `out`.
+    /// Starts the connecting side, which expects the party `to` (`NONE`: any). `proved` is the
+    /// result of authenticating the peer; `nonce` is fresh random bytes. Appends the hello to
+    /// `out`.
     #[must_use]
     pub fn connect(
         identity: &Identity,
@@ -104,7 +106,7 @@ impl Handshake {
         }
     }
 
-    /// Takes what came in and appends to `out` what goes to the peer. `None`: more bytes are needed.
+    /// Handles received bytes and appends the answer to `out`. `None`: more bytes are needed.
     ///
     /// # Errors
     /// When either side refuses the other. The connection is of no more use once `out` is sent.
@@ -145,8 +147,8 @@ impl Handshake {
         }
     }
 
-    /// Handles the first envelope received, if it is whole. The handshake has ended unless this
-    /// says otherwise.
+    /// Handles the first received envelope, if it is whole. Leaves the state `Ended` in that case;
+    /// the caller sets the next state.
     fn advance(&mut self, out: &mut Vec<u8>) -> Result<Option<HandshakeStep>, HelloError> {
         let state = std::mem::replace(&mut self.state, HandshakeState::Ended);
         let expected = state.expects();
@@ -182,7 +184,8 @@ impl Handshake {
 }
 
 impl Handshake {
-    /// Whether the peer, which this side accepts or connects to, may be who it says.
+    /// Checks that the peer is not blocked and may be the party `said`. `accepts`: this side
+    /// accepted the connection.
     fn check(&self, said: Party, accepts: bool) -> Result<(), HelloError> {
         let admitted = self.identity.admit(&self.proved);
         admitted.map_err(HelloError::Refuse)?;

@@ -17,7 +17,7 @@ pub enum HelloError {
 }
 
 impl HelloError {
-    /// What one side had against the other.
+    /// The refusal, whichever side made it.
     #[must_use]
     pub fn refusal(&self) -> &Refusal {
         match self {

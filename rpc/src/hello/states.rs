@@ -1,4 +1,4 @@
-//! What a side of a handshake waits for: one type a state, each with what it has said so far.
+//! The states of a handshake: one type for each, holding the messages exchanged so far.
 
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey, Side, Welcome, mac};
@@ -41,7 +41,7 @@ impl HandshakeState {
     }
 }
 
-/// The accepting side, before anybody has said anything.
+/// The accepting side, before the first message.
 #[derive(Debug)]
 pub(super) struct AwaitHello {
     pub(super) identity: Identity,

@@ -1,4 +1,4 @@
-//! Handshakes by their bytes.
+//! Tests of the handshake, with bytes in and bytes out.
 
 use proptest::prelude::*;
 use ramkeep_wire::envelope::PROTOCOL_VERSION;
@@ -46,7 +46,7 @@ fn accept(identity: &Identity) -> Handshake {
 
 type Outcome = Result<Opened, HelloError>;
 
-/// Both sides by turns, until both are through or one has given up: what each came to.
+/// Runs both sides in turns until both finish or one refuses. Returns both results.
 fn shake(connecting: &Identity, to: Party, accepting: &Identity) -> [Outcome; 2] {
     let (handshake, hello) = connect(connecting, to);
     let mut sides = [handshake, accept(accepting)];
@@ -189,7 +189,7 @@ fn what_is_for_another_process_is_refused() {
         assert_eq!(connected, Err(HelloError::Refused(refusal.clone())));
         assert_eq!(accepted, Err(HelloError::Refuse(refusal)));
     }
-    // One that has no id yet is nobody's server.
+    // A process without an id does not match any expected server.
     let not_enlisted = process(Party::NONE, OURS, Some(1));
     let [connected, _] = shake(&caller(), server(7), &not_enlisted);
     let refusal = Refusal::Party(Party::NONE);

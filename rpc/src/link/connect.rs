@@ -17,8 +17,8 @@ use crate::socket::Socket;
 use crate::stream::Stream;
 use crate::tls::Credentials;
 
-/// A connection that isn't made by then, the handshake apart, is given up: the next attempt comes
-/// sooner than the system would repeat this one.
+/// The timeout for connecting, without the handshake. It is shorter than the kernel's first
+/// retransmission, so a new attempt is quicker than waiting.
 pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
 
 /// Why there is no link.
@@ -27,7 +27,7 @@ pub enum ConnectError {
     /// Nothing answers there.
     #[error("cannot connect to {address}: {error}")]
     Io {
-        /// As given.
+        /// The address that was tried.
         address: Address,
         /// What the system said.
         error: io::Error,
@@ -35,7 +35,7 @@ pub enum ConnectError {
     /// Something answers, but the handshake failed.
     #[error("no link to {address}: {error}")]
     Handshake {
-        /// As given.
+        /// The address that was tried.
         address: Address,
         /// What went wrong.
         error: HandshakeError,
@@ -43,7 +43,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// What one side had against the other, if that is why.
+    /// The refusal, if one side refused the other.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -52,7 +52,7 @@ impl ConnectError {
         }
     }
 
-    /// Whether the next try will end as this one, unless somebody changes something.
+    /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Handshake { error, .. } if error.is_final())
@@ -72,7 +72,7 @@ impl Link {
         mode: PollMode,
     ) -> Result<Self, ConnectError> {
         match connect_once(address, identity, to, mode, true).await {
-            // On this machine, but another user's.
+            // The peer is local, but plaintext was refused: try TLS.
             Err(error)
                 if error.refusal() == Some(&Refusal::Stranger)
                     && identity.credentials().is_some() =>
@@ -84,7 +84,7 @@ impl Link {
     }
 }
 
-/// Connects to a process on this machine in plain, if that `may_be`.
+/// Makes one attempt. Uses plaintext with a local peer if `may_be_plain`.
 async fn connect_once(
     address: &Address,
     identity: &Identity,
@@ -145,7 +145,7 @@ async fn open(address: &Address, identity: &Identity) -> Result<Socket, DialFail
     Ok(stream.into())
 }
 
-/// The first of the addresses that answers and may be talked to.
+/// Connects to the first address that answers. Skips other machines if there are no credentials.
 async fn open_tcp(addresses: &[SocketAddr], identity: &Identity) -> Result<TcpStream, DialFailure> {
     let mut last = DialFailure::Io(io::ErrorKind::NotFound.into());
     for address in addresses {

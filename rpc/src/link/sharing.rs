@@ -1,11 +1,11 @@
 //! A link that any number of tasks share.
 //!
 //! # Invariants
-//! 1. Sending and receiving have a lock each; what a dispatched envelope makes its receiver do
-//!    (sending included) happens under the receive lock only.
+//! 1. Sending and receiving have a lock each. `dispatch` runs under the receive lock only, so it
+//!    may send.
 //! 2. Everything appended is sent in order, by the sender or, once the socket is full, by one
 //!    flushing task; nobody needs to wait for it.
-//! 3. Whoever sleeps for bytes has seen the socket empty after its readiness was cleared.
+//! 3. A task sleeps for bytes only if it saw the socket empty after clearing its readiness.
 //! 4. A link that is closed stays closed, with the first reason.
 
 use std::io;
@@ -45,7 +45,7 @@ pub enum SendError {
 #[derive(Clone)]
 pub struct Link(Arc<LinkGuard>);
 
-/// Closes the link when no user is left, whatever tasks of its own still hold it.
+/// Closes the link when the last user drops it, even if a flushing task still runs.
 struct LinkGuard(Arc<SharedLink>);
 
 impl Drop for LinkGuard {
@@ -61,13 +61,13 @@ pub(super) struct SharedLink {
     expect: Expect,
     cluster: ClusterId,
     send: Mutex<SendQueue>,
-    /// A flushing task has the send queue in hand.
+    /// A flushing task is sending the queue.
     flushing: AtomicBool,
     pub(super) receive: Mutex<ReceiveBuffer>,
     pub(super) closed: OnceLock<Closed>,
-    /// Sending failed. What the peer said before is still received, then the link is closed.
+    /// Sending failed. The link closes after the peer's remaining bytes are received.
     pub(super) broken: OnceLock<Closed>,
-    /// Someone waits for all who wait: see `wait`.
+    /// One task receives for all waiting tasks: see `wait`.
     pub(super) led: AtomicBool,
     pub(super) lead_is_free: Notify,
     pub(super) pace: Mutex<Pace>,
@@ -104,19 +104,19 @@ impl Link {
         &(self.0).0
     }
 
-    /// Who is at the other end, as it said when the link was made.
+    /// The peer's party in the handshake.
     #[must_use]
     pub fn peer(&self) -> Party {
         self.inner().expect.from()
     }
 
-    /// Who this process said it was when the link was made.
+    /// This process's party in the handshake.
     #[must_use]
     pub fn local(&self) -> Party {
         self.inner().expect.to()
     }
 
-    /// The cluster, as either side knew it; all zero if neither did.
+    /// The cluster that the peer named; all zero if the peer did not know it.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner().cluster
@@ -128,14 +128,14 @@ impl Link {
         Header::new(kind, correlation, self.peer(), self.local())
     }
 
-    /// Whether the link is of no more use.
+    /// Whether the link is closed or broken.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner().closed.get().is_some() || self.inner().broken.get().is_some()
     }
 
-    /// Why it is closed, if it is. A peer that refused and closed may be found broken first, by
-    /// sending; what it said is known once all was received.
+    /// Why the link is closed, if it is. A failed send may give `Broken` first; the peer's refusal
+    /// replaces it once it is received.
     #[must_use]
     pub fn closed_reason(&self) -> Option<Closed> {
         let inner = self.inner();
@@ -153,7 +153,7 @@ impl Link {
         self.inner().send.lock().unsent()
     }
 
-    /// Has `append` write whole envelopes, and sends what the socket takes right away.
+    /// Calls `append` to write whole envelopes, and sends as much as the socket takes at once.
     ///
     /// # Errors
     /// When the link is closed, or too much is unsent; then `append` isn't called. When the socket
@@ -184,10 +184,10 @@ impl Link {
         Ok(appended)
     }
 
-    /// Reads once what is there and gives whole envelopes to `dispatch`; says how many. Never
-    /// waits: nothing happens when another task is just receiving.
+    /// Reads available bytes, gives whole envelopes to `dispatch`, and returns their number. Never
+    /// waits: returns 0 while another task is receiving.
     ///
-    /// `dispatch` may send on this link, and wakes whoever waits for what it was given.
+    /// `dispatch` may send on this link. It must wake the task that waits for the envelope.
     pub fn try_receive(&self, dispatch: &mut dyn FnMut(Envelope<'_>)) -> usize {
         let inner = self.inner();
         if inner.closed.get().is_some() {
@@ -211,7 +211,7 @@ impl Link {
                 Ok(_) => {}
                 Err(error) => inner.close(Closed::Broken(error.to_string())),
             }
-            // Nobody who sleeps on the socket is woken for what is not in it any more.
+            // Bytes that TLS has buffered wake no sleeping task, so read them now.
             if !inner.socket.has_left() || inner.closed.get().is_some() {
                 return count;
             }
@@ -252,7 +252,7 @@ impl SharedLink {
         count
     }
 
-    /// The peer ends the link, or gave reason to; then it is told so.
+    /// Closes the link. First sends a refusal if the peer sent an invalid envelope.
     fn end(&self, reason: Closed) {
         if let Some(refusal) = reason.farewell() {
             let bytes = refusal_envelope(refusal, self.expect.to(), self.expect.from());
@@ -271,7 +271,7 @@ impl SharedLink {
         self.broken.get_or_init(|| reason).clone()
     }
 
-    /// Also wakes all who sleep on the socket: it is readable once shut.
+    /// Also wakes all tasks that sleep on the socket, because a shutdown makes it readable.
     fn close(&self, reason: Closed) {
         if self.closed.set(reason).is_ok() {
             self.socket.shutdown(Shutdown::Both);

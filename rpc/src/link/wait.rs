@@ -1,12 +1,11 @@
-//! Waiting for what a link brings.
+//! Waiting for envelopes on a link.
 //!
-//! Of all tasks that wait on one link, one leads: it polls the socket, or sleeps on it, and
-//! dispatches what comes to all. The others follow: each sleeps until what it waits for was
-//! dispatched, or until the lead is free.
+//! One of the waiting tasks leads: it polls the socket or sleeps on it, and dispatches envelopes to
+//! all tasks. Each other task sleeps until its envelope is dispatched or the lead is free.
 //!
 //! # Invariants
-//! 1. While someone waits, someone leads or has been told that the lead is free.
-//! 2. Whoever was told that the lead is free tries to take it before it looks at anything else.
+//! 1. While any task waits, one task leads or has been notified that the lead is free.
+//! 2. A notified task tries to take the lead, or passes the notification on.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -21,7 +20,7 @@ use crate::clock;
 use crate::closed::Closed;
 use crate::polling::Pace;
 
-/// Looks at the socket between two turns given to the other tasks of the runtime.
+/// Polls of the socket between two yields to the runtime.
 const SPINS_PER_YIELD: u32 = 16;
 
 /// Why a wait ended without its result.
@@ -89,7 +88,7 @@ async fn sleep_until(deadline: Option<Micros>) {
     }
 }
 
-/// The duty to receive for all who wait. Given on when dropped.
+/// The duty to receive for all waiting tasks. Dropping it notifies the next task.
 struct Lead<'a> {
     link: &'a Link,
     pace: Pace,
@@ -146,7 +145,7 @@ impl<'a> Lead<'a> {
         }
     }
 
-    /// Looks at the socket a few times.
+    /// Polls the socket a few times.
     fn spin<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -161,7 +160,7 @@ impl<'a> Lead<'a> {
                 self.pace.traffic(clock::now());
                 return match check(cx) {
                     Poll::Ready(found) => WaitStep::Done(Ok(found)),
-                    // Those that were woken run before the next look.
+                    // The woken tasks run before the next poll.
                     Poll::Pending => WaitStep::Yield,
                 };
             }

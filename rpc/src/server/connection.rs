@@ -2,13 +2,14 @@
 //!
 //! # Invariants
 //! 1. All whole envelopes of one read are handled in one go, and their replies go out together.
-//! 2. While more than `MAX_UNSENT` bytes of replies are in the send queue, nothing is read; nor while more than
-//!    `MIN_UNSENT` are, if clients have left much unread. Each waits for its own peer only.
-//! 3. It sleeps only when the socket was seen empty after the readiness it sleeps on was cleared,
-//!    so that no bytes and no wake are missed.
+//! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
+//!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. A connection waits for its own
+//!    peer only.
+//! 3. A connection sleeps only if it saw the socket empty after clearing its readiness. So it
+//!    misses no bytes and no wake.
 //! 4. A peer that sends nothing more still gets its replies, within [`HALF_CLOSED_GRACE`].
-//! 5. Who is blocked is neither heard nor answered from then on.
-//! 6. The memory of replies that nobody reads is free as soon as the connection is told to make room.
+//! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
+//! 6. An evicted connection frees its unread replies at once.
 
 use std::future::poll_fn;
 use std::io;
@@ -33,7 +34,7 @@ use crate::send::SendQueue;
 use crate::service::Peer;
 use crate::socket::{Socket, Transferred, Unwatched};
 
-/// Between two looks at a connection that is about to end.
+/// The polling interval of a connection that is about to end.
 const ENDING_TICK: Duration = Duration::from_millis(1);
 /// How long replies may take that are held or unsent when the peer has ended its side.
 const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
@@ -46,13 +47,13 @@ pub(super) struct Connection {
     received: ReceiveBuffer,
     /// Bytes were received that no session has seen.
     unseen: bool,
-    /// Woken from sleep for the sake of the sessions.
+    /// A wake ended the sleep, so the sessions must be polled.
     woken: bool,
     out: SendQueue,
     /// None for servers and coordinators.
     unread: Option<Unread>,
     dispatch: Dispatch,
-    /// The blocking by which its peer was admitted.
+    /// The value of `Identity::blockings` when the peer was last checked.
     admitted: u64,
     pace: Pace,
     slot: Option<SpinSlot>,
@@ -62,13 +63,13 @@ pub(super) struct Connection {
 enum CloseReason {
     /// The peer sends nothing more: it closed, or ended its side and waits for replies.
     Silent,
-    /// It broke.
+    /// The socket failed.
     Gone(io::Error),
     /// The peer said why it closes.
     Told(Refusal),
     /// This side refuses.
     Refuse(Refusal),
-    /// So many bytes of replies wait for a peer that reads nothing, and others need the room.
+    /// The connection was evicted while this many bytes of replies were unsent.
     Stalled(usize),
 }
 
@@ -106,7 +107,7 @@ impl Connection {
         let address = socket.stream().describe_peer();
         let opened = tokio::select! {
             opened = Self::open(&socket, &shared, &place, &address) => opened,
-            () = place.called_back() => None,
+            () = place.evicted() => None,
         };
         if let Some(opened) = opened {
             let peer = Peer {
@@ -121,7 +122,7 @@ impl Connection {
         }
     }
 
-    /// The handshake. None if nothing came of it, and the peer had time to read why.
+    /// Runs the handshake. On failure gives the peer time to read the refusal, and returns `None`.
     async fn open(
         socket: &Socket,
         shared: &ListenerState,
@@ -136,8 +137,8 @@ impl Connection {
                 let _ = socket.send(&refusal);
             }
             Err(error) => {
-                tracing::info!(%address, %error, "no connection");
-                // Who fell silent reads nothing either, and may be one of thousands.
+                tracing::info!(%address, %error, "the handshake failed");
+                // Do not linger for a silent peer: there may be thousands of them.
                 if matches!(error, HandshakeError::Timeout) {
                     return None;
                 }
@@ -160,7 +161,7 @@ impl Connection {
         Self {
             socket,
             dispatch: Dispatch::new(shared.router.clone(), peer, place.wake.clone()),
-            // At the first turn, if anybody was ever blocked.
+            // The first turn checks the peer again if any name was ever blocked.
             admitted: 0,
             unread: is_served.then(|| Unread::new(&place)),
             place,
@@ -181,8 +182,8 @@ impl Connection {
                 self.finish_held(self.shared.stop_by()).await;
                 break CloseReason::Refuse(Refusal::Stopping);
             }
-            // Who does not read what it is sent is not waited for.
-            if self.place.leaves() && (!self.dispatch.holds() || !self.may_read()) {
+            // An evicted connection waits for held replies only while its peer reads.
+            if self.place.is_evicted() && (!self.dispatch.holds() || !self.may_read()) {
                 break match self.out.unsent() {
                     0 => CloseReason::Refuse(Refusal::Busy),
                     unread => CloseReason::Stalled(unread),
@@ -240,7 +241,7 @@ impl Connection {
         Ok(())
     }
 
-    /// One look at everything, without waiting. The time, if something moved.
+    /// Sends, receives and handles once, without waiting. Returns the time if there was progress.
     #[inline]
     fn turn(&mut self) -> Result<Option<Micros>, CloseReason> {
         self.admit()?;
@@ -289,7 +290,7 @@ impl Connection {
         Dispatch::may_offer(&self.out)
     }
 
-    /// Gives what was received to the sessions. False: they left it all, for later.
+    /// Offers the received bytes to the sessions. False: they left all envelopes for later.
     fn handle(&mut self, now: Micros) -> Result<bool, CloseReason> {
         self.unseen = false;
         let local = self.shared.identity.party();
@@ -342,7 +343,7 @@ impl Connection {
                 count => Ok(Transferred::Bytes(count)),
             });
             if flushed? != Transferred::Blocked {
-                // It reads, however slowly.
+                // A peer that reads slowly is not idle.
                 self.place.use_at(clock::now());
                 return Poll::Ready(Ok(()));
             }
@@ -360,7 +361,7 @@ impl Connection {
             self.count_unread();
             let by = by.min(self.shared.stop_by());
             let is_done = !self.dispatch.holds() && self.out.unsent() == 0;
-            if is_done || now >= by || (self.place.leaves() && !self.may_read()) {
+            if is_done || now >= by || (self.place.is_evicted() && !self.may_read()) {
                 return;
             }
             tokio::time::sleep(ENDING_TICK).await;

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Without a key or a certificate a process listens on this machine only.
-//! 2. Open connections are bounded ([`super::places`]); one more is told so and closed.
-//! 3. However few files the process may open, connections leave some of them.
+//! 2. Open connections are bounded ([`super::places`]); a further one is refused as `Busy`.
+//! 3. Connections never use up the process's file descriptors.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -32,27 +32,27 @@ use crate::service::Router;
 use crate::socket::Unwatched;
 use crate::stream::Source;
 
-/// Connections that the system keeps for a process that hasn't accepted them yet, if it may keep so many. One more is
-/// tried again after a second, which is longer than a peer waits.
+/// The listen backlog; the kernel may cap it. When it overflows, the peer's kernel retries after a
+/// second, which is longer than the peer waits.
 const BACKLOG: i32 = 4_096;
-/// Files that connections leave to whatever else the process has to open: a journal, or another process' socket. Where
-/// it may open few, an eighth of them.
+/// File descriptors kept for other uses, such as a journal or outgoing connections. At most an
+/// eighth of the process's limit is kept.
 const FILES_KEPT: u64 = 128;
-/// Rest after an accept that failed for want of descriptors or memory.
+/// The pause after an accept that failed for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why an address can't be listened at.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Open to other machines, and nothing to authenticate them with.
+    /// Other machines can reach the address, and this process cannot authenticate them.
     #[error(
-        "{0} can be reached from other machines and there is nothing to know them by: listen on 127.0.0.1, or use a key file or a certificate"
+        "{0} can be reached from other machines and this process cannot authenticate them: listen on 127.0.0.1, or use a key file or a certificate"
     )]
     NotLoopback(SocketAddr),
-    /// The name means nothing.
+    /// The host name does not resolve.
     #[error("{address} does not resolve: {error}")]
     Resolve {
-        /// As given.
+        /// The address to listen on.
         address: Address,
         /// What the resolver said.
         error: io::Error,
@@ -60,7 +60,7 @@ pub enum BindError {
     /// The system refused.
     #[error("cannot listen on {address}: {error}")]
     Io {
-        /// As given.
+        /// The address to listen on.
         address: Address,
         /// What the system said.
         error: io::Error,
@@ -88,7 +88,7 @@ impl Listener {
     }
 }
 
-/// Whether a process with this identity may listen there.
+/// Allows only loopback addresses, unless the process can talk to other machines.
 pub(crate) fn check_bind(address: SocketAddr, knows_others: bool) -> Result<(), BindError> {
     if knows_others || address.ip().to_canonical().is_loopback() {
         Ok(())
@@ -137,7 +137,7 @@ fn bind_tcp(at: SocketAddr) -> io::Result<TcpListener> {
 fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     match UnixListener::bind(path) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            // A socket that nobody listens at was left by a process that was killed. Anything else is somebody's file.
+            // A killed process leaves a socket without a listener. Remove no other file.
             let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
             match UnixStream::connect(path) {
                 Err(refused) if is_socket && refused.kind() == io::ErrorKind::ConnectionRefused => {
@@ -195,12 +195,12 @@ impl WorkerPool {
     }
 }
 
-/// Takes a Unix socket's file away when it is no longer listened at.
+/// Removes a Unix socket's file when dropped.
 struct Unlink(PathBuf);
 
 impl Drop for Unlink {
     fn drop(&mut self) {
-        // Someone may have been quicker; a file left behind is taken over by the next to bind.
+        // The file may be gone already. If it stays, the next bind replaces it.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -254,7 +254,7 @@ impl Accept {
             .spawn(Connection::serve(socket, turn as u64, shared, on, place));
     }
 
-    /// A place for it, if there is one.
+    /// A permit for the new connection, if places and file descriptors allow it.
     fn place(&self, socket: &Unwatched, source: Source) -> Option<ConnectionPermit> {
         let most = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let kept = FILES_KEPT.min(most / 8);
@@ -283,7 +283,7 @@ impl Serving {
     /// closes. What isn't done within `grace` is cut off.
     pub async fn stop(self, grace: Duration) {
         self.accepting.abort();
-        // Awaited so that the port is free again; an aborted task has nothing to say.
+        // Wait until the port is free again. An aborted task has no result.
         let _ = self.accepting.await;
         self.shared.stop(clock::now() + grace).await;
     }

@@ -1,13 +1,14 @@
-//! Who may stay connected when not everybody can.
+//! Limits the number of connections, and chooses which one to evict. Each connection has a place.
 //!
 //! # Invariants
-//! 1. At most [`MAX_CONNECTIONS`] clients are connected, and [`RESERVED_CONNECTIONS`] others: servers, coordinators,
-//!    operators, and those that have not said yet who they are.
-//! 2. A client that comes when all places of clients are taken gets that of the one that was idle the
-//!    longest, if that was idle for [`IDLE`]. So it is while files are scarce, however many clients there are.
-//! 3. Who has not said who it is keeps nobody out: one of those makes room before any client does, the oldest of the
-//!    source that has most of them.
-//! 4. Servers, coordinators and operators are never sent away for want of places, and get in while files are scarce.
+//! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more places are
+//!    kept for servers, coordinators, operators and unauthenticated peers.
+//! 2. When client places or file descriptors run out, a new client evicts the client that was idle
+//!    longest, if that was idle for at least [`IDLE`].
+//! 3. A new connection evicts an unauthenticated one before any client: the oldest from the source
+//!    that has the most.
+//! 4. Servers, coordinators and operators are never evicted for lack of places, and get in while
+//!    file descriptors are scarce.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,25 +29,25 @@ const IDLE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlaceId(u64);
 
-/// What a connection and those who give out places tell each other.
+/// The state that a connection shares with [`Places`].
 #[derive(Debug, Default)]
 pub(super) struct Use {
     /// When something was last sent or received.
     pub(super) at: AtomicU64,
-    /// Bytes of replies that the peer has not read, as far as that is counted.
+    /// Bytes of unsent replies; 0 for servers and coordinators.
     pub(super) unread: AtomicUsize,
-    /// It is to make room.
+    /// The connection is evicted and must close.
     pub(super) leaves: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It has not said who it is.
+    /// Not authenticated yet.
     Unproved(Source),
     Client,
     /// A server, a coordinator or an operator.
     Member,
-    /// It was told to make room.
+    /// Evicted, but not closed yet.
     Leaving,
 }
 
@@ -72,9 +73,9 @@ pub(super) struct Places {
     taken: BTreeMap<PlaceId, Occupant>,
     unproved: BTreeMap<Source, BTreeSet<PlaceId>>,
     clients: usize,
-    /// Of those taken the ones that are about to be given back.
+    /// The number of evicted connections in `taken`.
     leaving: usize,
-    /// The process may open few files yet.
+    /// Few file descriptors are left.
     are_scarce: bool,
     last: u64,
 }
@@ -84,8 +85,8 @@ impl Places {
         self.taken.len()
     }
 
-    /// Takes a place for one that says hello next, if there is one; while they `are_scarce`, that of another that has
-    /// not said who it is.
+    /// Takes a place for a new connection, if there is one. While file descriptors `are_scarce`,
+    /// also evicts an unauthenticated connection.
     pub(super) fn take(
         &mut self,
         now: Micros,
@@ -95,8 +96,8 @@ impl Places {
     ) -> Option<(PlaceId, Arc<Use>)> {
         let staying = self.taken.len() - self.leaving;
         let are_taken = staying >= MAX_CONNECTIONS + RESERVED_CONNECTIONS;
-        let makes_room = (are_taken || are_scarce) && self.send_away_unproved();
-        if are_taken && !makes_room && !self.send_away_idle(now) {
+        let makes_room = (are_taken || are_scarce) && self.evict_unproved();
+        if are_taken && !makes_room && !self.evict_idle(now) {
             return None;
         }
         self.are_scarce = are_scarce;
@@ -113,11 +114,12 @@ impl Places {
         Some((id, used))
     }
 
-    /// Whether the one in this place may stay, now that it has proved to be this. Another may have to go.
+    /// Records the authenticated role, and returns whether the connection may stay. May evict an
+    /// idle client.
     pub(super) fn prove(&mut self, id: PlaceId, now: Micros, role: Role) -> bool {
         let is_client = matches!(role, Role::Client | Role::Unknown);
         let is_short = self.are_scarce || (is_client && self.clients >= MAX_CONNECTIONS);
-        if is_short && !self.send_away_idle(now) && is_client {
+        if is_short && !self.evict_idle(now) && is_client {
             return false;
         }
         let waits = |entry: &Occupant| matches!(entry.standing, Standing::Unproved(_));
@@ -131,40 +133,40 @@ impl Places {
         true
     }
 
-    /// Sends away one that has not said who it is.
-    fn send_away_unproved(&mut self) -> bool {
+    /// Evicts an unauthenticated connection, if there is one.
+    fn evict_unproved(&mut self) -> bool {
         let of_one = |ids: &BTreeSet<PlaceId>| Some((ids.len(), Reverse(*ids.first()?)));
         match self.unproved.values().filter_map(of_one).max() {
-            Some((_, Reverse(oldest))) => self.send_away(oldest),
+            Some((_, Reverse(oldest))) => self.evict(oldest),
             None => false,
         }
     }
 
-    /// Sends away the client that was idle the longest, if one was idle for long enough.
-    fn send_away_idle(&mut self, now: Micros) -> bool {
+    /// Evicts the client that was idle longest, if it was idle for at least [`IDLE`].
+    fn evict_idle(&mut self, now: Micros) -> bool {
         let clients = self.taken.iter();
         let clients = clients.filter(|(_, entry)| entry.standing == Standing::Client);
         match clients.max_by_key(|(id, entry)| (entry.idle(now), Reverse(**id))) {
-            Some((id, entry)) if entry.idle(now) >= IDLE => self.send_away(*id),
+            Some((id, entry)) if entry.idle(now) >= IDLE => self.evict(*id),
             _ => false,
         }
     }
 
-    /// Sends away who has left most unread of those that have read nothing for so long.
-    pub(super) fn send_away_stalled(&mut self, now: Micros, patience: Duration) -> bool {
+    /// Of the connections that were idle for `patience`, evicts the one with the most unread bytes.
+    pub(super) fn evict_stalled(&mut self, now: Micros, patience: Duration) -> bool {
         let stalls = |entry: &Occupant| {
             let stays = entry.standing != Standing::Leaving;
             stays && entry.unread() > 0 && entry.idle(now) >= patience
         };
         let stalled = self.taken.iter().filter(|(_, entry)| stalls(entry));
         match stalled.max_by_key(|(_, entry)| entry.unread()) {
-            Some((id, _)) => self.send_away(*id),
+            Some((id, _)) => self.evict(*id),
             None => false,
         }
     }
 
-    /// Tells it to make room.
-    fn send_away(&mut self, id: PlaceId) -> bool {
+    /// Tells the connection to close.
+    fn evict(&mut self, id: PlaceId) -> bool {
         let entry = self.change(id, Standing::Leaving);
         entry.used.leaves.store(true, Ordering::Relaxed);
         entry.wake.wake();
@@ -205,7 +207,7 @@ impl Places {
         }
     }
 
-    /// Wakes all; false: there are none.
+    /// Wakes all connections. Returns false if there are none.
     pub(super) fn wake_all(&self) -> bool {
         self.taken.values().for_each(|entry| entry.wake.wake());
         !self.taken.is_empty()
@@ -337,10 +339,10 @@ mod tests {
             let at = NOW.0 - seconds * 1_000_000;
             client.used.at.store(at, Ordering::Relaxed);
         }
-        assert!(places.send_away_stalled(NOW, patience));
+        assert!(places.evict_stalled(NOW, patience));
         assert_eq!(that_leave(&clients), [2]);
-        assert!(places.send_away_stalled(NOW, patience));
-        assert!(!places.send_away_stalled(NOW, patience));
+        assert!(places.evict_stalled(NOW, patience));
+        assert!(!places.evict_stalled(NOW, patience));
         assert_eq!(that_leave(&clients), [1, 2]);
     }
 

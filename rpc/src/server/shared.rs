@@ -18,10 +18,11 @@ use crate::service::Router;
 use crate::stream::Source;
 use crate::wake::Wake;
 
-/// While clients have left more than [`MAX_UNREAD`], one that has read nothing for so long is cut off for each reply
-/// that comes to that.
+/// Above [`MAX_UNREAD`] unread bytes, each new reply evicts one client that has read nothing for
+/// this long.
 const STALLED: Duration = Duration::from_secs(2);
-/// The same once it is twice as much. Who reads goes on within this, also on a busy machine.
+/// The same above twice `MAX_UNREAD`. A client that reads makes progress within this time, even on
+/// a busy machine.
 const STALLED_AT_WORST: Duration = Duration::from_millis(100);
 
 pub(super) struct ListenerState {
@@ -52,7 +53,7 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// The peer has proved to be this. False: there is no place for it.
+    /// Records the peer's authenticated role. False: there is no place for the peer.
     pub(super) fn prove(&self, now: Micros, role: Role) -> bool {
         self.use_at(now);
         self.shared.places.lock().prove(self.id, now, role)
@@ -64,10 +65,10 @@ impl ConnectionPermit {
         self.used.at.store(now.0, Ordering::Relaxed);
     }
 
-    /// Ends when it is to make room for another.
-    pub(super) async fn called_back(&self) {
+    /// Waits until the connection is evicted.
+    pub(super) async fn evicted(&self) {
         poll_fn(|cx| {
-            while !self.leaves() {
+            while !self.is_evicted() {
                 ready!(self.wake.poll(cx));
             }
             Poll::Ready(())
@@ -75,13 +76,13 @@ impl ConnectionPermit {
         .await;
     }
 
-    /// Whether it is to make room for another.
-    pub(super) fn leaves(&self) -> bool {
+    /// Whether the connection is evicted.
+    pub(super) fn is_evicted(&self) -> bool {
         self.used.leaves.load(Ordering::Relaxed)
     }
 }
 
-/// What one client has not read, as a part of what all have not.
+/// One client's share of the listener's unread bytes.
 pub(super) struct Unread {
     shared: Arc<ListenerState>,
     used: Arc<Use>,
@@ -89,7 +90,7 @@ pub(super) struct Unread {
 }
 
 impl Unread {
-    /// Of a new client.
+    /// Starts at zero.
     pub(super) fn new(place: &ConnectionPermit) -> Self {
         Self {
             shared: place.shared.clone(),
@@ -98,7 +99,7 @@ impl Unread {
         }
     }
 
-    /// So much it is now: replies that the peer does not read, and those that are held back from it.
+    /// Sets this client's bytes of unsent and of held replies.
     #[inline]
     pub(super) fn set(&mut self, unsent: usize, held: usize) {
         self.used.unread.store(unsent, Ordering::Relaxed);
@@ -106,16 +107,17 @@ impl Unread {
         if bytes == self.bytes {
             return;
         }
-        // Wraps where it has become less.
+        // A decrease wraps around, and so does `fetch_add`.
         let more = bytes.wrapping_sub(self.bytes);
         let before = self.shared.unread.fetch_add(more, Ordering::Relaxed);
         if bytes > self.bytes && before > MAX_UNREAD {
-            self.shared.relieve(clock::now(), before);
+            self.shared.evict_stalled(clock::now(), before);
         }
         self.bytes = bytes;
     }
 
-    /// How much one client may leave unread now: who reads goes on whatever others leave, in smaller steps.
+    /// The bytes that one client may leave unread now. Never zero, so that a client that reads
+    /// always makes progress.
     #[inline]
     pub(super) fn most(&self) -> usize {
         if self.shared.unread.load(Ordering::Relaxed) > MAX_UNREAD {
@@ -145,7 +147,7 @@ impl ListenerState {
         })
     }
 
-    /// A place for a connection that was just accepted, if there is one; `are_scarce`: only in another's place.
+    /// A permit for a connection that was just accepted; see [`Places::take`].
     pub(super) fn place(
         shared: &Arc<Self>,
         now: Micros,
@@ -163,13 +165,13 @@ impl ListenerState {
         })
     }
 
-    /// One more reply waits, and so much is unread already: who reads nothing is cut off.
-    fn relieve(&self, now: Micros, unread: usize) {
+    /// Evicts one client that does not read. `unread` is the total of all clients.
+    fn evict_stalled(&self, now: Micros, unread: usize) {
         let patience = match unread > 2 * MAX_UNREAD {
             true => STALLED_AT_WORST,
             false => STALLED,
         };
-        self.places.lock().send_away_stalled(now, patience);
+        self.places.lock().evict_stalled(now, patience);
     }
 
     pub(super) fn open(&self) -> usize {
@@ -180,7 +182,7 @@ impl ListenerState {
         *self.stop_by.lock()
     }
 
-    /// Has all connections close, at `by` at the latest, and waits until they have.
+    /// Tells all connections to close, at `by` at the latest, and waits until they have.
     pub(super) async fn stop(&self, by: Micros) {
         *self.stop_by.lock() = by;
         self.stopping.store(true, Ordering::Release);

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A connection stays with its worker, and its requests run to completion there.
 //! 2. While connections of a worker are polled, its other tasks run after at most
-//!    [`TURNS_PER_DRIVER`] looks, and new readiness is seen after [`DRIVER_MICROS`] or so.
+//!    [`TURNS_PER_DRIVER`] polls, and new readiness is seen after about [`DRIVER_MICROS`].
 
 use std::future::poll_fn;
 use std::io;
@@ -19,12 +19,12 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::polling::PollMode;
 
-/// Connections of one worker that are polled directly at the same time; others that are busy are
-/// seen through epoll, which the polling ones have looked at all the while.
+/// Connections of one worker that poll their sockets directly. The others wait for epoll, which the
+/// polling connections check regularly.
 pub(super) const MAX_SPINNERS: u32 = 4;
-/// Looks at sockets that found nothing between two looks at epoll.
+/// Empty polls of sockets between two checks of epoll.
 pub(super) const TURNS_PER_DRIVER: u32 = 16;
-/// Time between two looks at epoll while connections are busy, in microseconds.
+/// Time between two checks of epoll while connections are busy, in microseconds.
 pub(super) const DRIVER_MICROS: u64 = 20;
 /// The same while replies wait for other processes, who could use the core.
 const HOLDING_DRIVER_MICROS: u64 = 200;
@@ -57,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// A slot to poll with, unless enough connections do.
+    /// A permission to poll, unless [`MAX_SPINNERS`] connections have one.
     pub(super) fn try_spin(self: &Arc<Self>) -> Option<SpinSlot> {
         if self.spinners.load(Ordering::Relaxed) >= MAX_SPINNERS {
             return None;
@@ -66,8 +66,8 @@ impl Worker {
         Some(SpinSlot(self.clone()))
     }
 
-    /// After a look that found nothing: lets the other processes of this core run, then the other
-    /// tasks of this worker as they are due.
+    /// After an empty poll: yields to other processes on this core, then to this worker's other
+    /// tasks when they are due.
     pub(super) async fn idle_turn(&self) {
         let turns = self.turns.load(Ordering::Relaxed) + 1;
         self.turns.store(turns, Ordering::Relaxed);
@@ -82,7 +82,7 @@ impl Worker {
         }
     }
 
-    /// After a look that found something: lets the tasks run that it woke.
+    /// After a poll with progress: lets the woken tasks run.
     pub(super) async fn busy_turn(&self, now: Micros) {
         if now
             .0
@@ -95,8 +95,8 @@ impl Worker {
         }
     }
 
-    /// After a look that found something whose replies wait for other processes: lets these run, who
-    /// may be on this core, before anything else.
+    /// After a poll whose replies wait for other processes: yields the core first, because they may
+    /// run on it.
     pub(super) async fn holding_turn(&self, now: Micros) {
         std::thread::yield_now();
         let since = now
@@ -109,7 +109,7 @@ impl Worker {
         }
     }
 
-    /// Has tokio look at epoll and its timers.
+    /// Lets tokio check epoll and its timers.
     async fn run_driver(&self) {
         tokio::task::yield_now().await;
         self.turns.store(0, Ordering::Relaxed);
@@ -131,7 +131,7 @@ async fn rotate() {
     .await;
 }
 
-/// A worker as others see it.
+/// A handle for spawning connections on a worker.
 #[derive(Clone)]
 pub(super) struct WorkerHandle {
     pub(super) runtime: Handle,
@@ -185,7 +185,7 @@ impl WorkerPool {
         &self.workers
     }
 
-    /// Whose turn it is to get a connection, counted over all listeners.
+    /// Counts the connections of all listeners, to assign workers round-robin.
     pub(super) fn turn_counter(&self) -> Arc<AtomicUsize> {
         self.next.clone()
     }

@@ -1,5 +1,5 @@
-//! Whom a process believes: clients by the clients' authority, all others by the cluster's. So whoever may sign for
-//! clients can sign for nobody else.
+//! Verifies client certificates against the clients' authority, and all others against the
+//! cluster's. So the clients' authority cannot sign for another role.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureS
 use super::names::proved_by;
 use crate::proved::Proved;
 
-/// The certificates of these authorities are believed.
+/// A root store of these authorities.
 pub(super) fn authorities(
     certificates: Vec<CertificateDer<'static>>,
 ) -> Result<Arc<RootCertStore>, rustls::Error> {
@@ -26,7 +26,7 @@ pub(super) fn authorities(
     Ok(Arc::new(roots))
 }
 
-/// Judges who connects.
+/// Verifies the certificate of a connecting peer.
 #[derive(Debug)]
 pub(super) struct Believed {
     members: Arc<dyn ClientCertVerifier>,
@@ -51,7 +51,7 @@ impl Believed {
 
 impl ClientCertVerifier for Believed {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Who connects has one certificate.
+        // A peer has only one certificate, so it needs no hint.
         &[]
     }
 

@@ -1,9 +1,10 @@
 //! A TLS connection over a socket that never blocks.
 //!
 //! # Invariants
-//! 1. Who could not send all is to offer the same bytes again, followed by others if it likes: they are encrypted
-//!    once.
-//! 2. The lock of the connection is held while bytes are encrypted or decrypted, never over a system call.
+//! 1. After a blocked send, the caller offers the same bytes again, and may add more. Each byte is
+//!    encrypted once.
+//! 2. The lock of the connection is held while bytes are encrypted or decrypted, never over a
+//!    system call.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ const SEALED_AT_ONCE: usize = 64 << 10;
 /// Bytes that are received in one go at most.
 const RECEIVED_AT_ONCE: usize = 64 << 10;
 
-/// Bytes that may come without any to be read from them: no honest record is as long.
+/// Bytes that may arrive without yielding any plaintext. No valid record is this long.
 const MAX_EMPTY: usize = 32 << 10;
 
 /// Both directions of an encrypted connection.
@@ -27,7 +28,7 @@ pub(crate) struct Channel {
     connection: Mutex<Connection>,
     incoming: Mutex<Incoming>,
     outgoing: Mutex<Outgoing>,
-    /// More may have been decrypted than the last who read had room for.
+    /// The last read may have left bytes or an error behind.
     left: AtomicBool,
 }
 
@@ -36,7 +37,7 @@ pub(crate) struct Channel {
 struct Incoming {
     bytes: Vec<u8>,
     taken: usize,
-    /// What was wrong behind bytes that are good, and come first.
+    /// An error to report after the good bytes before it are read.
     failed: Option<io::Error>,
 }
 
@@ -45,7 +46,7 @@ struct Incoming {
 struct Outgoing {
     bytes: Vec<u8>,
     sent: usize,
-    /// Of the bytes that were offered, so many are among them.
+    /// The number of plaintext bytes that `bytes` carries.
     of: usize,
 }
 
@@ -60,18 +61,18 @@ impl Channel {
         }
     }
 
-    /// Whether the two sides still have to agree.
+    /// Whether the TLS handshake is still under way.
     pub(super) fn is_handshaking(&self) -> bool {
         self.connection.lock().is_handshaking()
     }
 
-    /// Takes in what the peer has to say for that.
+    /// Receives and processes handshake records.
     pub(super) fn listen(&self, stream: &Stream) -> io::Result<Transferred> {
         let mut incoming = self.incoming.lock();
         let moved = incoming.fill(stream)?;
         let mut connection = self.connection.lock();
         while connection.is_handshaking() && incoming.advance(&mut connection)? {}
-        // What came behind it waits to be read.
+        // Data may have followed the handshake.
         (self.left).store(!connection.is_handshaking(), Ordering::Release);
         Ok(moved)
     }
@@ -89,12 +90,12 @@ impl Channel {
         self.left.load(Ordering::Acquire)
     }
 
-    /// What came and could not be taken in: the peer may speak no TLS.
+    /// Takes the raw bytes of the last read: the peer may have answered in plaintext.
     pub(crate) fn untaken(&self) -> Vec<u8> {
         std::mem::take(&mut self.incoming.lock().bytes)
     }
 
-    /// Gives back the memory for what comes, when there is nothing to wait for but that.
+    /// Frees the receive buffer if it is empty.
     pub(crate) fn rest(&self) {
         if let Some(mut incoming) = self.incoming.try_lock()
             && incoming.taken == incoming.bytes.len()
@@ -117,7 +118,7 @@ impl Channel {
                 return decrypted;
             }
             match incoming.fill(stream)? {
-                // A peer that keeps the connection busy with nothing would have all of this thread.
+                // Endless empty records would keep this thread busy.
                 Transferred::Bytes(_) if empty > MAX_EMPTY => {
                     return Err(io::Error::other(
                         "records without data, one after the other",
@@ -135,11 +136,11 @@ impl Channel {
         if outgoing.of == 0 {
             let mut connection = self.connection.lock();
             let piece = &bytes[..bytes.len().min(SEALED_AT_ONCE)];
-            // After an error there is still something to say: which.
+            // An empty send only flushes records, such as the alert after an error.
             if !piece.is_empty() {
                 outgoing.of = connection.writer().write(piece)?;
             }
-            // Beside them goes what the connection itself has to say.
+            // This includes handshake records and alerts.
             while connection.wants_write() {
                 connection.write_tls(&mut outgoing.bytes)?;
             }
@@ -156,7 +157,8 @@ impl Channel {
 }
 
 impl Incoming {
-    /// Decrypts as much as `into` has room for. No bytes: the peer has said that nothing more comes.
+    /// Decrypts as much as `into` has room for. No bytes: the peer has said that nothing more
+    /// comes.
     fn decrypt(
         &mut self,
         connection: &Mutex<Connection>,
@@ -185,7 +187,7 @@ impl Incoming {
         }
     }
 
-    /// Gives some more of what came to the connection. False: it has all.
+    /// Feeds more received bytes to rustls. False: none are left.
     fn advance(&mut self, connection: &mut Connection) -> io::Result<bool> {
         let mut rest = &self.bytes[self.taken..];
         if rest.is_empty() {
@@ -196,7 +198,7 @@ impl Incoming {
         Ok(true)
     }
 
-    /// Receives once, all that came before being decrypted.
+    /// Receives once. All earlier bytes must have been fed to rustls.
     fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
         self.taken = 0;
         self.bytes.clear();

@@ -1,4 +1,4 @@
-//! What a process proves itself with, and whom it believes.
+//! A process's certificate and key, and the authorities that it trusts.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -25,9 +25,9 @@ use crate::identity::Identity;
 use crate::private::{check, read_key};
 use crate::proved::Proved;
 
-/// The cluster's authority, whose certificates are believed.
+/// The certificate of the cluster's authority.
 pub const AUTHORITY_FILE: &str = "authority.pem";
-/// The authority whose certificates are believed of clients, and of nobody else; the cluster's if there is none.
+/// The authority for client certificates only. Without this file the cluster's authority is used.
 pub const CLIENTS_FILE: &str = "clients.pem";
 /// A process' certificate.
 pub const CERTIFICATE_FILE: &str = "certificate.pem";
@@ -40,40 +40,40 @@ pub enum CredentialsError {
     /// A file is not there, or holds something else.
     #[error("{path}: {what}")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// What is wrong.
         what: String,
     },
-    /// There are none.
+    /// Encryption was asked for without a key file or certificate.
     #[error("there is no key file and no certificate to encrypt with")]
     None,
-    /// There are some, and whoever comes is to be let in without.
+    /// `--insecure` was combined with credentials or encryption.
     #[error(
-        "--insecure lets everybody in: leave it out, or the key file, certificate and --encrypt"
+        "--insecure lets everybody in: it cannot be combined with a key file, a certificate or --encrypt"
     )]
     Insecure,
-    /// They do not fit together.
+    /// TLS cannot use this certificate, key and authority.
     #[error("the certificate, its key and the authority do not fit together: {0}")]
     Unfit(String),
 }
 
-/// A certificate with its key, and the authorities by which others are believed.
+/// A certificate with its key, and the trusted authorities.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     current: Arc<Mutex<LoadedConfigs>>,
-    /// Where they come from, if that may change.
+    /// The directory to reload from.
     directory: Option<PathBuf>,
     everywhere: bool,
 }
 
-/// How long files may have changed before it is seen.
+/// The shortest time between two checks for changed files.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct LoadedConfigs {
     configs: Configs,
-    /// When the files were looked at last, and when they had been written then.
+    /// When the files were last checked.
     looked: Instant,
     is_looking: bool,
     written: Written,
@@ -82,10 +82,10 @@ struct LoadedConfigs {
 /// When each of the files was written.
 type Written = [Option<SystemTime>; 4];
 
-/// What connections are made with.
+/// The TLS configurations for new connections.
 #[derive(Clone, Debug)]
 struct Configs {
-    /// To others.
+    /// The identity that peers read from the certificate.
     proves: Option<Proved>,
     accepting: Arc<ServerConfig>,
     connecting: Arc<ClientConfig>,
@@ -105,18 +105,19 @@ impl Credentials {
         self.current.lock().configs.proves.clone()
     }
 
-    /// From [`AUTHORITY_FILE`], [`CLIENTS_FILE`], [`CERTIFICATE_FILE`] and [`KEY_FILE`] in `directory`. When these change, new
-    /// connections are made with what they hold then.
+    /// From [`AUTHORITY_FILE`], [`CLIENTS_FILE`], [`CERTIFICATE_FILE`] and [`KEY_FILE`] in
+    /// `directory`. When these change, new connections are made with what they hold then.
     ///
     /// # Errors
-    /// When one is missing or holds something else, when others may read the key, and when they do not fit.
+    /// When one is missing or holds something else, when others may read the key, and when they do
+    /// not fit.
     pub fn from_directory(directory: &Path) -> Result<Self, CredentialsError> {
         let written = written(directory);
         let configs = Configs::load(directory)?;
         Ok(Self::new(configs, written, Some(directory.to_owned())))
     }
 
-    /// The same for all who have the cluster's key: one certificate, which is its own authority.
+    /// Derives a self-signed certificate from the shared key. All holders of the key trust it.
     #[must_use]
     pub fn of_key(key: &SharedKey) -> Self {
         Self::new(Configs::of_key(key), [None; 4], None)
@@ -137,8 +138,7 @@ impl Credentials {
         }
     }
 
-    /// The same, used also to connect to processes of the same user on the same machine, which are talked to in
-    /// plain otherwise.
+    /// Uses TLS also with local processes of the same user, instead of plaintext.
     #[must_use]
     pub fn everywhere(mut self) -> Self {
         self.everywhere = true;
@@ -158,7 +158,7 @@ impl Credentials {
         ClientConnection::new(self.configs().connecting, member).map(Into::into)
     }
 
-    /// As the files were a moment ago; while they do not fit together, as they were before.
+    /// The last valid configurations. Starts a reload in the background when one is due.
     fn configs(&self) -> Configs {
         let mut current = self.current.lock();
         let is_due = self.directory.is_some() && current.looked.elapsed() >= LOOK_EVERY;
@@ -167,7 +167,7 @@ impl Credentials {
             // A disk that hangs holds up this thread only.
             let thread = std::thread::Builder::new().name("certificates".to_owned());
             let begun = thread.spawn(move || {
-                looking.look();
+                looking.reload();
                 looking.current.lock().is_looking = false;
             });
             (current.looked, current.is_looking) = (Instant::now(), begun.is_ok());
@@ -175,8 +175,8 @@ impl Credentials {
         current.configs.clone()
     }
 
-    /// Looks whether the files have changed.
-    fn look(&self) {
+    /// Reloads the files if they have changed.
+    fn reload(&self) {
         let Some(directory) = &self.directory else {
             return;
         };
@@ -190,8 +190,10 @@ impl Credentials {
                 let mut current = self.current.lock();
                 (current.configs, current.written) = (configs, written);
             }
-            // They are looked at again.
-            Err(error) => tracing::warn!(%error, "the certificate has changed, and is not used"),
+            // The next check tries again.
+            Err(error) => {
+                tracing::warn!(%error, "cannot load the new certificate; keeping the old one")
+            }
         }
     }
 }
@@ -252,7 +254,7 @@ impl Configs {
         let (members, clients) = (authorities(members)?, authorities(clients)?);
         let provider = Arc::new(provider());
         let believed = Believed::new(&members, &clients, &provider)?;
-        judge(&believed, certified.cert.as_slice())?;
+        check_expiry(&believed, certified.cert.as_slice())?;
         let certified = Arc::new(SingleCertAndKey::from(certified));
         let mut accepting = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -262,7 +264,7 @@ impl Configs {
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(members)
             .with_client_cert_resolver(certified);
-        // All servers have one name, and none has the sessions of another.
+        // No resumption: all servers share one TLS name, but not their sessions.
         connecting.resumption = Resumption::disabled();
         accepting.session_storage = Arc::new(NoServerSessionStorage {});
         accepting.send_tls13_tickets = 0;
@@ -275,9 +277,10 @@ impl Configs {
 }
 
 impl Identity {
-    /// A process that proves itself with the key in `key_file`, or with the files in the directory `certificate`;
-    /// without either, it talks to processes of its own user on its own machine only. `everywhere`: as
-    /// [`Credentials::everywhere`]. `insecure`: as [`Identity::insecure`], with nothing of the others.
+    /// An identity from the key in `key_file`, or from the files in the directory `certificate`.
+    /// Without either, the process talks only to its own user on its own machine. For `everywhere`
+    /// see [`Credentials::everywhere`]. `insecure` gives [`Identity::insecure`] and excludes the
+    /// other arguments.
     ///
     /// # Errors
     /// When a file can't be read or is not what it should be, or there is none to encrypt with.
@@ -293,7 +296,7 @@ impl Identity {
                 .then(Self::insecure)
                 .ok_or(CredentialsError::Insecure);
         }
-        // Who has a certificate of its own is not asked for the key.
+        // A certificate replaces the shared key.
         let key_file = key_file.filter(|_| certificate.is_none());
         let identity = Self::new(key_file.map(shared_key).transpose()?);
         let credentials = match (certificate, identity.key()) {
@@ -309,8 +312,8 @@ impl Identity {
     }
 }
 
-/// Refuses a certificate whose time is over, and says when it soon will be.
-fn judge(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+/// Refuses a certificate that is expired or not yet valid. Warns if it expires soon.
+fn check_expiry(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
     use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
     const SOON: Duration = Duration::from_secs(30 * 24 * 60 * 60);
     let Some((certificate, others)) = chain.split_first() else {
@@ -333,7 +336,7 @@ fn judge(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls
         return Err(error);
     }
     if over(SOON).is_some() {
-        tracing::warn!("the certificate ends within 30 days: put a new one in its place");
+        tracing::warn!("the certificate expires within 30 days: replace it");
     }
     Ok(())
 }
@@ -372,7 +375,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = read.map_err(in_file(path))?;
     if found.is_empty() {
-        return Err(in_file(path)("no certificate is in it"));
+        return Err(in_file(path)("the file holds no certificate"));
     }
     Ok(found)
 }

@@ -17,10 +17,10 @@ pub use self::names::names;
 use crate::proved::Proved;
 use crate::socket::{Socket, Transferred};
 
-/// The first byte that a side sends which begins with TLS (RFC 8446, section 5.1: a handshake record).
+/// The first byte of a TLS connection (RFC 8446, section 5.1: a handshake record).
 pub(crate) const FIRST_BYTE: u8 = 22;
 
-/// The accepting side: who connected. None: its certificate names no role.
+/// Runs the accepting side and returns the peer's identity. `None`: its certificate names no role.
 pub(crate) async fn accept(
     socket: &Socket,
     credentials: &Credentials,
@@ -36,19 +36,19 @@ pub(crate) async fn connect(
     shake(socket, credentials.connect()).await
 }
 
-/// Has the two sides agree. From then on all that `socket` sends is encrypted.
+/// Runs the TLS handshake. Afterwards `socket` encrypts everything.
 async fn shake(
     socket: &Socket,
     connection: Result<rustls::Connection, Error>,
 ) -> io::Result<Option<Proved>> {
     let channel = socket.encrypt(Channel::new(connection.map_err(io::Error::other)?));
     while channel.is_handshaking() {
-        say_all(socket).await?;
+        flush(socket).await?;
         if channel.is_handshaking() {
             socket.readable().await?;
             let heard = socket.try_read(|socket| channel.listen(socket.stream()));
             if heard.is_err() {
-                // The peer is told why, if it still listens.
+                // Send the alert, in case the peer still reads.
                 let _ = socket.send(&[]);
             }
             if heard? == Transferred::Bytes(0) {
@@ -56,13 +56,13 @@ async fn shake(
             }
         }
     }
-    say_all(socket).await?;
+    flush(socket).await?;
     let certificate = channel.certificate();
     Ok(certificate.and_then(|certificate| names::proved_by(&certificate)))
 }
 
-/// Sends what the connection itself has to say.
-async fn say_all(socket: &Socket) -> io::Result<()> {
+/// Sends pending handshake records.
+async fn flush(socket: &Socket) -> io::Result<()> {
     while socket.try_write(|socket| socket.send(&[]))? == Transferred::Blocked {
         socket.writable().await?;
     }

@@ -1,15 +1,15 @@
-//! Who somebody is, as names in its certificate.
+//! How the DNS names in a certificate encode a role and a name.
 
 use ramkeep_wire::Role;
 use rustls::pki_types::CertificateDer;
 
 use crate::proved::Proved;
 
-/// The name of whoever may accept connections.
+/// In the certificate of every process that may accept connections.
 pub(super) const MEMBER: &str = "member.ramkeep.internal";
-/// The name of whoever has the cluster's key.
+/// In the certificate that is derived from the shared key.
 pub(super) const KEY_HOLDER: &str = "key-holder.ramkeep.internal";
-/// Roles, and where the names of those end that have them.
+/// The suffix of names for each role.
 const ROLES: [(Role, &str); 4] = [
     (Role::Coordinator, ".coordinator.ramkeep.internal"),
     (Role::Server, ".server.ramkeep.internal"),
@@ -32,7 +32,7 @@ pub fn names(role: Role, name: &str) -> Vec<String> {
     names
 }
 
-/// What is proved with a certificate that was found valid.
+/// The identity that a certificate names. Does not verify the certificate.
 pub(super) fn proved_by(certificate: &CertificateDer<'_>) -> Option<Proved> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let mut names = certificate.valid_dns_names();

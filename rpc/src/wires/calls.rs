@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Every call that began ends once: answered, not answered in time, or with its wire.
-//! 2. An answer counts only on the wire that its request left on, and only if it is of the kind that
-//!    belongs to the request.
+//! 2. An answer counts only on the wire that its request left on, and only if it is of the kind
+//!    that belongs to the request.
 //! 3. At most [`CallRules::max_in_flight`] calls to one key are under way.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub enum CallLost {
     Closed,
     /// There was no answer in time.
     Late,
-    /// Something else: nothing is proved.
+    /// Another failure, which does not show whether the peer is alive.
     Unclear,
 }
 
@@ -48,12 +48,12 @@ impl From<&WireEnd> for CallLost {
     }
 }
 
-/// What ended with a wire.
+/// A wire that ended, with its calls.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EndedCalls<K, T> {
-    /// To whom it was.
+    /// The wire's key.
     pub key: K,
-    /// It had been of use.
+    /// The wire had been connected.
     pub was_up: bool,
     /// What became of its calls.
     pub lost: CallLost,
@@ -91,7 +91,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         }
     }
 
-    /// The wires, to be looked at, given up, or drained.
+    /// The underlying table of wires.
     pub fn wires(&mut self) -> &mut Wires<K> {
         &mut self.wires
     }
@@ -112,7 +112,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
     /// Asks `to`, at these addresses, over the wire to it, which is made if there is none.
     ///
     /// # Errors
-    /// Gives the tag back when as many calls as may be are under way, or the key rests.
+    /// Returns the tag when too many calls are in flight, or it is too early to reconnect.
     #[allow(clippy::too_many_arguments)]
     pub fn call(
         &mut self,
@@ -145,7 +145,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         self.wires.handle_up(wire, local, peer)
     }
 
-    /// The call that this envelope answers, which is over with it.
+    /// Ends and returns the call that this envelope answers.
     pub fn handle_received(&mut self, wire: WireId, envelope: &Envelope<'_>) -> Option<(K, T)> {
         let key = self.wires.key(wire)?;
         let correlation = envelope.header.correlation;
@@ -157,7 +157,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         Some((call.key, call.tag))
     }
 
-    /// A wire has ended, and its calls with it. `None`: of an older life.
+    /// Ends a wire and its calls. `None`: the wire id is stale.
     pub fn handle_down(
         &mut self,
         now: Micros,
@@ -189,7 +189,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         calls.map(|(_, call)| call.tag).collect()
     }
 
-    /// Lets time pass: the calls that were not answered in time, which are over.
+    /// Ends and returns the calls that have timed out.
     pub fn handle_tick(&mut self, now: Micros) -> Vec<(K, T)> {
         let late = self.under_way.extract_if(.., |_, call| call.until <= now);
         late.map(|(_, call)| (call.key, call.tag)).collect()

@@ -1,13 +1,12 @@
-//! The connections that a core makes, as it sees them: what it wants of them goes out as
-//! [`WireOutput`], what becomes of them comes in. Pure: sockets carry them out ([`crate::Wiring`]),
-//! and so does the simulator's network.
+//! Wires: a core's outgoing connections, without IO. The core emits [`WireOutput`]s and is told the
+//! results. Sockets ([`crate::Wiring`]) or the simulator's network carry out the outputs.
 //!
 //! # Invariants
-//! 1. To each key there is one wire at most. A [`WireId`] is never used again: what comes of a wire that
-//!    another has replaced, or that was given up, is not looked at.
-//! 2. What is sent to one key on one wire leaves in order. When a wire ends, what it carried is lost,
-//!    and so is what waited for it; whoever sent hears of the end.
-//! 3. At most [`WireRules::max_waiting`] envelopes wait for a connection; the oldest go first.
+//! 1. Each key has at most one wire. A [`WireId`] is never reused. Events of a replaced or closed
+//!    wire are stale, and are ignored.
+//! 2. Envelopes on one wire leave in order. When a wire ends, queued envelopes and those in flight
+//!    are lost, and the sender is told of the end.
+//! 3. At most [`WireRules::max_waiting`] envelopes wait for a connection; the oldest are dropped.
 //! 4. After a wire ended, the next to that key is made [`WireRules::rest`] later at the earliest.
 
 mod calls;

@@ -1,4 +1,4 @@
-//! Trying the addresses of a party in turn, and what it proves when it answers at none.
+//! Tries the addresses of a party in turn, and decides whether the failures prove it absent.
 
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
@@ -6,7 +6,7 @@ use ramkeep_wire::hello::Refusal;
 use super::words::WireEnd;
 use crate::hello::HelloError;
 
-/// What came of one address.
+/// Why connecting to one address failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Attempt {
     /// No process listens there, as the system says.
@@ -23,8 +23,8 @@ impl From<&HelloError> for Attempt {
     }
 }
 
-/// The addresses of a party, the last first: sockets of this machine come last in a list and are the
-/// quicker ones.
+/// The addresses of a party, the last first: sockets of this machine come last in a list and are
+/// the quicker ones.
 #[derive(Clone, Debug)]
 pub struct Reach {
     to: Party,
@@ -46,13 +46,13 @@ impl Reach {
         }
     }
 
-    /// Where to try next; an error: it is at none of them.
+    /// The next address to try.
     ///
     /// # Errors
-    /// With what all attempts together prove.
+    /// When all addresses have failed; the error sums up the attempts.
     pub fn next_address(&mut self) -> Result<String, WireEnd> {
         self.left.pop().ok_or_else(|| {
-            // Whoever is there was looked for: what was met says more.
+            // If any party would have done, the last failure is more informative.
             if self.nobody && self.to != Party::NONE {
                 WireEnd::Nobody
             } else {
@@ -61,7 +61,7 @@ impl Reach {
         })
     }
 
-    /// Takes in what came of the address that was tried last.
+    /// Records the failure of the last address.
     pub fn failed(&mut self, attempt: Attempt) {
         self.nobody &= self.proves_absence(&attempt);
         self.end = match attempt {
@@ -73,7 +73,7 @@ impl Reach {
     fn proves_absence(&self, attempt: &Attempt) -> bool {
         match attempt {
             Attempt::NobodyListens(_) => true,
-            // Another has its address now. One without an id may be about to learn it.
+            // Another party has the address now. A peer without an id may still be the right one.
             Attempt::Refused(Refusal::Party(other)) => {
                 *other != Party::NONE && *other != self.to && self.to != Party::NONE
             }

@@ -1,4 +1,4 @@
-//! Wires by key: which there are, what waits for them, what is wanted of them.
+//! A table of wires by key, with their queued envelopes and pending outputs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::mutants;
 /// How a table treats its wires.
 #[derive(Clone, Copy, Debug)]
 pub struct WireRules {
-    /// From the end of a wire to the next.
+    /// The pause before reconnecting. The key "rests" during it.
     pub rest: Duration,
     /// Envelopes that wait for a connection.
     pub max_waiting: usize,
@@ -20,9 +20,9 @@ pub struct WireRules {
 
 #[derive(Debug)]
 enum WireState {
-    /// Being made, with what waits for it.
+    /// Connecting, with the queued envelopes.
     Connecting(WireId, VecDeque<QueuedEnvelope>),
-    /// Of use.
+    /// Connected.
     Up {
         wire: WireId,
         local: Party,
@@ -32,7 +32,7 @@ enum WireState {
     Resting(Micros),
 }
 
-/// An envelope that waits: who sends it is known when the connection is up.
+/// A queued envelope. Its sender and addressee are known only when the wire is up.
 #[derive(Debug)]
 struct QueuedEnvelope {
     kind: Kind,
@@ -58,7 +58,7 @@ pub struct Wires<K> {
 }
 
 impl<K: Ord + Clone> Wires<K> {
-    /// A table without wires. No two tables of a process have the same room.
+    /// An empty table. `room` must be unique among the tables of a process.
     #[must_use]
     pub fn new(room: u8, rules: WireRules) -> Self {
         Self {
@@ -71,8 +71,8 @@ impl<K: Ord + Clone> Wires<K> {
         }
     }
 
-    /// Sees to it that there is a wire to `to` at these addresses, or that one is being made. Returns
-    /// false while the key rests. A wire to other addresses is replaced.
+    /// Starts a wire to `to` at these addresses unless there is one. Replaces a wire to other
+    /// addresses. Returns false while the key rests.
     pub fn ensure(&mut self, now: Micros, key: &K, addresses: &[String], to: Party) -> bool {
         let known = self.entries.get(key);
         if known.is_some_and(|entry| entry.addresses != addresses) {
@@ -102,7 +102,7 @@ impl<K: Ord + Clone> Wires<K> {
         true
     }
 
-    /// Closes the wire to a key, and forgets the key with what waited and its rest.
+    /// Closes a key's wire and drops its queue. The key may reconnect at once.
     pub fn forget(&mut self, key: &K) {
         if let Some(wire) = self.wire(key) {
             self.keys.remove(&wire);
@@ -133,14 +133,14 @@ impl<K: Ord + Clone> Wires<K> {
         self.entries.keys()
     }
 
-    /// Whether the wire to a key is of use.
+    /// Whether a key's wire is connected.
     #[must_use]
     pub fn is_up(&self, key: &K) -> bool {
         let state = self.entries.get(key).map(|entry| &entry.state);
         matches!(state, Some(WireState::Up { .. }))
     }
 
-    /// Whose wire this is; `None`: of an older life.
+    /// The key of a wire. `None`: the wire id is stale.
     #[must_use]
     pub fn key(&self, wire: WireId) -> Option<&K> {
         self.keys.get(&wire)
@@ -155,7 +155,8 @@ impl<K: Ord + Clone> Wires<K> {
         }
     }
 
-    /// Sends an envelope, or keeps it until the wire is up. False: there is no wire; nothing comes of it.
+    /// Sends an envelope, or queues it until the wire is up. False: there is no wire, and the
+    /// envelope is dropped.
     pub fn send(&mut self, key: &K, kind: Kind, correlation: u64, payload: &[u8]) -> bool {
         match self.entries.get_mut(key).map(|entry| &mut entry.state) {
             Some(WireState::Up { wire, local, peer }) => {
@@ -182,7 +183,7 @@ impl<K: Ord + Clone> Wires<K> {
         }
     }
 
-    /// A wire is up, between these parties: what waited leaves. `None`: of an older life.
+    /// Marks a wire as up and sends its queue. Returns its key; `None`: the wire id is stale.
     pub fn handle_up(&mut self, wire: WireId, local: Party, peer: Party) -> Option<K> {
         let key = self.keys.get(&wire)?.clone();
         let state = WireState::Up { wire, local, peer };
@@ -200,8 +201,7 @@ impl<K: Ord + Clone> Wires<K> {
         Some(key)
     }
 
-    /// A wire has ended, or could not be made. The key, and whether it was up; `None`: of an older
-    /// life.
+    /// Marks a wire as ended. Returns its key and whether it was up; `None`: the wire id is stale.
     pub fn handle_down(&mut self, now: Micros, wire: WireId) -> Option<(K, bool)> {
         let key = self.keys.get(&wire)?.clone();
         let entry = self.entries.get_mut(&key)?;

@@ -1,9 +1,9 @@
-//! The words in which cores and carriers of bytes speak about connections.
+//! The ids, outputs and ends of wires, shared by cores and the code that does their IO.
 
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
-/// Names one connection that a process makes, from the wish for it to its end.
+/// Identifies one outgoing connection, from the request to connect until its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WireId {
     /// Which of the process's tables made it.
@@ -12,45 +12,46 @@ pub struct WireId {
     pub number: u64,
 }
 
-/// What is to be done with a wire. In this order.
+/// An action on a wire. Actions must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireOutput {
-    /// Connect to a party at one of its addresses; see [`Reach`](super::Reach). Ends with an up or a down.
+    /// Connect to a party at one of its addresses; see [`Reach`](super::Reach). Ends with an up or
+    /// a down.
     Connect {
-        /// Names it.
+        /// The new wire.
         wire: WireId,
-        /// Where it listens.
+        /// The party's addresses.
         addresses: Vec<String>,
-        /// Whom to expect there; `NONE`: whoever is there.
+        /// The expected party; `NONE`: any.
         to: Party,
     },
     /// Send whole envelopes on a wire that is up.
     Send {
-        /// On which.
+        /// The wire.
         wire: WireId,
         /// The envelopes.
         bytes: Vec<u8>,
     },
-    /// Close it, or stop making it. Nothing more is heard of it.
+    /// Close the wire, or stop connecting. No event follows.
     Close {
-        /// Which.
+        /// The wire.
         wire: WireId,
     },
 }
 
-/// Why a wire is no more, or never was.
+/// Why a wire ended or could not connect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireEnd {
     /// No process of that identity is at any of the addresses.
     #[error("no process of this identity listens there")]
     Nobody,
-    /// Who is there refuses, or is refused.
+    /// One side refused the other.
     #[error("{0}")]
     Refused(Refusal),
     /// It was up, and closed or broke.
     #[error("{0}")]
     Closed(String),
-    /// It could not be made, which proves nothing.
+    /// Connecting failed in a way that does not prove the peer absent.
     #[error("{0}")]
     Unclear(String),
 }

@@ -27,7 +27,7 @@ pub(crate) fn cluster(seed: u8) -> ClusterId {
     ClusterId([seed; 16])
 }
 
-/// A process of the server's cluster that has no number.
+/// A process of the server's cluster that has no id.
 pub(crate) fn member(key: Option<SharedKey>) -> Identity {
     Identity::new(key).with_cluster(cluster(1))
 }
@@ -58,7 +58,7 @@ impl From<PollMode> for Way {
     }
 }
 
-/// A process of the server's cluster that talks to nobody in plain.
+/// A process of the server's cluster that always uses TLS.
 pub(crate) fn encrypting(key: &SharedKey) -> Identity {
     member(Some(key.clone())).with_credentials(Credentials::of_key(key).everywhere())
 }
@@ -149,7 +149,8 @@ impl Server {
         }
     }
 
-    /// Made by the key of [`Self::start`] if it is encrypted, as one of this user's processes otherwise.
+    /// Made by the key of [`Self::start`] if it is encrypted, as one of this user's processes
+    /// otherwise.
     pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
         let Way { mode, encrypted } = way.into();
         let identity = if encrypted {
@@ -163,7 +164,7 @@ impl Server {
     }
 }
 
-/// A connection driven by hand: what is written are just bytes.
+/// A connection on which a test writes raw bytes.
 pub(crate) struct Raw(pub(crate) TcpStream);
 
 impl Raw {

@@ -1,4 +1,4 @@
-//! What is asked of the coordinator, and its answers. Postcard; every answer carries the ballot.
+//! Requests to the coordinator and its answers, encoded with postcard. Every answer has the ballot.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,16 +37,16 @@ impl Roles {
     };
 }
 
-/// A wish to join the cluster.
+/// A request to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enlist {
     /// Fresh random bytes of this process: a retry gets the same ServerId.
     pub nonce: [u8; 16],
-    /// What it will do.
+    /// The server's roles.
     pub roles: Roles,
     /// Where it listens: `host:port` or `unix:/path`. The first is for clients.
     pub addresses: Vec<String>,
-    /// The ServerId that its frame directory belonged to; decided crashed by this (SAFETY 6).
+    /// The previous owner of its frame directory, which this request declares crashed (SAFETY 6).
     pub replaces: Option<ServerId>,
     /// The boot of its machine.
     pub boot: BootId,
@@ -106,15 +106,15 @@ pub enum ServerState {
 /// A server in the server list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
-    /// Who.
+    /// The server's id.
     pub server: ServerId,
-    /// What it does.
+    /// Its roles.
     pub roles: Roles,
     /// Where it listens.
     pub addresses: Vec<String>,
-    /// How it is.
+    /// Its state.
     pub state: ServerState,
-    /// Whose frames it took over by restarting with their directory.
+    /// The server whose directory and frames it took over.
     pub replaces: Option<ServerId>,
     /// Crashed, and nothing of it is needed any more: its replicas are freed wherever they are.
     pub recovered: bool,
@@ -180,7 +180,7 @@ pub struct MappedTable {
 /// Where an owner of tablets is found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TabletOwner {
-    /// Who.
+    /// The server's id.
     pub server: ServerId,
     /// Where it listens.
     pub addresses: Vec<String>,
@@ -188,7 +188,7 @@ pub struct TabletOwner {
     pub name: Option<String>,
 }
 
-/// What clients route by.
+/// The map by which clients route requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TabletMap {
     /// Grows with every change.
@@ -204,11 +204,11 @@ pub struct TabletMap {
 /// What a master reports of its memory. Bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MasterStats {
-    /// What it may use.
+    /// The memory limit.
     pub memory: u64,
     /// Segments and index in use.
     pub used: u64,
-    /// Entries that count.
+    /// The entries of live objects.
     pub live: u64,
     /// Kept free for tombstones.
     pub reserved: u64,
@@ -222,37 +222,37 @@ pub struct MasterStats {
     pub segments: u32,
     /// Segments that lack a replica.
     pub under_replicated: u32,
-    /// Bytes that could be replayed here: what is neither used, nor kept for tombstones, nor promised.
+    /// Bytes available for a replay: not used, not kept for tombstones, and not promised.
     pub room: u64,
     /// Bytes that may be unused at the ends of segments, where the next object does not fit.
     pub unused: u64,
-    /// Tombstones that count.
+    /// Live tombstones.
     pub tombstones: u64,
     /// Results that clients may still ask for.
     pub results: u64,
-    /// Segments whose memory is not what was written, until a backup has shown what that was.
+    /// Segments that are corrupt in memory and not yet restored from a backup.
     pub rotten: u32,
     /// What its cleaner has done.
     pub cleaning: CleaningStats,
 }
 
-/// What the cleaner of a master has done since that began.
+/// The counters of a master's cleaner since the master started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CleaningStats {
     /// Bytes appended to the log by clients and recoveries.
     pub written: u64,
-    /// Bytes copied because they still counted.
+    /// Live bytes that were copied.
     pub relocated: u64,
     /// Bytes of the segments that were emptied.
     pub emptied: u64,
     /// Times that a mutation was told to wait for the cleaner.
     pub waits: u64,
-    /// For how long that was so, microseconds.
+    /// The total time of these waits, microseconds.
     pub waited_us: u64,
 }
 
 impl CleaningStats {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -266,16 +266,16 @@ impl CleaningStats {
 }
 
 impl MasterStats {
-    /// Bytes in the index of a master for each object more.
+    /// Bytes of index for each additional object.
     const INDEX_BYTES: u64 = 16;
 
-    /// Memory in which nothing stands.
+    /// Unused memory.
     #[must_use]
     pub fn free(&self) -> u64 {
         self.memory.saturating_sub(self.used)
     }
 
-    /// Memory that cleaning could give back: in use, and nothing that counts.
+    /// Memory that cleaning could free: in use, but not live.
     #[must_use]
     pub fn reclaimable(&self) -> u64 {
         let counts = self.live + self.tombstones + self.results + self.index;
@@ -304,8 +304,8 @@ impl MasterStats {
         }
     }
 
-    /// Memory that its objects take where they are replayed: their entries, the tombstones that they may need
-    /// one day, and what the index grows by.
+    /// Memory needed to replay this master's objects: their entries, their future tombstones, and
+    /// the growth of the index.
     #[must_use]
     pub fn takes(&self) -> u64 {
         self.live + self.reserved + self.objects * Self::INDEX_BYTES
@@ -323,16 +323,16 @@ pub struct BackupStats {
     pub inherited: u32,
     /// Frames that were found torn or damaged when they were opened.
     pub damaged: u32,
-    /// Of the free ones those that are not given out now: they are kept for recoveries.
+    /// Free frames that are reserved for recoveries.
     pub kept: u32,
 }
 
-/// A replica that is not what it should be.
+/// A replica that failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DamagedReplica {
-    /// Who holds it.
+    /// The backup that holds it.
     pub backup: ServerId,
-    /// Whose segment it is.
+    /// The master of the segment.
     pub master: ServerId,
     /// Which segment.
     pub segment: SegmentId,
@@ -341,7 +341,7 @@ pub struct DamagedReplica {
 /// A server's regular report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who reports.
+    /// The sender.
     pub server: ServerId,
     /// The server list it has.
     pub list: ListVersion,
@@ -349,15 +349,15 @@ pub struct Heartbeat {
     pub ready: bool,
     /// Below this segment and epoch no open replica of its log counts any more (SAFETY 13).
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
-    /// Of its master.
+    /// Its master's figures.
     pub master: Option<MasterStats>,
-    /// Of its backup.
+    /// Its backup's figures.
     pub backup: Option<BackupStats>,
     /// Replicas that it found damaged since it started, at most
-    /// [`MAX_DAMAGED_REPORTED`](crate::limits::MAX_DAMAGED_REPORTED). Told again and again, so that a
-    /// new leader knows them, too.
+    /// [`MAX_DAMAGED_REPORTED`](crate::limits::MAX_DAMAGED_REPORTED). Told again and again, so that
+    /// a new leader knows them, too.
     pub damaged: Vec<DamagedReplica>,
-    /// From which client on it wants to hear next whose leases have ended; none if it need not know.
+    /// The start of the next page of ended leases that the server wants, if it needs any.
     pub clients: Option<ClientId>,
     /// The tries at crashed masters' tablets that it has; at most
     /// [`MAX_TRIES_HELD`](crate::limits::MAX_TRIES_HELD).
@@ -389,15 +389,15 @@ impl Heartbeat {
 /// client's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Once {
-    /// Of who asks.
+    /// The client's lease.
     pub lease: ClientLease,
-    /// Which of its requests.
+    /// The number of this request.
     pub sequence: u64,
-    /// It has the results of all lower ones.
+    /// The client has the results of all requests below this number.
     pub acked: u64,
 }
 
-/// Why one server takes another for dead.
+/// Why one server suspects another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Symptom {
     /// It did not answer a probe in time.
@@ -408,7 +408,7 @@ pub enum Symptom {
     Refused,
 }
 
-/// What is asked of the coordinator.
+/// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Join the cluster.
@@ -417,7 +417,7 @@ pub enum Request {
     Heartbeat(Heartbeat),
     /// Record a head's new set of backups before anything is acknowledged on it.
     RecordEpoch {
-        /// Whose head.
+        /// The master of the head.
         master: ServerId,
         /// Which segment.
         segment: SegmentId,
@@ -428,11 +428,11 @@ pub enum Request {
     },
     /// A server seems to be dead. The leader verifies that itself.
     Suspect {
-        /// Who.
+        /// The suspected server.
         server: ServerId,
-        /// Who says so.
+        /// The reporting server.
         by: ServerId,
-        /// Why.
+        /// The reason.
         symptom: Symptom,
     },
     /// Take a client lease. A retry with the same nonce gets the same.
@@ -442,21 +442,21 @@ pub enum Request {
     },
     /// Keep a client lease.
     RenewClientLease {
-        /// Which.
+        /// The lease.
         lease: ClientLease,
     },
     /// Make a table, or find the one of that name.
     CreateTable {
         /// Its name.
         name: String,
-        /// Runs once.
+        /// Makes retries safe.
         once: Option<Once>,
     },
     /// Remove a table and all that is in it. Answered when every owner has confirmed.
     DropTable {
         /// Its name.
         name: String,
-        /// Runs once.
+        /// Makes retries safe.
         once: Option<Once>,
     },
     /// The tables and tablets, unless the asker has them already.
@@ -469,35 +469,36 @@ pub enum Request {
         /// The version that the asker has.
         known: ListVersion,
     },
-    /// How the cluster is.
+    /// The cluster's status.
     Status,
     /// Give a client lease back; the results kept with it go.
     CloseClientLease {
-        /// Which.
+        /// The lease.
         lease: ClientLease,
     },
     /// Put another coordinator, which has asked to join, in the place of one that is lost.
     ReplaceCoordinator {
-        /// Who is lost.
+        /// The lost coordinator.
         lost: PeerId,
-        /// Who takes its place.
+        /// Its replacement.
         by: PeerId,
     },
-    /// What this coordinator has counted. Answered by any, whether it leads or not.
+    /// This coordinator's counters. Followers answer too.
     Counters,
-    /// Give up what is missing of a crashed master's log, so that the rest is served. Refused unless
-    /// it is just what is missing.
+    /// Give up the missing parts of a crashed master's log, so that the rest is served. Refused
+    /// unless it names exactly the missing parts.
     AcceptLoss(AcceptedLoss),
-    /// Give clients rights, or take them. Answered when every server goes by it.
+    /// Grant or revoke rights. Answered when every server enforces the change.
     ChangeAccess {
         /// What changes.
         change: AccessChange,
-        /// Runs once.
+        /// Makes retries safe.
         once: Option<Once>,
     },
-    /// Block all certificates of somebody, or let them count again. Answered when every server goes by it.
+    /// Block or unblock all certificates with one name. Answered when every server enforces the
+    /// change.
     Block {
-        /// Whose.
+        /// The name.
         who: Holder,
         /// Whether they are blocked from now on.
         blocked: bool,
@@ -505,7 +506,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether somebody of this role may ask that. One without an id may be anybody.
+    /// Whether a peer of this role may send the request. `Unknown` is a trusted peer without an id,
+    /// and may send any.
     #[must_use]
     pub fn may_come_from(&self, role: Role) -> bool {
         use Role::{Client, Coordinator, Operator, Server, Unknown};
@@ -538,7 +540,7 @@ pub enum Refused {
         leader: Option<String>,
         /// Where all coordinators are, as far as this one knows.
         coordinators: Vec<String>,
-        /// Why nobody leads, and what leads out, if this one knows that nobody can.
+        /// The cause and the remedy, if this coordinator knows that no leader can be elected.
         why: Option<String>,
     },
     /// No such table.
@@ -571,18 +573,18 @@ pub enum Refused {
     /// A client lacks the right.
     #[error("client {user} may not {what}")]
     Denied {
-        /// Who asks.
+        /// The client's name.
         user: String,
-        /// What it wants.
+        /// The denied action.
         what: String,
     },
-    /// Others may ask that.
+    /// The sender's role may not make this request.
     #[error("a {0} may not ask for that; it takes the certificate of another role")]
     Role(String),
     /// That server has another certificate.
     #[error(
-        "{server} has a certificate with the name {name:?}: who speaks for it, or has its directory, needs one \
-         with that name, too"
+        "{server} has a certificate with the name {name:?}: a process that acts as this server or \
+         uses its directory needs the same name"
     )]
     Named {
         /// Which server.
@@ -590,15 +592,15 @@ pub enum Refused {
         /// The name in its certificate; empty if it has none.
         name: String,
     },
-    /// The server whose directory this one has still runs: this one has a copy.
+    /// The sender has a copy of the directory of a server that still runs.
     #[error(
         "its directory is that of {server}, which runs at {address}: a copy of a directory is no server \
          of its own. Stop that one first, or start this one with an empty directory"
     )]
     Claimed {
-        /// Who runs.
+        /// The running server.
         server: ServerId,
-        /// Where.
+        /// Its address.
         address: String,
     },
 }
@@ -607,13 +609,13 @@ fn because(why: Option<&str>) -> String {
     why.map(|why| format!(": {why}")).unwrap_or_default()
 }
 
-/// What is missing of a crashed master's log, and who may have it: what an operator has to name, all
-/// of it and nothing else, to give it up (SAFETY 19).
+/// The missing parts of a crashed master's log, and the backups that may have them. To give them
+/// up, an operator must name exactly these (SAFETY 19).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// Crashed backups whose frames have not come back, in order. They may hold what is missing, and
-    /// without the tail one of them may not have refused the master: who accepts asserts that they
-    /// are dead.
+    /// Crashed backups whose frames have not come back, in order. They may hold the missing parts.
+    /// If the tail is missing, one of them may not have fenced the master. The operator asserts
+    /// that they are dead.
     pub dead: Vec<ServerId>,
     /// Segments that are missing, in order.
     pub segments: Vec<SegmentId>,
@@ -624,9 +626,9 @@ pub struct Loss {
 /// A loss that an operator has accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptedLoss {
-    /// Of whose log.
+    /// The crashed master.
     pub master: ServerId,
-    /// What.
+    /// The parts given up.
     pub loss: Loss,
 }
 
@@ -639,9 +641,9 @@ pub enum Answer {
         server: ServerId,
         /// The cluster.
         cluster: ClusterId,
-        /// Proves the new master's replicas; kept to itself (SAFETY 16).
+        /// Proves the new master's replicas. The server keeps it secret (SAFETY 16).
         key: CertificateKey,
-        /// The cluster's secrets; kept to itself, too.
+        /// The cluster's secrets.
         secrets: Secrets,
         /// The cluster's constants.
         settings: Settings,
@@ -653,12 +655,12 @@ pub enum Answer {
         /// The server list if it is newer than the one reported.
         list: Option<ServerList>,
         /// To a master without backups (k = 0): the master lease, microseconds (SAFETY 7). The
-        /// master counts it from when it sent the report, the coordinator from when it came. 0: none.
+        /// master counts it from when it sent the report, the coordinator from when it came. 0:
+        /// none.
         lease_us: u32,
-        /// Client leases that have ended, from where on the report asked; the first ones if there are no
-        /// more.
+        /// The requested page of ended client leases, or the first page after the last.
         ended: EndedClients,
-        /// Of the tries that it has, as it reported them, those that nobody will ever take over.
+        /// The reported tries whose tablets will never be taken over.
         over: Vec<HeldTry>,
     },
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
@@ -685,13 +687,13 @@ pub enum Answer {
     Status(Box<ClusterStatus>),
     /// To `Counters`.
     Counters(GroupCounters),
-    /// To `ChangeAccess`: what those may do there now.
+    /// To `ChangeAccess`: the effective rights of the scope now.
     Rights(Rights),
-    /// No.
+    /// The request is refused.
     Refused(Refused),
 }
 
-/// Who the coordinators are, as their leader says. It takes the place of what was known before.
+/// The coordinators, according to their leader. Replaces any earlier list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupFacts {
     /// Grows with each change of the members.
@@ -706,14 +708,14 @@ pub struct GroupFacts {
 pub struct Response {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// What it says.
+    /// The answer.
     pub answer: Answer,
-    /// From a leader: who the coordinators are, unless it has said just that on this connection.
+    /// From a leader: the coordinators, unless it has sent the same list on this connection.
     pub group: Option<GroupFacts>,
 }
 
 impl Response {
-    /// An answer that says nothing of the group.
+    /// A response without `group`.
     #[must_use]
     pub fn new(ballot: Ballot, answer: Answer) -> Self {
         let group = None;
@@ -724,10 +726,10 @@ impl Response {
         }
     }
 
-    /// An encoded answer that says nothing of the group, with what it is to say: that stands last.
+    /// Sets `group`, the last field, in an encoded response.
     ///
     /// # Panics
-    /// If it says something of the group.
+    /// If the response has a `group` already.
     #[must_use]
     pub fn telling(encoded: &[u8], facts: &GroupFacts) -> Vec<u8> {
         let rest = encoded.strip_suffix(&crate::postcards::encode(&None::<GroupFacts>)[..]);

@@ -1,4 +1,4 @@
-//! How the cluster is, as its leader tells.
+//! The cluster's status, as its leader reports it.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +12,11 @@ pub struct ServerReport {
     pub entry: ServerEntry,
     /// Its last report, if it is up.
     pub heartbeat: Option<Heartbeat>,
-    /// How often this leader took it for dead, while it lives.
+    /// How often this leader suspected the server, if it is alive.
     pub suspected: SuspicionCounts,
 }
 
-/// How often a leader had to do with the suspicion that a server is dead.
+/// A leader's counters of suspicions against a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspicionCounts {
     /// Reports by other servers.
@@ -28,7 +28,7 @@ pub struct SuspicionCounts {
 }
 
 impl SuspicionCounts {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -42,9 +42,9 @@ impl SuspicionCounts {
 /// A coordinator as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoordinatorReport {
-    /// Who.
+    /// Its id.
     pub peer: PeerId,
-    /// Where.
+    /// Its address.
     pub address: String,
     /// Whether it is a member of the group; else it only learns.
     pub member: bool,
@@ -54,8 +54,8 @@ pub struct CoordinatorReport {
     pub silent_us: Option<u64>,
 }
 
-/// When a recovery got how far: microseconds from when the leader began to see to it, which is when
-/// the crash was decided unless leaders changed. A step that was taken again counts the last time.
+/// The time of each step of a recovery, in microseconds since this leader began it. Unless leaders
+/// changed, that is when the crash was decided. A repeated step has its latest time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryMoments {
     /// Every living backup refuses the master and has shown what it holds.
@@ -70,23 +70,23 @@ pub struct RecoveryMoments {
     pub committed_us: Option<u64>,
 }
 
-/// How a recovery is.
+/// The status of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryReport {
-    /// Whose.
+    /// The crashed master.
     pub master: ServerId,
     /// What it waits for or does, for people: `backups answer`, `server-3 replays: 12 of 40
     /// segments`, or why it can't go on: `segment-5 is missing ...`.
     pub phase: String,
-    /// Why the tablets stay down, if they do.
+    /// Whether the recovery cannot go on.
     pub stuck: bool,
     /// Tablets still to be recovered.
     pub tablets: u32,
-    /// Since the leader began to see to it, microseconds.
+    /// Microseconds since this leader began the recovery.
     pub since_us: u64,
-    /// What it can't go on without.
+    /// The missing parts that block the recovery.
     pub missing: Option<Loss>,
-    /// What came when.
+    /// The times of its steps.
     pub moments: RecoveryMoments,
 }
 
@@ -113,14 +113,14 @@ pub struct GroupCounters {
     pub elections: u64,
 }
 
-/// How the cluster is.
+/// The cluster's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// Which cluster.
     pub cluster: ClusterId,
     /// Its constants.
     pub settings: Settings,
-    /// Who leads.
+    /// The leader.
     pub leader: PeerId,
     /// The last slot that the coordinators decided.
     pub decided: u64,
@@ -134,15 +134,15 @@ pub struct ClusterStatus {
     pub recoveries: Vec<RecoveryReport>,
     /// The losses that operators have accepted, the oldest first.
     pub losses: Vec<AcceptedLoss>,
-    /// The last ones that this leader saw to the end, the newest last.
+    /// The latest recoveries that this leader finished, the newest last.
     pub recovered: Vec<RecoveryReport>,
     /// Replicas that were found damaged, as far as this leader knows, the last found last.
     pub damaged: Vec<DamagedReplica>,
-    /// What is lacking, or would be should a server die.
+    /// Resources that are short now, or would be if a server died.
     pub shortages: Vec<Shortage>,
 }
 
-/// What is short.
+/// The resource that is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShortageKind {
     /// Memory of masters.
@@ -156,9 +156,9 @@ pub enum ShortageKind {
 /// Something that the cluster lacks, or would lack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shortage {
-    /// What of.
+    /// The resource.
     pub kind: ShortageKind,
-    /// Whose log waits for it, or who would have to die for it to be lacking.
+    /// The server whose log waits for the resource, or whose death would cause the shortage.
     pub server: ServerId,
     /// It is lacking already.
     pub is_now: bool,

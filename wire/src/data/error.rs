@@ -7,7 +7,7 @@ use crate::limits::MAX_ITEMS;
 /// Why a request can't be read. The connection it came on is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataError {
-    /// No coordinator has issued that.
+    /// The lease's seal is not valid for this client.
     #[error("{0:?} shows no lease that was issued to it")]
     Lease(ClientId),
     /// Cut short.
@@ -31,7 +31,7 @@ pub enum DataError {
     /// Bytes after the last item.
     #[error("bytes after the last item")]
     Trailing,
-    /// A scan of no hashes, of too many ranges of them, or of some twice.
+    /// A scan has no hash ranges or too many, or they are out of order or overlap.
     #[error("a scan's ranges of hashes make no sense")]
     Ranges,
     /// Key or value of a length that can't be.

@@ -6,8 +6,9 @@
 //!  | client | seal | ack id | count | items ...
 //!  |  u64   | u64  |  u64   |  u32  |
 //! ```
-//! `client` and `seal` are a [`ClientLease`]; `client` 0: none, the rpc ids are not remembered. `ack id`: the client has the results of
-//! all its calls up to this one, or has given them up. Each item:
+//! `client` and `seal` are a [`ClientLease`]; `client` 0: none, the rpc ids are not remembered.
+//! `ack id`: the client has the results of all its calls up to this one, or has given them up. Each
+//! item:
 //! ```text
 //!  0    1       2         4    8       12          16
 //!  | op | flags | key_len | id | table | value_len | [rpc id u64, if flag RPC]
@@ -78,9 +79,9 @@ pub mod flags {
     pub const IF_ABSENT: u8 = 4;
     /// Reject if it does not.
     pub const IF_EXISTS: u8 = 8;
-    /// All that have a meaning with an operation that changes an object.
+    /// The flags that a mutation may have.
     pub const MUTATION: u8 = RPC | VERSION | IF_ABSENT | IF_EXISTS;
-    /// The same for one that only looks.
+    /// The flags that a read or scan may have.
     pub const LOOK: u8 = RPC;
 }
 
@@ -130,7 +131,7 @@ pub struct Item<'a> {
 /// The items of a request payload.
 #[derive(Clone, Copy, Debug)]
 pub struct Items<'a> {
-    /// Whose calls these are, as is said.
+    /// The lease that the client claims; not verified yet.
     pub lease: ClientLease,
     /// All its rpc ids up to this one are over.
     pub ack: RpcId,
@@ -190,7 +191,7 @@ pub fn begin_request(out: &mut Vec<u8>, lease: ClientLease, ack: RpcId) -> usize
     start
 }
 
-/// Sets whose calls are in the request begun at `start`.
+/// Sets the lease of the request begun at `start`.
 pub fn set_lease(out: &mut [u8], start: usize, lease: ClientLease) {
     let mut writer = FieldWriter::new(&mut out[start..start + LEASE_LEN]);
     writer.u64(lease.client.0);
@@ -220,7 +221,7 @@ impl<'a> Item<'a> {
     /// Reads one, as [`Item::write`] wrote it.
     ///
     /// # Errors
-    /// If it can't be one.
+    /// If the bytes are not a valid item.
     #[inline]
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, DataError> {
         let header = reader.array::<ITEM_HEADER_LEN>()?;

@@ -1,4 +1,4 @@
-//! Responses: what came of a request's items (`Kind::DataResponse`).
+//! Responses: the results of a request's items (`Kind::DataResponse`).
 //!
 //! Response payload: items until the end:
 //! ```text
@@ -16,7 +16,7 @@ use crate::ids::Version;
 /// Bytes of a response item before its value.
 pub const RESPONSE_ITEM_LEN: usize = 20;
 
-/// What came of an item.
+/// The outcome of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Status {
@@ -42,16 +42,17 @@ pub enum Status {
     NotACounter = 8,
     /// The scan cursor can't be read, or the operation makes no sense.
     Invalid = 9,
-    /// The client has said itself that this rpc is over: it comes late, and nothing was done.
+    /// A late duplicate: the client has acknowledged this rpc already. Nothing was done.
     Stale = 10,
-    /// The client's lease has ended, and what it once did may be forgotten: nothing was done.
+    /// The client's lease has ended, so its completions may be gone. Nothing was done.
     LeaseOver = 11,
     /// The client lacks the right to do that with the table.
     Denied = 12,
-    /// The sum of an increment would not fit in 64 bits; `version` is the counter's, 0 if there is none. Or the
-    /// object's next version would not, which only a master that lied can bring about.
+    /// The sum of an increment would not fit in 64 bits; `version` is the counter's, 0 if there is
+    /// none. Also used when versions run out, which only a malicious master can cause.
     Overflow = 13,
-    /// Too many objects share the hash of this new key. That only happens to keys that were chosen for it.
+    /// Too many objects share the hash of this new key. That only happens to keys that were chosen
+    /// for it.
     Crowded = 14,
 }
 
@@ -84,9 +85,9 @@ impl Status {
 /// One result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseItem<'a> {
-    /// Of which item.
+    /// The id of the request item.
     pub id: u32,
-    /// What came of it.
+    /// The outcome.
     pub status: Status,
     /// See [`Status`].
     pub version: Version,

@@ -1,4 +1,4 @@
-//! Scans: where one goes on, and the pages of objects that answer it.
+//! Scans: the cursor of a request, and the page of objects in its answer.
 
 use std::ops::RangeInclusive;
 
@@ -8,17 +8,17 @@ use crate::hash::{KeyHash, Spot};
 use crate::ids::Version;
 use crate::limits::{MAX_KEY, MAX_SCAN_RANGES};
 
-/// Where a scan goes on through the keys of some hashes, in order of (spot, key).
+/// The position of a scan over some hash ranges, in order of (spot, key).
 ///
-/// As an item's value: `at u64 | ranges u16 | first u64, last u64 of each | key bytes`. An empty key means: from `at` on,
-/// inclusive.
+/// As an item's value: `at u64 | ranges u16 | first u64, last u64 of each | key bytes`. An empty
+/// key means: from `at` on, inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanCursor<'a> {
-    /// The hashes wanted: one range to [`MAX_SCAN_RANGES`], in order and apart.
+    /// 1 to [`MAX_SCAN_RANGES`] ranges, ascending and disjoint.
     pub hashes: Vec<RangeInclusive<KeyHash>>,
-    /// Go on there.
+    /// The spot at which to continue.
     pub at: Spot,
-    /// Go on after this key, which is there.
+    /// Continue after this key of that spot.
     pub after: &'a [u8],
 }
 
@@ -62,7 +62,8 @@ impl<'a> ScanCursor<'a> {
 /// One object in a scan's page. A page is `until u64 | objects until the end`; each object is
 /// `version u64 | key_len u16 | value_len u32 | key | value`, in order of (spot, key).
 ///
-/// `until` is the last spot of which it shows objects. If the last object is there, more of that spot may follow it.
+/// `until` is the last spot that the page covers. If the last object has that spot, the next page
+/// may have more objects of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanObject<'a> {
     /// Its version.
@@ -83,7 +84,7 @@ impl<'a> ScanObject<'a> {
         page.extend_from_slice(self.value);
     }
 
-    /// Reads the next object of a page after its first byte, `Ok(None)` at its end.
+    /// Reads the next object of a page, after `until`. `Ok(None)` at the page's end.
     pub fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, DataError> {
         if reader.is_empty() {
             return Ok(None);
