@@ -616,7 +616,7 @@ fn lies(from: u32) -> Vec<Body> {
         round: u64::MAX,
         peer: paxos::PeerId(from),
     };
-    let (slot, stamp, last) = (Slot(u64::MAX), Time(u64::MAX), Slot(u64::MAX));
+    let slot = Slot(u64::MAX);
     let member = |id| paxos::Member {
         id: paxos::PeerId(id),
         incarnation: Incarnation([0xbb; 16]),
@@ -637,9 +637,8 @@ fn lies(from: u32) -> Vec<Body> {
         ballot,
         entry: entry.clone(),
     };
-    let with_ballot = |entry: &Entry| (ballot, entry.clone());
     let yes = true;
-    vec![
+    let elections = vec![
         Body::Ask {
             address: "127.0.0.1:1".into(),
         },
@@ -674,10 +673,19 @@ fn lies(from: u32) -> Vec<Body> {
             ballot,
             promised: ballot,
         },
+    ];
+    [elections, lies_about_entries(ballot, group, &entries)].concat()
+}
+
+/// The messages that accept, confirm and transfer entries, with extreme values.
+fn lies_about_entries(ballot: Ballot, group: Group, entries: &[Entry]) -> Vec<Body> {
+    let (slot, stamp, last) = (Slot(u64::MAX), Time(u64::MAX), Slot(u64::MAX));
+    let with_ballot = |entry: &Entry| (ballot, entry.clone());
+    vec![
         Body::Accept {
             ballot,
             first: slot,
-            entries: entries.clone(),
+            entries: entries.to_vec(),
             commit: slot,
             stamp,
         },

@@ -18,7 +18,7 @@ use crate::mutants;
 use crate::proved::Proved;
 
 #[cfg(feature = "sockets")]
-use crate::tls::Credentials;
+use crate::tls::{Credentials, CredentialsError, shared_key};
 
 /// Party, cluster and shared key of a process. Clones share one state.
 #[derive(Clone, Debug)]
@@ -153,12 +153,48 @@ impl Identity {
             None => self.party().as_server().is_none(),
         }
     }
+}
+
+#[cfg(feature = "sockets")]
+impl Identity {
+    /// An identity from the key in `key_file`, or from the files in the directory `certificate`.
+    /// Without either, the process talks only to its own user on its own machine. For `everywhere`
+    /// see [`Credentials::everywhere`]. `insecure` gives [`Identity::insecure`] and excludes the
+    /// other arguments.
+    ///
+    /// # Errors
+    /// When a file can't be read or is not what it should be, or there is none to encrypt with.
+    pub fn from_files(
+        key_file: Option<&std::path::Path>,
+        certificate: Option<&std::path::Path>,
+        everywhere: bool,
+        insecure: bool,
+    ) -> Result<Self, CredentialsError> {
+        if insecure {
+            let is_alone = key_file.is_none() && certificate.is_none() && !everywhere;
+            return is_alone
+                .then(Self::insecure)
+                .ok_or(CredentialsError::Insecure);
+        }
+        // A certificate replaces the shared key.
+        let key_file = key_file.filter(|_| certificate.is_none());
+        let identity = Self::new(key_file.map(shared_key).transpose()?);
+        let credentials = match (certificate, identity.key()) {
+            (Some(directory), _) => Credentials::from_directory(directory)?,
+            (None, Some(key)) => Credentials::of_key(key),
+            (None, None) if everywhere => return Err(CredentialsError::None),
+            (None, None) => return Ok(identity),
+        };
+        Ok(identity.with_credentials(match everywhere {
+            true => credentials.everywhere(),
+            false => credentials,
+        }))
+    }
 
     /// Sets the TLS credentials. By default they are derived from the shared key.
     ///
     /// # Panics
     /// When the identity was in use before.
-    #[cfg(feature = "sockets")]
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
         if let Some(name) = credentials.name() {
@@ -170,7 +206,6 @@ impl Identity {
     }
 
     /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.
-    #[cfg(feature = "sockets")]
     #[must_use]
     pub fn insecure() -> Self {
         let identity = Self::new(Some(SharedKey::NO_SECRET));
@@ -179,14 +214,12 @@ impl Identity {
     }
 
     /// Whether this is an [insecure](Identity::insecure) identity.
-    #[cfg(feature = "sockets")]
     #[must_use]
     pub fn is_insecure(&self) -> bool {
         self.key() == Some(&SharedKey::NO_SECRET)
     }
 
     /// Whether this process's certificate allows it to be `party`.
-    #[cfg(feature = "sockets")]
     #[must_use]
     pub fn may_be(&self, party: Party) -> bool {
         let proves = self.credentials().and_then(Credentials::proves);
@@ -194,13 +227,11 @@ impl Identity {
     }
 
     /// Whether it talks to processes of other users or machines at all.
-    #[cfg(feature = "sockets")]
     pub(crate) fn talks_to_others(&self) -> bool {
         self.is_insecure() || self.credentials().is_some()
     }
 
     /// The TLS credentials, if there is a certificate or a shared key.
-    #[cfg(feature = "sockets")]
     pub(crate) fn credentials(&self) -> Option<&Credentials> {
         let of_key = || self.key().map(Credentials::of_key);
         self.0.credentials.get_or_init(of_key).as_ref()

@@ -19,9 +19,8 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::believed::{Believed, authorities};
 use super::names::{KEY_HOLDER, MEMBER, proved_by};
-use crate::identity::Identity;
+use super::verifier::{Believed, authorities};
 use crate::private::{check, read_key};
 use crate::proved::Proved;
 
@@ -276,42 +275,6 @@ impl Configs {
     }
 }
 
-impl Identity {
-    /// An identity from the key in `key_file`, or from the files in the directory `certificate`.
-    /// Without either, the process talks only to its own user on its own machine. For `everywhere`
-    /// see [`Credentials::everywhere`]. `insecure` gives [`Identity::insecure`] and excludes the
-    /// other arguments.
-    ///
-    /// # Errors
-    /// When a file can't be read or is not what it should be, or there is none to encrypt with.
-    pub fn from_files(
-        key_file: Option<&Path>,
-        certificate: Option<&Path>,
-        everywhere: bool,
-        insecure: bool,
-    ) -> Result<Self, CredentialsError> {
-        if insecure {
-            let is_alone = key_file.is_none() && certificate.is_none() && !everywhere;
-            return is_alone
-                .then(Self::insecure)
-                .ok_or(CredentialsError::Insecure);
-        }
-        // A certificate replaces the shared key.
-        let key_file = key_file.filter(|_| certificate.is_none());
-        let identity = Self::new(key_file.map(shared_key).transpose()?);
-        let credentials = match (certificate, identity.key()) {
-            (Some(directory), _) => Credentials::from_directory(directory)?,
-            (None, Some(key)) => Credentials::of_key(key),
-            (None, None) if everywhere => return Err(CredentialsError::None),
-            (None, None) => return Ok(identity),
-        };
-        Ok(identity.with_credentials(Credentials {
-            everywhere,
-            ..credentials
-        }))
-    }
-}
-
 /// Refuses a certificate that is expired or not yet valid. Warns if it expires soon.
 fn check_expiry(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
     use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
@@ -341,7 +304,8 @@ fn check_expiry(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(),
     Ok(())
 }
 
-fn shared_key(path: &Path) -> Result<SharedKey, CredentialsError> {
+/// Reads the shared key from a key file.
+pub(crate) fn shared_key(path: &Path) -> Result<SharedKey, CredentialsError> {
     let contents = read_key(path).map_err(in_file(path))?;
     let least = SharedKey::MIN_FILE_BYTES;
     SharedKey::from_file_contents(&contents)

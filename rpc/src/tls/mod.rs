@@ -1,15 +1,16 @@
 //! TLS 1.3 between processes, both sides certified (RFC 8446).
 
-mod believed;
 mod channel;
 mod credentials;
 mod names;
+mod verifier;
 
 use std::io;
 
 use rustls::Error;
 
 pub(crate) use self::channel::Channel;
+pub(crate) use self::credentials::shared_key;
 pub use self::credentials::{
     AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, Credentials, CredentialsError, KEY_FILE,
 };

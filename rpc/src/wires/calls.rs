@@ -13,7 +13,7 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, Party};
 
 use super::table::{WireRules, Wires};
-use super::words::{WireEnd, WireId};
+use super::types::{WireEnd, WireId};
 use crate::mutants;
 
 /// How a table treats its calls.

@@ -14,9 +14,9 @@ mod reach;
 mod table;
 #[cfg(test)]
 mod tests;
-mod words;
+mod types;
 
 pub use calls::{CallLost, CallRules, Calls, EndedCalls};
 pub use reach::{Attempt, Reach};
 pub use table::{WireRules, Wires};
-pub use words::{WireEnd, WireId, WireOutput};
+pub use types::{WireEnd, WireId, WireOutput};

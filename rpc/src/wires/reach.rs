@@ -3,7 +3,7 @@
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
-use super::words::WireEnd;
+use super::types::WireEnd;
 use crate::hello::HelloError;
 
 /// Why connecting to one address failed.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::{Micros, Party};
 
-use super::words::{WireId, WireOutput};
+use super::types::{WireId, WireOutput};
 use crate::mutants;
 
 /// How a table treats its wires.
