@@ -2,7 +2,6 @@
 //! operations keep tables of their own.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -58,9 +57,10 @@ impl From<WaitError> for CallError {
 }
 
 /// Makes calls on a link. No other code may receive on that link. Clones share the link.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Caller(Arc<CallerState>);
 
+#[derive(Debug)]
 struct CallerState {
     link: Link,
     calls: Mutex<BTreeMap<u64, CallSlot>>,
@@ -68,15 +68,10 @@ struct CallerState {
     unmatched: AtomicU64,
 }
 
+#[derive(Debug)]
 enum CallSlot {
     Waiting(Option<Waker>),
     Answered(Kind, Vec<u8>),
-}
-
-impl fmt::Debug for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Caller").field(&self.0.link).finish()
-    }
 }
 
 /// A call's place in the table, given back when dropped.

@@ -92,10 +92,12 @@ async fn prove_accepted(socket: &Socket, identity: &Identity) -> Result<Proved, 
     }
     let credentials = identity.credentials();
     let refusal = match (first[0], credentials) {
-        (tls::FIRST_BYTE, Some(credentials)) => match tls::accept(socket, credentials).await? {
-            Some(proved) => return Ok(proved),
-            None => without_role(),
-        },
+        (tls::FIRST_BYTE, Some(credentials)) => {
+            match tls::handshake(socket, credentials.accept()).await? {
+                Some(proved) => return Ok(proved),
+                None => without_role(),
+            }
+        }
         (tls::FIRST_BYTE, None) => Refusal::Key,
         _ => {
             let encrypts = credentials.is_some_and(Credentials::are_used_everywhere);
@@ -147,7 +149,7 @@ async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved,
     let credentials = identity
         .credentials()
         .ok_or(HandshakeError::NoCredentials)?;
-    match tls::connect(socket, credentials).await {
+    match tls::handshake(socket, credentials.connect()).await {
         Ok(Some(proved)) => Ok(proved),
         Ok(None) => Err(HelloError::Refuse(without_role()).into()),
         Err(error) => Err(plaintext_refusal(socket).unwrap_or(error.into())),

@@ -24,7 +24,7 @@ use crate::tls::{Credentials, CredentialsError, shared_key};
 #[derive(Clone, Debug)]
 pub struct Identity(Arc<IdentityState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct IdentityState {
     party: AtomicU64,
     cluster: OnceLock<ClusterId>,
@@ -47,14 +47,8 @@ impl Identity {
     pub fn new(key: Option<SharedKey>) -> Self {
         Self(Arc::new(IdentityState {
             party: AtomicU64::new(Party::NONE.0),
-            cluster: OnceLock::new(),
             key,
-            name: OnceLock::new(),
-            servers: Mutex::default(),
-            blocked: Mutex::default(),
-            blockings: AtomicU64::new(0),
-            #[cfg(feature = "sockets")]
-            credentials: OnceLock::new(),
+            ..IdentityState::default()
         }))
     }
 
@@ -197,7 +191,7 @@ impl Identity {
     /// When the identity was in use before.
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
-        if let Some(name) = credentials.name() {
+        if let Some(Proved::Certified { name, .. }) = credentials.proves() {
             drop(self.0.name.set(name));
         }
         let set = self.0.credentials.set(Some(credentials));

@@ -30,10 +30,8 @@ impl Expect {
     #[must_use]
     pub fn made(local: Party, peer: Party) -> Self {
         Self {
-            to: local,
-            from: peer,
             from_unknown: true,
-            role: None,
+            ..Self::accepted(local, peer)
         }
     }
 

@@ -59,7 +59,8 @@ pub(crate) enum Stream {
     Unix(UnixStream),
 }
 
-/// A connected stream on its way to the runtime that will watch it.
+/// A connected stream on its way to the runtime that will watch it. It comes from tokio's
+/// `into_std`, so it is non-blocking.
 #[derive(Debug)]
 pub(crate) enum Unwatched {
     Tcp(StdTcp),
@@ -79,14 +80,8 @@ impl Unwatched {
     /// The stream, watched by the current runtime.
     pub(crate) fn watch(self) -> io::Result<Stream> {
         match self {
-            Self::Tcp(stream) => {
-                stream.set_nonblocking(true)?;
-                Stream::tcp(TcpStream::from_std(stream)?)
-            }
-            Self::Unix(stream) => {
-                stream.set_nonblocking(true)?;
-                Stream::unix(UnixStream::from_std(stream)?)
-            }
+            Self::Tcp(stream) => Stream::tcp(TcpStream::from_std(stream)?),
+            Self::Unix(stream) => Stream::unix(UnixStream::from_std(stream)?),
         }
     }
 
@@ -250,13 +245,8 @@ impl Stream {
 
     /// Sends nothing more, or ends both directions.
     pub(crate) fn shutdown(&self, how: Shutdown) {
-        let how = match how {
-            Shutdown::Read => rustix::net::Shutdown::Read,
-            Shutdown::Write => rustix::net::Shutdown::Write,
-            Shutdown::Both => rustix::net::Shutdown::Both,
-        };
         // The peer may have closed before; either way the direction is shut.
-        let _ = rustix::net::shutdown(self.fd(), how);
+        let _ = SockRef::from(&self.fd()).shutdown(how);
     }
 }
 

@@ -1,6 +1,5 @@
 //! A handle by which any thread tells a sleeping connection that a held reply may be ready.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -8,10 +7,10 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 /// Wakes one connection. Cheap to clone, and cheap to call while the connection is polling.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Wake(Arc<WakeState>);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct WakeState {
     /// A wake is pending.
     raised: AtomicBool,
@@ -50,12 +49,6 @@ impl Wake {
         } else {
             Poll::Pending
         }
-    }
-}
-
-impl fmt::Debug for Wake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Wake(..)")
     }
 }
 

@@ -60,12 +60,6 @@ impl<'a> UnverifiedSegment<'a> {
         }
     }
 
-    /// What is claimed.
-    #[must_use]
-    pub fn claim(&self) -> &Claim {
-        &self.claim
-    }
-
     /// Proves the bytes: certificate, header, and every entry.
     pub fn verify(self, key: &CertificateKey) -> Result<VerifiedSegment<'a>, SegmentError> {
         if !verify(key, &self.claim, self.contents, &self.certificate) {

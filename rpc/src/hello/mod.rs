@@ -140,7 +140,10 @@ impl Handshake {
                     }));
                 }
                 Err(error) => {
-                    tell(&error, &self.identity, out);
+                    if let HelloError::Refuse(refusal) = &error {
+                        let from = self.identity.party();
+                        append(out, Kind::Refusal, from, Party::NONE, refusal);
+                    }
                     return Err(error);
                 }
             }
@@ -181,9 +184,7 @@ impl Handshake {
         self.received.drain(..len);
         Ok(Some(next))
     }
-}
 
-impl Handshake {
     /// Checks that the peer is not blocked and may be the party `said`. `accepts`: this side
     /// accepted the connection.
     fn check(&self, said: Party, accepts: bool) -> Result<(), HelloError> {
@@ -198,15 +199,6 @@ impl Handshake {
             self.proved
         )))
     }
-}
-
-/// Tells the peer why, when this side refuses.
-fn tell(error: &HelloError, identity: &Identity, out: &mut Vec<u8>) {
-    let refusal = match error {
-        HelloError::Refuse(refusal) => refusal,
-        HelloError::Refused(_) => return,
-    };
-    append(out, Kind::Refusal, identity.party(), Party::NONE, refusal);
 }
 
 /// The header and the length of the envelope at the front, once that is whole. It is refused by its

@@ -140,12 +140,8 @@ pub(super) struct AwaitProof {
 
 impl AwaitProof {
     pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
-        let Self {
-            key,
-            hello,
-            welcome,
-        } = self;
-        let expected = mac(key.as_ref(), Side::Connecting, &hello, &welcome);
+        let (hello, welcome) = (self.hello, self.welcome);
+        let expected = mac(self.key.as_ref(), Side::Connecting, &hello, &welcome);
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }

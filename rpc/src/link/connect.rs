@@ -1,7 +1,6 @@
 //! Making a link.
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use ramkeep_wire::Party;
@@ -92,22 +91,20 @@ async fn connect_once(
     mode: PollMode,
     may_be_plain: bool,
 ) -> Result<Link, ConnectError> {
+    let failed = |error| ConnectError::Io {
+        address: address.clone(),
+        error,
+    };
     let handshake = |error| ConnectError::Handshake {
         address: address.clone(),
         error,
     };
-    let connecting = tokio::time::timeout(CONNECT_DEADLINE, open(address, identity));
-    let opened = connecting.await.unwrap_or_else(|_| {
-        let late = io::Error::new(io::ErrorKind::TimedOut, "no answer");
-        Err(DialFailure::Io(late))
-    });
-    let socket = opened.map_err(|failure| match failure {
-        DialFailure::Io(error) => ConnectError::Io {
-            address: address.clone(),
-            error,
-        },
-        DialFailure::Handshake(error) => handshake(error),
-    })?;
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+    let dialed = tokio::time::timeout(CONNECT_DEADLINE, dial(address, identity)).await;
+    let Some(stream) = dialed.unwrap_or_else(late).map_err(failed)? else {
+        return Err(handshake(HandshakeError::NoCredentials));
+    };
+    let socket = Socket::from(stream);
     let may_be_plain = may_be_plain
         && socket.stream().peer_is_local().unwrap_or(false)
         && !identity
@@ -118,46 +115,24 @@ async fn connect_once(
     Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
 }
 
-enum DialFailure {
-    Io(io::Error),
-    Handshake(HandshakeError),
-}
-
-impl From<io::Error> for DialFailure {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-async fn open(address: &Address, identity: &Identity) -> Result<Socket, DialFailure> {
-    let stream = match address {
-        Address::Tcp { host, port } => {
-            let resolved: Vec<SocketAddr> = match address.as_ip() {
-                Some(ip) => vec![ip],
-                None => tokio::net::lookup_host((host.as_str(), *port))
-                    .await?
-                    .collect(),
-            };
-            Stream::tcp(open_tcp(&resolved, identity).await?)?
-        }
-        Address::Unix(path) => Stream::unix(UnixStream::connect(path).await?)?,
+/// Connects to the first IP address that answers, or else reports the last one's failure.
+/// `None`: that address is another machine's, and this process has no credentials.
+async fn dial(address: &Address, identity: &Identity) -> io::Result<Option<Stream>> {
+    let resolved = match address {
+        Address::Tcp { host, port } => tokio::net::lookup_host((host.as_str(), *port)).await?,
+        Address::Unix(path) => return Stream::unix(UnixStream::connect(path).await?).map(Some),
     };
-    Ok(stream.into())
-}
-
-/// Connects to the first address that answers. Skips other machines if there are no credentials.
-async fn open_tcp(addresses: &[SocketAddr], identity: &Identity) -> Result<TcpStream, DialFailure> {
-    let mut last = DialFailure::Io(io::ErrorKind::NotFound.into());
-    for address in addresses {
+    let mut last = Err(io::ErrorKind::NotFound.into());
+    for address in resolved {
         let local = address.ip().to_canonical().is_loopback();
         if !local && !identity.talks_to_others() {
-            last = DialFailure::Handshake(HandshakeError::NoCredentials);
+            last = Ok(None);
             continue;
         }
         match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error.into(),
+            Ok(stream) => return Stream::tcp(stream).map(Some),
+            Err(error) => last = Err(error),
         }
     }
-    Err(last)
+    last
 }

@@ -52,26 +52,27 @@ pub async fn poll_until<T>(
         if let Some(lead) = Lead::take(link) {
             return lead.wait(deadline, &mut dispatch, &mut check).await;
         }
-        if let Some(outcome) = follow(link, deadline, &mut check).await {
+        // If this is dropped after it was notified, it passes the notification on.
+        let lead_is_free = link.inner().lead_is_free.notified();
+        if let Some(outcome) = sleep(lead_is_free, deadline, &mut check).await {
             return outcome;
         }
     }
 }
 
-/// Waits for `check`, or for the lead (`None`).
-async fn follow<T>(
-    link: &Link,
+/// Sleeps until `check` is ready, `event` happens (`None`), or the deadline passes.
+async fn sleep<T>(
+    event: impl Future<Output = ()>,
     deadline: Option<Micros>,
     check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Option<Result<T, WaitError>> {
-    // Dropped after it was notified, it passes the notification on.
-    let mut lead_is_free = pin!(link.inner().lead_is_free.notified());
+    let mut event = pin!(event);
     let mut late = pin!(sleep_until(deadline));
     poll_fn(|cx| {
         if let Poll::Ready(found) = check(cx) {
             return Poll::Ready(Some(Ok(found)));
         }
-        if lead_is_free.as_mut().poll(cx).is_ready() {
+        if event.as_mut().poll(cx).is_ready() {
             return Poll::Ready(None);
         }
         late.as_mut()
@@ -79,6 +80,13 @@ async fn follow<T>(
             .map(|()| Some(Err(WaitError::Deadline)))
     })
     .await
+}
+
+fn ready_or<T>(polled: Poll<T>, error: WaitError) -> Result<T, WaitError> {
+    match polled {
+        Poll::Ready(found) => Ok(found),
+        Poll::Pending => Err(error),
+    }
 }
 
 async fn sleep_until(deadline: Option<Micros>) {
@@ -133,11 +141,12 @@ impl<'a> Lead<'a> {
                 WaitStep::Yield => {
                     tokio::task::yield_now().await;
                     if deadline.is_some_and(|deadline| clock::now() >= deadline) {
-                        return self.last_look(WaitError::Deadline, check).await;
+                        let last = poll_fn(|cx| Poll::Ready(check(cx))).await;
+                        return ready_or(last, WaitError::Deadline);
                     }
                 }
                 WaitStep::Sleep => {
-                    if let Some(outcome) = self.sleep(deadline, check).await {
+                    if let Some(outcome) = sleep(self.link.ready(), deadline, check).await {
                         return outcome;
                     }
                 }
@@ -165,10 +174,7 @@ impl<'a> Lead<'a> {
                 };
             }
             if let Some(reason) = self.link.inner().closed.get() {
-                return WaitStep::Done(match check(cx) {
-                    Poll::Ready(found) => Ok(found),
-                    Poll::Pending => Err(reason.clone().into()),
-                });
+                return WaitStep::Done(ready_or(check(cx), reason.clone().into()));
             }
             if !self.pace.keeps_on(clock::now) {
                 return WaitStep::Sleep;
@@ -176,41 +182,5 @@ impl<'a> Lead<'a> {
             std::thread::yield_now();
         }
         WaitStep::Yield
-    }
-
-    /// Sleeps until the socket has something (`None`), `check` is ready or it is too late.
-    async fn sleep<T>(
-        &mut self,
-        deadline: Option<Micros>,
-        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Option<Result<T, WaitError>> {
-        let mut ready = pin!(self.link.ready());
-        let mut late = pin!(sleep_until(deadline));
-        poll_fn(|cx| {
-            if let Poll::Ready(found) = check(cx) {
-                return Poll::Ready(Some(Ok(found)));
-            }
-            if ready.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(None);
-            }
-            late.as_mut()
-                .poll(cx)
-                .map(|()| Some(Err(WaitError::Deadline)))
-        })
-        .await
-    }
-
-    async fn last_look<T>(
-        &self,
-        error: WaitError,
-        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Result<T, WaitError> {
-        poll_fn(|cx| {
-            Poll::Ready(match check(cx) {
-                Poll::Ready(found) => Ok(found),
-                Poll::Pending => Err(error.clone()),
-            })
-        })
-        .await
     }
 }

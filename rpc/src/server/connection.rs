@@ -209,7 +209,7 @@ impl Connection {
                     self.slot = None;
                     self.received.rest();
                     self.out.rest();
-                    if let Err(error) = self.sleep().await {
+                    if let Err(error) = poll_fn(|cx| self.poll_ready(cx)).await {
                         break error.into();
                     }
                 }
@@ -300,11 +300,7 @@ impl Connection {
         Ok(dispatched.outcome?)
     }
 
-    /// Until there is something to do: bytes, room for bytes, or a wake.
-    async fn sleep(&mut self) -> io::Result<()> {
-        poll_fn(|cx| self.poll_ready(cx)).await
-    }
-
+    /// Ready when there is something to do: bytes, room for bytes, or a wake.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.place.wake.poll(cx).is_ready() {
             self.woken = true;

@@ -183,8 +183,8 @@ impl WorkerPool {
         let accepting = self.runtime().spawn(accept_all(Accept {
             listener,
             shared: shared.clone(),
-            workers: self.workers().to_vec(),
-            turn: self.turn_counter(),
+            workers: self.workers.clone(),
+            turn: self.next.clone(),
             _unlink: unlink.map(Unlink),
         }));
         Ok(Serving {
@@ -271,12 +271,6 @@ impl Serving {
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
-    }
-
-    /// Connections open now.
-    #[must_use]
-    pub fn connections(&self) -> usize {
-        self.shared.open()
     }
 
     /// Accepts no more, lets held replies go out, tells peers that the process is stopping, and

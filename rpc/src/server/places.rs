@@ -81,7 +81,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    fn len(&self) -> usize {
         self.taken.len()
     }
 

@@ -174,10 +174,6 @@ impl ListenerState {
         self.places.lock().evict_stalled(now, patience);
     }
 
-    pub(super) fn open(&self) -> usize {
-        self.places.lock().len()
-    }
-
     pub(super) fn stop_by(&self) -> Micros {
         *self.stop_by.lock()
     }

@@ -31,6 +31,7 @@ const HOLDING_DRIVER_MICROS: u64 = 200;
 
 /// What the tasks of one worker share. Only that worker's thread touches it while running, so the
 /// atomics are never contended and need no order.
+#[derive(Default)]
 pub(super) struct Worker {
     pub(super) mode: PollMode,
     spinners: AtomicU32,
@@ -48,15 +49,6 @@ impl Drop for SpinSlot {
 }
 
 impl Worker {
-    fn new(mode: PollMode) -> Self {
-        Self {
-            mode,
-            spinners: AtomicU32::new(0),
-            turns: AtomicU32::new(0),
-            last_driver: AtomicU64::new(0),
-        }
-    }
-
     /// A permission to poll, unless [`MAX_SPINNERS`] connections have one.
     pub(super) fn try_spin(self: &Arc<Self>) -> Option<SpinSlot> {
         if self.spinners.load(Ordering::Relaxed) >= MAX_SPINNERS {
@@ -84,25 +76,20 @@ impl Worker {
 
     /// After a poll with progress: lets the woken tasks run.
     pub(super) async fn busy_turn(&self, now: Micros) {
-        if now
-            .0
-            .saturating_sub(self.last_driver.load(Ordering::Relaxed))
-            >= DRIVER_MICROS
-        {
-            self.run_driver().await;
-        } else {
-            rotate().await;
-        }
+        self.yield_turn(now, DRIVER_MICROS).await;
     }
 
     /// After a poll whose replies wait for other processes: yields the core first, because they may
     /// run on it.
     pub(super) async fn holding_turn(&self, now: Micros) {
         std::thread::yield_now();
-        let since = now
-            .0
-            .saturating_sub(self.last_driver.load(Ordering::Relaxed));
-        if since >= HOLDING_DRIVER_MICROS {
+        self.yield_turn(now, HOLDING_DRIVER_MICROS).await;
+    }
+
+    /// Lets other tasks run. Also checks epoll if the last check was `driver_micros` ago.
+    async fn yield_turn(&self, now: Micros, driver_micros: u64) {
+        let last = self.last_driver.load(Ordering::Relaxed);
+        if now.0.saturating_sub(last) >= driver_micros {
             self.run_driver().await;
         } else {
             rotate().await;
@@ -140,9 +127,10 @@ pub(super) struct WorkerHandle {
 
 /// The worker threads of a process.
 pub struct WorkerPool {
-    workers: Vec<WorkerHandle>,
+    pub(super) workers: Vec<WorkerHandle>,
     threads: Vec<(Arc<Notify>, JoinHandle<()>)>,
-    next: Arc<AtomicUsize>,
+    /// Counts the connections of all listeners, to assign workers round-robin.
+    pub(super) next: Arc<AtomicUsize>,
 }
 
 impl WorkerPool {
@@ -163,7 +151,10 @@ impl WorkerPool {
                 .build()?;
             pool.workers.push(WorkerHandle {
                 runtime: runtime.handle().clone(),
-                shared: Arc::new(Worker::new(mode)),
+                shared: Arc::new(Worker {
+                    mode,
+                    ..Worker::default()
+                }),
             });
             let stop = Arc::new(Notify::new());
             let stopped = stop.clone();
@@ -179,15 +170,6 @@ impl WorkerPool {
     #[must_use]
     pub fn runtime(&self) -> &Handle {
         &self.workers[0].runtime
-    }
-
-    pub(super) fn workers(&self) -> &[WorkerHandle] {
-        &self.workers
-    }
-
-    /// Counts the connections of all listeners, to assign workers round-robin.
-    pub(super) fn turn_counter(&self) -> Arc<AtomicUsize> {
-        self.next.clone()
     }
 
     /// Ends the workers with everything that runs on them, and waits for it. Call

@@ -91,14 +91,6 @@ struct Configs {
 }
 
 impl Credentials {
-    /// The name in the certificate, if it is one of a role.
-    pub(crate) fn name(&self) -> Option<String> {
-        match self.proves() {
-            Some(Proved::Certified { name, .. }) => Some(name),
-            _ => None,
-        }
-    }
-
     /// What the certificate says.
     pub(crate) fn proves(&self) -> Option<Proved> {
         self.current.lock().configs.proves.clone()
@@ -148,11 +140,11 @@ impl Credentials {
         self.everywhere
     }
 
-    pub(super) fn accept(&self) -> Result<rustls::Connection, rustls::Error> {
+    pub(crate) fn accept(&self) -> Result<rustls::Connection, rustls::Error> {
         ServerConnection::new(self.configs().accepting).map(Into::into)
     }
 
-    pub(super) fn connect(&self) -> Result<rustls::Connection, rustls::Error> {
+    pub(crate) fn connect(&self) -> Result<rustls::Connection, rustls::Error> {
         let member = ServerName::try_from(MEMBER).expect("is a name");
         ClientConnection::new(self.configs().connecting, member).map(Into::into)
     }
@@ -191,7 +183,7 @@ impl Credentials {
             }
             // The next check tries again.
             Err(error) => {
-                tracing::warn!(%error, "cannot load the new certificate; keeping the old one")
+                tracing::warn!(%error, "cannot load the new certificate; keeping the old one");
             }
         }
     }

@@ -21,24 +21,9 @@ use crate::socket::{Socket, Transferred};
 /// The first byte of a TLS connection (RFC 8446, section 5.1: a handshake record).
 pub(crate) const FIRST_BYTE: u8 = 22;
 
-/// Runs the accepting side and returns the peer's identity. `None`: its certificate names no role.
-pub(crate) async fn accept(
-    socket: &Socket,
-    credentials: &Credentials,
-) -> io::Result<Option<Proved>> {
-    shake(socket, credentials.accept()).await
-}
-
-/// The connecting side: likewise.
-pub(crate) async fn connect(
-    socket: &Socket,
-    credentials: &Credentials,
-) -> io::Result<Option<Proved>> {
-    shake(socket, credentials.connect()).await
-}
-
-/// Runs the TLS handshake. Afterwards `socket` encrypts everything.
-async fn shake(
+/// Runs either side of the TLS handshake; afterwards `socket` encrypts everything. Returns the
+/// peer's identity, or `None` if its certificate names no role.
+pub(crate) async fn handshake(
     socket: &Socket,
     connection: Result<rustls::Connection, Error>,
 ) -> io::Result<Option<Proved>> {

@@ -97,16 +97,9 @@ impl<K: Ord + Clone, T> Calls<K, T> {
     }
 
     /// Whether nothing is under way.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_empty()
-    }
-
-    /// Calls to a key that are under way.
-    #[must_use]
-    pub fn in_flight(&self, key: &K) -> usize {
-        let calls = self.under_way.values();
-        calls.filter(|call| call.key == *key).count()
     }
 
     /// Asks `to`, at these addresses, over the wire to it, which is made if there is none.
@@ -124,7 +117,8 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         payload: &[u8],
         tag: T,
     ) -> Result<(), T> {
-        let crowded = self.in_flight(key) >= self.rules.max_in_flight;
+        let in_flight = self.under_way.values().filter(|call| call.key == *key);
+        let crowded = in_flight.count() >= self.rules.max_in_flight;
         if crowded || !self.wires.ensure(now, key, addresses, to) {
             return Err(tag);
         }

@@ -189,13 +189,8 @@ impl<K: Ord + Clone> Wires<K> {
         let state = WireState::Up { wire, local, peer };
         let before = std::mem::replace(&mut self.entries.get_mut(&key)?.state, state);
         if let WireState::Connecting(_, waiting) = before {
-            for QueuedEnvelope {
-                kind,
-                correlation,
-                payload,
-            } in waiting
-            {
-                self.send(&key, kind, correlation, &payload);
+            for queued in waiting {
+                self.send(&key, queued.kind, queued.correlation, &queued.payload);
             }
         }
         Some(key)
