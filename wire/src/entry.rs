@@ -8,7 +8,8 @@
 //! The checksum covers bytes 4.. to the body's end. Entries stand unaligned, one after another.
 //! Bodies by type:
 //! ```text
-//!  object       table u32 | version u64 | [expiry u64, if flag EXPIRY] | [segment u64, if flag REPLACES] | key | value
+//!  object       table u32 | version u64 | [expiry u64, if flag EXPIRY]
+//!               | [segment u64, if flag REPLACES] | key | value
 //!  tombstone    table u32 | version u64 | segment u64 | key
 //!  completion   client u64 | rpc u64 | table u32 | key hash u64 | version u64 | [counter u64]
 //!  safe version version u64

@@ -5,7 +5,7 @@
 //! ```text
 //!  0        8      12     16     20     21      22   24           57
 //!  | segment| epoch|offset|length| kind | flags | 0  | certificate | bytes ...
-//!  |  u64   |  u32 | u32  | u32  |  u8  |  u8   |u16 |  33 bytes   | length - offset bytes, or none
+//!  |  u64   |  u32 | u32  | u32  |  u8  |  u8   |u16 |  33 bytes   | length - offset, or none
 //! ```
 //! The master is the envelope's `from`. Once a backup has accepted a later connection of the
 //! master, it refuses what is left of those before. Every message is answered once, in order.
