@@ -1,9 +1,9 @@
-//! Who this process is on its sockets.
+//! The identity that this process shows on its connections, and the peers that it admits.
 //!
-//! A server enlists after it listens, so its party, and for a first coordinator its cluster, may
-//! be set later. Each is set once: a process never becomes another.
-//! It also knows by which names others may be a server: whoever has its certificate, and nobody else. And it knows
-//! whose certificates are blocked: they are not talked to, also on connections that are open.
+//! A server enlists after it listens, so its party may be set later. So may the cluster of a first
+//! coordinator. Each is set once. The identity also holds the certificate name of each known
+//! server, and the blocked names. A blocked peer is refused in the handshake, and on open
+//! connections that this process accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +18,13 @@ use crate::mutants;
 use crate::proved::Proved;
 
 #[cfg(feature = "sockets")]
-use crate::tls::Credentials;
+use crate::tls::{Credentials, CredentialsError, shared_key};
 
 /// Party, cluster and shared key of a process. Clones share one state.
 #[derive(Clone, Debug)]
 pub struct Identity(Arc<IdentityState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct IdentityState {
     party: AtomicU64,
     cluster: OnceLock<ClusterId>,
@@ -34,9 +34,9 @@ struct IdentityState {
     /// The servers that it knows of, with the names in their certificates.
     servers: Mutex<BTreeMap<ServerId, Option<String>>>,
     blocked: Mutex<BTreeSet<Holder>>,
-    /// How often that has changed.
+    /// Counts the changes of `blocked`.
     blockings: AtomicU64,
-    /// By which the peers are known that run for others.
+    /// For TLS with processes of other users and machines.
     #[cfg(feature = "sockets")]
     credentials: OnceLock<Option<Credentials>>,
 }
@@ -47,14 +47,8 @@ impl Identity {
     pub fn new(key: Option<SharedKey>) -> Self {
         Self(Arc::new(IdentityState {
             party: AtomicU64::new(Party::NONE.0),
-            cluster: OnceLock::new(),
             key,
-            name: OnceLock::new(),
-            servers: Mutex::default(),
-            blocked: Mutex::default(),
-            blockings: AtomicU64::new(0),
-            #[cfg(feature = "sockets")]
-            credentials: OnceLock::new(),
+            ..IdentityState::default()
         }))
     }
 
@@ -75,13 +69,13 @@ impl Identity {
         self.0.cluster.get().copied().unwrap_or_default()
     }
 
-    /// The process is of this cluster from now on, and connections of another are refused: unless it is
-    /// of another already, or this is none. Returns whether it is of this one.
+    /// Sets the cluster, unless one is set already or `cluster` is all zero. Returns whether the
+    /// process now belongs to `cluster`. Connections from other clusters are refused from now on.
     pub fn join(&self, cluster: ClusterId) -> bool {
         cluster != ClusterId::default() && *self.0.cluster.get_or_init(|| cluster) == cluster
     }
 
-    /// Whether the process is of this cluster, or may become so: one side does not know its own yet.
+    /// Whether `cluster` is this process's cluster, or one of the two is not known yet.
     #[must_use]
     pub fn may_join(&self, cluster: ClusterId) -> bool {
         let (ours, unknown) = (self.cluster(), ClusterId::default());
@@ -114,12 +108,12 @@ impl Identity {
         self.0.name.get().map(String::as_str)
     }
 
-    /// The servers of the cluster, each with the name in its certificate, take the place of those known before.
+    /// Replaces the known servers and their certificate names.
     pub fn know_servers(&self, servers: impl IntoIterator<Item = (ServerId, Option<String>)>) {
         *self.0.servers.lock() = servers.into_iter().collect();
     }
 
-    /// These, and nobody else, are not talked to from now on.
+    /// Replaces the set of blocked names.
     pub fn block(&self, blocked: BTreeSet<Holder>) {
         let mut known = self.0.blocked.lock();
         if *known != blocked {
@@ -128,12 +122,12 @@ impl Identity {
         }
     }
 
-    /// As long as this is the same, so is what [`Identity::admit`] says.
+    /// A counter that changes whenever the result of [`Identity::admit`] may change.
     pub(crate) fn blockings(&self) -> u64 {
         self.0.blockings.load(Ordering::Acquire)
     }
 
-    /// Whether who has proved that is talked to at all.
+    /// Refuses a peer whose certificate is blocked.
     pub(crate) fn admit(&self, proved: &Proved) -> Result<(), Refusal> {
         let holder = proved.holder();
         if holder.is_none_or(|holder| !self.0.blocked.lock().contains(&holder)) {
@@ -142,9 +136,9 @@ impl Identity {
         Err(Refusal::Blocked(proved.to_string()))
     }
 
-    /// Whether who has proved that may be this server, as far as is known. A server takes nobody for one that it has
-    /// not heard of, and takes in none before it is one itself. A coordinator judges each request, and others have
-    /// looked for just this one.
+    /// Whether the peer may be the server `said`. A known server needs the matching certificate
+    /// name. An unknown server with a certificate passes in two cases: a coordinator accepts it,
+    /// and checks each request later; or a process that is not an enlisted server connects to it.
     pub(crate) fn may_be_enlisted(&self, said: ServerId, proved: &Proved, accepts: bool) -> bool {
         match self.0.servers.lock().get(&said) {
             Some(name) => proved.is_named(name.as_deref()),
@@ -153,15 +147,51 @@ impl Identity {
             None => self.party().as_server().is_none(),
         }
     }
+}
 
-    /// The same with a certificate of its own; without one, the shared key is made into one.
+#[cfg(feature = "sockets")]
+impl Identity {
+    /// An identity from the key in `key_file`, or from the files in the directory `certificate`.
+    /// Without either, the process talks only to its own user on its own machine. For `everywhere`
+    /// see [`Credentials::everywhere`]. `insecure` gives [`Identity::insecure`] and excludes the
+    /// other arguments.
+    ///
+    /// # Errors
+    /// When a file can't be read or is not what it should be, or there is none to encrypt with.
+    pub fn from_files(
+        key_file: Option<&std::path::Path>,
+        certificate: Option<&std::path::Path>,
+        everywhere: bool,
+        insecure: bool,
+    ) -> Result<Self, CredentialsError> {
+        if insecure {
+            let is_alone = key_file.is_none() && certificate.is_none() && !everywhere;
+            return is_alone
+                .then(Self::insecure)
+                .ok_or(CredentialsError::Insecure);
+        }
+        // A certificate replaces the shared key.
+        let key_file = key_file.filter(|_| certificate.is_none());
+        let identity = Self::new(key_file.map(shared_key).transpose()?);
+        let credentials = match (certificate, identity.key()) {
+            (Some(directory), _) => Credentials::from_directory(directory)?,
+            (None, Some(key)) => Credentials::of_key(key),
+            (None, None) if everywhere => return Err(CredentialsError::None),
+            (None, None) => return Ok(identity),
+        };
+        Ok(identity.with_credentials(match everywhere {
+            true => credentials.everywhere(),
+            false => credentials,
+        }))
+    }
+
+    /// Sets the TLS credentials. By default they are derived from the shared key.
     ///
     /// # Panics
     /// When the identity was in use before.
-    #[cfg(feature = "sockets")]
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
-        if let Some(name) = credentials.name() {
+        if let Some(Proved::Certified { name, .. }) = credentials.proves() {
             drop(self.0.name.set(name));
         }
         let set = self.0.credentials.set(Some(credentials));
@@ -169,9 +199,7 @@ impl Identity {
         self
     }
 
-    /// A process that talks to anybody in plain, and takes everybody at their word. Others like it are all that talk
-    /// to it.
-    #[cfg(feature = "sockets")]
+    /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.
     #[must_use]
     pub fn insecure() -> Self {
         let identity = Self::new(Some(SharedKey::NO_SECRET));
@@ -179,15 +207,13 @@ impl Identity {
         identity
     }
 
-    /// Whether it talks to anybody in plain.
-    #[cfg(feature = "sockets")]
+    /// Whether this is an [insecure](Identity::insecure) identity.
     #[must_use]
     pub fn is_insecure(&self) -> bool {
         self.key() == Some(&SharedKey::NO_SECRET)
     }
 
-    /// Whether others will believe that it is this party.
-    #[cfg(feature = "sockets")]
+    /// Whether this process's certificate allows it to be `party`.
     #[must_use]
     pub fn may_be(&self, party: Party) -> bool {
         let proves = self.credentials().and_then(Credentials::proves);
@@ -195,29 +221,27 @@ impl Identity {
     }
 
     /// Whether it talks to processes of other users or machines at all.
-    #[cfg(feature = "sockets")]
     pub(crate) fn talks_to_others(&self) -> bool {
         self.is_insecure() || self.credentials().is_some()
     }
 
-    /// What it proves itself with to processes that run for others, if it can.
-    #[cfg(feature = "sockets")]
+    /// The TLS credentials, if there is a certificate or a shared key.
     pub(crate) fn credentials(&self) -> Option<&Credentials> {
         let of_key = || self.key().map(Credentials::of_key);
         self.0.credentials.get_or_init(of_key).as_ref()
     }
 }
 
-/// One side of a connection, as it says or as it is.
+/// One side of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartyInCluster {
     pub(crate) party: Party,
     pub(crate) cluster: ClusterId,
 }
 
-/// Why one side may not connect to another, whatever they want of each other (SAFETY 30). A side that does
-/// not know its cluster may only be, or ask, a coordinator: one that forms a group or finds it, or one that
-/// says of which cluster who asks is. A server asks as a server only those of its own cluster.
+/// Checks that both sides belong to one cluster (SAFETY 30). A side may lack a cluster only on a
+/// connection to a coordinator, where it forms a group or learns its cluster. An enlisted server
+/// never makes such a connection.
 pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) -> Result<(), Apart> {
     let unknown = ClusterId::default();
     if connecting.cluster != unknown && accepting.cluster != unknown {
@@ -245,7 +269,7 @@ pub(crate) enum Apart {
 }
 
 impl Apart {
-    /// What a side of this cluster tells the other: who has to know it may learn it from that.
+    /// The refusal to send. It names our cluster, so that the peer can learn it.
     pub(crate) fn refusal(self, ours: ClusterId) -> Refusal {
         match self {
             Self::Unknown if ours == ClusterId::default() => Refusal::NoCluster,
@@ -254,7 +278,7 @@ impl Apart {
     }
 }
 
-/// Whether what is meant for `to` is for `me`: by name, or for whoever is there (SAFETY 6).
+/// Whether an envelope addressed to `to` is for `me`. `NONE` addresses any process (SAFETY 6).
 pub(crate) fn is_for(me: Party, to: Party) -> bool {
     to == Party::NONE || to == me || mutants::IGNORE_SERVER_ID.is_planted()
 }

@@ -1,6 +1,5 @@
 //! A handle by which any thread tells a sleeping connection that a held reply may be ready.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -8,12 +7,12 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 /// Wakes one connection. Cheap to clone, and cheap to call while the connection is polling.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Wake(Arc<WakeState>);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct WakeState {
-    /// Someone woke and the connection hasn't looked since.
+    /// A wake is pending.
     raised: AtomicBool,
     sleeper: Mutex<Option<Waker>>,
 }
@@ -25,7 +24,7 @@ impl Wake {
         Self::default()
     }
 
-    /// Has the connection call its session's `poll` soon. Never blocks for long, never lost.
+    /// Makes the connection poll its sessions soon. Never blocks for long, and no wake is lost.
     pub fn wake(&self) {
         if self.0.raised.swap(true, Ordering::AcqRel) {
             return;
@@ -35,7 +34,7 @@ impl Wake {
         }
     }
 
-    /// Whether it was woken since the last look.
+    /// Clears a pending wake, and returns whether there was one.
     #[must_use]
     pub fn take(&self) -> bool {
         self.0.raised.load(Ordering::Relaxed) && self.0.raised.swap(false, Ordering::AcqRel)
@@ -50,12 +49,6 @@ impl Wake {
         } else {
             Poll::Pending
         }
-    }
-}
-
-impl fmt::Debug for Wake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Wake(..)")
     }
 }
 

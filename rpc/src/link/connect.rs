@@ -1,7 +1,6 @@
 //! Making a link.
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use ramkeep_wire::Party;
@@ -17,8 +16,8 @@ use crate::socket::Socket;
 use crate::stream::Stream;
 use crate::tls::Credentials;
 
-/// A connection that isn't made by then, the handshake apart, is given up: the next attempt comes
-/// sooner than the system would repeat this one.
+/// The timeout for connecting, without the handshake. It is shorter than the kernel's first
+/// retransmission, so a new attempt is quicker than waiting.
 pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
 
 /// Why there is no link.
@@ -27,7 +26,7 @@ pub enum ConnectError {
     /// Nothing answers there.
     #[error("cannot connect to {address}: {error}")]
     Io {
-        /// As given.
+        /// The address that was tried.
         address: Address,
         /// What the system said.
         error: io::Error,
@@ -35,7 +34,7 @@ pub enum ConnectError {
     /// Something answers, but the handshake failed.
     #[error("no link to {address}: {error}")]
     Handshake {
-        /// As given.
+        /// The address that was tried.
         address: Address,
         /// What went wrong.
         error: HandshakeError,
@@ -43,7 +42,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// What one side had against the other, if that is why.
+    /// The refusal, if one side refused the other.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -52,7 +51,7 @@ impl ConnectError {
         }
     }
 
-    /// Whether the next try will end as this one, unless somebody changes something.
+    /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Handshake { error, .. } if error.is_final())
@@ -72,7 +71,7 @@ impl Link {
         mode: PollMode,
     ) -> Result<Self, ConnectError> {
         match connect_once(address, identity, to, mode, true).await {
-            // On this machine, but another user's.
+            // The peer is local, but plaintext was refused: try TLS.
             Err(error)
                 if error.refusal() == Some(&Refusal::Stranger)
                     && identity.credentials().is_some() =>
@@ -84,7 +83,7 @@ impl Link {
     }
 }
 
-/// Connects to a process on this machine in plain, if that `may_be`.
+/// Makes one attempt. Uses plaintext with a local peer if `may_be_plain`.
 async fn connect_once(
     address: &Address,
     identity: &Identity,
@@ -92,22 +91,20 @@ async fn connect_once(
     mode: PollMode,
     may_be_plain: bool,
 ) -> Result<Link, ConnectError> {
+    let failed = |error| ConnectError::Io {
+        address: address.clone(),
+        error,
+    };
     let handshake = |error| ConnectError::Handshake {
         address: address.clone(),
         error,
     };
-    let connecting = tokio::time::timeout(CONNECT_DEADLINE, open(address, identity));
-    let opened = connecting.await.unwrap_or_else(|_| {
-        let late = io::Error::new(io::ErrorKind::TimedOut, "no answer");
-        Err(DialFailure::Io(late))
-    });
-    let socket = opened.map_err(|failure| match failure {
-        DialFailure::Io(error) => ConnectError::Io {
-            address: address.clone(),
-            error,
-        },
-        DialFailure::Handshake(error) => handshake(error),
-    })?;
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+    let dialed = tokio::time::timeout(CONNECT_DEADLINE, dial(address, identity)).await;
+    let Some(stream) = dialed.unwrap_or_else(late).map_err(failed)? else {
+        return Err(handshake(HandshakeError::NoCredentials));
+    };
+    let socket = Socket::from(stream);
     let may_be_plain = may_be_plain
         && socket.stream().peer_is_local().unwrap_or(false)
         && !identity
@@ -118,46 +115,24 @@ async fn connect_once(
     Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
 }
 
-enum DialFailure {
-    Io(io::Error),
-    Handshake(HandshakeError),
-}
-
-impl From<io::Error> for DialFailure {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-async fn open(address: &Address, identity: &Identity) -> Result<Socket, DialFailure> {
-    let stream = match address {
-        Address::Tcp { host, port } => {
-            let resolved: Vec<SocketAddr> = match address.as_ip() {
-                Some(ip) => vec![ip],
-                None => tokio::net::lookup_host((host.as_str(), *port))
-                    .await?
-                    .collect(),
-            };
-            Stream::tcp(open_tcp(&resolved, identity).await?)?
-        }
-        Address::Unix(path) => Stream::unix(UnixStream::connect(path).await?)?,
+/// Connects to the first IP address that answers, or else reports the last one's failure.
+/// `None`: that address is another machine's, and this process has no credentials.
+async fn dial(address: &Address, identity: &Identity) -> io::Result<Option<Stream>> {
+    let resolved = match address {
+        Address::Tcp { host, port } => tokio::net::lookup_host((host.as_str(), *port)).await?,
+        Address::Unix(path) => return Stream::unix(UnixStream::connect(path).await?).map(Some),
     };
-    Ok(stream.into())
-}
-
-/// The first of the addresses that answers and may be talked to.
-async fn open_tcp(addresses: &[SocketAddr], identity: &Identity) -> Result<TcpStream, DialFailure> {
-    let mut last = DialFailure::Io(io::ErrorKind::NotFound.into());
-    for address in addresses {
+    let mut last = Err(io::ErrorKind::NotFound.into());
+    for address in resolved {
         let local = address.ip().to_canonical().is_loopback();
         if !local && !identity.talks_to_others() {
-            last = DialFailure::Handshake(HandshakeError::NoCredentials);
+            last = Ok(None);
             continue;
         }
         match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error.into(),
+            Ok(stream) => return Stream::tcp(stream).map(Some),
+            Err(error) => last = Err(error),
         }
     }
-    Err(last)
+    last
 }

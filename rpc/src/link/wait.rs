@@ -1,12 +1,11 @@
-//! Waiting for what a link brings.
+//! Waiting for envelopes on a link.
 //!
-//! Of all tasks that wait on one link, one leads: it polls the socket, or sleeps on it, and
-//! dispatches what comes to all. The others follow: each sleeps until what it waits for was
-//! dispatched, or until the lead is free.
+//! One of the waiting tasks leads: it polls the socket or sleeps on it, and dispatches envelopes to
+//! all tasks. Each other task sleeps until its envelope is dispatched or the lead is free.
 //!
 //! # Invariants
-//! 1. While someone waits, someone leads or has been told that the lead is free.
-//! 2. Whoever was told that the lead is free tries to take it before it looks at anything else.
+//! 1. While any task waits, one task leads or has been notified that the lead is free.
+//! 2. A notified task tries to take the lead, or passes the notification on.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -21,7 +20,7 @@ use crate::clock;
 use crate::closed::Closed;
 use crate::polling::Pace;
 
-/// Looks at the socket between two turns given to the other tasks of the runtime.
+/// Polls of the socket between two yields to the runtime.
 const SPINS_PER_YIELD: u32 = 16;
 
 /// Why a wait ended without its result.
@@ -53,26 +52,27 @@ pub async fn poll_until<T>(
         if let Some(lead) = Lead::take(link) {
             return lead.wait(deadline, &mut dispatch, &mut check).await;
         }
-        if let Some(outcome) = follow(link, deadline, &mut check).await {
+        // If this is dropped after it was notified, it passes the notification on.
+        let lead_is_free = link.inner().lead_is_free.notified();
+        if let Some(outcome) = sleep(lead_is_free, deadline, &mut check).await {
             return outcome;
         }
     }
 }
 
-/// Waits for `check`, or for the lead (`None`).
-async fn follow<T>(
-    link: &Link,
+/// Sleeps until `check` is ready, `event` happens (`None`), or the deadline passes.
+async fn sleep<T>(
+    event: impl Future<Output = ()>,
     deadline: Option<Micros>,
     check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Option<Result<T, WaitError>> {
-    // Dropped after it was notified, it passes the notification on.
-    let mut lead_is_free = pin!(link.inner().lead_is_free.notified());
+    let mut event = pin!(event);
     let mut late = pin!(sleep_until(deadline));
     poll_fn(|cx| {
         if let Poll::Ready(found) = check(cx) {
             return Poll::Ready(Some(Ok(found)));
         }
-        if lead_is_free.as_mut().poll(cx).is_ready() {
+        if event.as_mut().poll(cx).is_ready() {
             return Poll::Ready(None);
         }
         late.as_mut()
@@ -82,6 +82,13 @@ async fn follow<T>(
     .await
 }
 
+fn ready_or<T>(polled: Poll<T>, error: WaitError) -> Result<T, WaitError> {
+    match polled {
+        Poll::Ready(found) => Ok(found),
+        Poll::Pending => Err(error),
+    }
+}
+
 async fn sleep_until(deadline: Option<Micros>) {
     match deadline {
         Some(deadline) => tokio::time::sleep(deadline.since(clock::now())).await,
@@ -89,7 +96,7 @@ async fn sleep_until(deadline: Option<Micros>) {
     }
 }
 
-/// The duty to receive for all who wait. Given on when dropped.
+/// The duty to receive for all waiting tasks. Dropping it notifies the next task.
 struct Lead<'a> {
     link: &'a Link,
     pace: Pace,
@@ -134,11 +141,12 @@ impl<'a> Lead<'a> {
                 WaitStep::Yield => {
                     tokio::task::yield_now().await;
                     if deadline.is_some_and(|deadline| clock::now() >= deadline) {
-                        return self.last_look(WaitError::Deadline, check).await;
+                        let last = poll_fn(|cx| Poll::Ready(check(cx))).await;
+                        return ready_or(last, WaitError::Deadline);
                     }
                 }
                 WaitStep::Sleep => {
-                    if let Some(outcome) = self.sleep(deadline, check).await {
+                    if let Some(outcome) = sleep(self.link.ready(), deadline, check).await {
                         return outcome;
                     }
                 }
@@ -146,7 +154,7 @@ impl<'a> Lead<'a> {
         }
     }
 
-    /// Looks at the socket a few times.
+    /// Polls the socket a few times.
     fn spin<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -161,15 +169,12 @@ impl<'a> Lead<'a> {
                 self.pace.traffic(clock::now());
                 return match check(cx) {
                     Poll::Ready(found) => WaitStep::Done(Ok(found)),
-                    // Those that were woken run before the next look.
+                    // The woken tasks run before the next poll.
                     Poll::Pending => WaitStep::Yield,
                 };
             }
             if let Some(reason) = self.link.inner().closed.get() {
-                return WaitStep::Done(match check(cx) {
-                    Poll::Ready(found) => Ok(found),
-                    Poll::Pending => Err(reason.clone().into()),
-                });
+                return WaitStep::Done(ready_or(check(cx), reason.clone().into()));
             }
             if !self.pace.keeps_on(clock::now) {
                 return WaitStep::Sleep;
@@ -177,41 +182,5 @@ impl<'a> Lead<'a> {
             std::thread::yield_now();
         }
         WaitStep::Yield
-    }
-
-    /// Sleeps until the socket has something (`None`), `check` is ready or it is too late.
-    async fn sleep<T>(
-        &mut self,
-        deadline: Option<Micros>,
-        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Option<Result<T, WaitError>> {
-        let mut ready = pin!(self.link.ready());
-        let mut late = pin!(sleep_until(deadline));
-        poll_fn(|cx| {
-            if let Poll::Ready(found) = check(cx) {
-                return Poll::Ready(Some(Ok(found)));
-            }
-            if ready.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(None);
-            }
-            late.as_mut()
-                .poll(cx)
-                .map(|()| Some(Err(WaitError::Deadline)))
-        })
-        .await
-    }
-
-    async fn last_look<T>(
-        &self,
-        error: WaitError,
-        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Result<T, WaitError> {
-        poll_fn(|cx| {
-            Poll::Ready(match check(cx) {
-                Poll::Ready(found) => Ok(found),
-                Poll::Pending => Err(error.clone()),
-            })
-        })
-        .await
     }
 }

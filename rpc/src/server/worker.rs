@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A connection stays with its worker, and its requests run to completion there.
 //! 2. While connections of a worker are polled, its other tasks run after at most
-//!    [`TURNS_PER_DRIVER`] looks, and new readiness is seen after [`DRIVER_MICROS`] or so.
+//!    [`TURNS_PER_DRIVER`] polls, and new readiness is seen after about [`DRIVER_MICROS`].
 
 use std::future::poll_fn;
 use std::io;
@@ -19,18 +19,19 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::polling::PollMode;
 
-/// Connections of one worker that are polled directly at the same time; others that are busy are
-/// seen through epoll, which the polling ones have looked at all the while.
+/// Connections of one worker that poll their sockets directly. The others wait for epoll, which the
+/// polling connections check regularly.
 pub(super) const MAX_SPINNERS: u32 = 4;
-/// Looks at sockets that found nothing between two looks at epoll.
+/// Empty polls of sockets between two checks of epoll.
 pub(super) const TURNS_PER_DRIVER: u32 = 16;
-/// Time between two looks at epoll while connections are busy, in microseconds.
+/// Time between two checks of epoll while connections are busy, in microseconds.
 pub(super) const DRIVER_MICROS: u64 = 20;
 /// The same while replies wait for other processes, who could use the core.
 const HOLDING_DRIVER_MICROS: u64 = 200;
 
 /// What the tasks of one worker share. Only that worker's thread touches it while running, so the
 /// atomics are never contended and need no order.
+#[derive(Default)]
 pub(super) struct Worker {
     pub(super) mode: PollMode,
     spinners: AtomicU32,
@@ -48,16 +49,7 @@ impl Drop for SpinSlot {
 }
 
 impl Worker {
-    fn new(mode: PollMode) -> Self {
-        Self {
-            mode,
-            spinners: AtomicU32::new(0),
-            turns: AtomicU32::new(0),
-            last_driver: AtomicU64::new(0),
-        }
-    }
-
-    /// A slot to poll with, unless enough connections do.
+    /// A permission to poll, unless [`MAX_SPINNERS`] connections have one.
     pub(super) fn try_spin(self: &Arc<Self>) -> Option<SpinSlot> {
         if self.spinners.load(Ordering::Relaxed) >= MAX_SPINNERS {
             return None;
@@ -66,8 +58,8 @@ impl Worker {
         Some(SpinSlot(self.clone()))
     }
 
-    /// After a look that found nothing: lets the other processes of this core run, then the other
-    /// tasks of this worker as they are due.
+    /// After an empty poll: yields to other processes on this core, then to this worker's other
+    /// tasks when they are due.
     pub(super) async fn idle_turn(&self) {
         let turns = self.turns.load(Ordering::Relaxed) + 1;
         self.turns.store(turns, Ordering::Relaxed);
@@ -82,34 +74,29 @@ impl Worker {
         }
     }
 
-    /// After a look that found something: lets the tasks run that it woke.
+    /// After a poll with progress: lets the woken tasks run.
     pub(super) async fn busy_turn(&self, now: Micros) {
-        if now
-            .0
-            .saturating_sub(self.last_driver.load(Ordering::Relaxed))
-            >= DRIVER_MICROS
-        {
-            self.run_driver().await;
-        } else {
-            rotate().await;
-        }
+        self.yield_turn(now, DRIVER_MICROS).await;
     }
 
-    /// After a look that found something whose replies wait for other processes: lets these run, who
-    /// may be on this core, before anything else.
+    /// After a poll whose replies wait for other processes: yields the core first, because they may
+    /// run on it.
     pub(super) async fn holding_turn(&self, now: Micros) {
         std::thread::yield_now();
-        let since = now
-            .0
-            .saturating_sub(self.last_driver.load(Ordering::Relaxed));
-        if since >= HOLDING_DRIVER_MICROS {
+        self.yield_turn(now, HOLDING_DRIVER_MICROS).await;
+    }
+
+    /// Lets other tasks run. Also checks epoll if the last check was `driver_micros` ago.
+    async fn yield_turn(&self, now: Micros, driver_micros: u64) {
+        let last = self.last_driver.load(Ordering::Relaxed);
+        if now.0.saturating_sub(last) >= driver_micros {
             self.run_driver().await;
         } else {
             rotate().await;
         }
     }
 
-    /// Has tokio look at epoll and its timers.
+    /// Lets tokio check epoll and its timers.
     async fn run_driver(&self) {
         tokio::task::yield_now().await;
         self.turns.store(0, Ordering::Relaxed);
@@ -131,7 +118,7 @@ async fn rotate() {
     .await;
 }
 
-/// A worker as others see it.
+/// A handle for spawning connections on a worker.
 #[derive(Clone)]
 pub(super) struct WorkerHandle {
     pub(super) runtime: Handle,
@@ -140,9 +127,10 @@ pub(super) struct WorkerHandle {
 
 /// The worker threads of a process.
 pub struct WorkerPool {
-    workers: Vec<WorkerHandle>,
+    pub(super) workers: Vec<WorkerHandle>,
     threads: Vec<(Arc<Notify>, JoinHandle<()>)>,
-    next: Arc<AtomicUsize>,
+    /// Counts the connections of all listeners, to assign workers round-robin.
+    pub(super) next: Arc<AtomicUsize>,
 }
 
 impl WorkerPool {
@@ -163,7 +151,10 @@ impl WorkerPool {
                 .build()?;
             pool.workers.push(WorkerHandle {
                 runtime: runtime.handle().clone(),
-                shared: Arc::new(Worker::new(mode)),
+                shared: Arc::new(Worker {
+                    mode,
+                    ..Worker::default()
+                }),
             });
             let stop = Arc::new(Notify::new());
             let stopped = stop.clone();
@@ -179,15 +170,6 @@ impl WorkerPool {
     #[must_use]
     pub fn runtime(&self) -> &Handle {
         &self.workers[0].runtime
-    }
-
-    pub(super) fn workers(&self) -> &[WorkerHandle] {
-        &self.workers
-    }
-
-    /// Whose turn it is to get a connection, counted over all listeners.
-    pub(super) fn turn_counter(&self) -> Arc<AtomicUsize> {
-        self.next.clone()
     }
 
     /// Ends the workers with everything that runs on them, and waits for it. Call

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Every call that began ends once: answered, not answered in time, or with its wire.
-//! 2. An answer counts only on the wire that its request left on, and only if it is of the kind that
-//!    belongs to the request.
+//! 2. An answer counts only on the wire that its request left on, and only if it is of the kind
+//!    that belongs to the request.
 //! 3. At most [`CallRules::max_in_flight`] calls to one key are under way.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, Party};
 
 use super::table::{WireRules, Wires};
-use super::words::{WireEnd, WireId};
+use super::types::{WireEnd, WireId};
 use crate::mutants;
 
 /// How a table treats its calls.
@@ -34,7 +34,7 @@ pub enum CallLost {
     Closed,
     /// There was no answer in time.
     Late,
-    /// Something else: nothing is proved.
+    /// Another failure, which does not show whether the peer is alive.
     Unclear,
 }
 
@@ -48,12 +48,12 @@ impl From<&WireEnd> for CallLost {
     }
 }
 
-/// What ended with a wire.
+/// A wire that ended, with its calls.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EndedCalls<K, T> {
-    /// To whom it was.
+    /// The wire's key.
     pub key: K,
-    /// It had been of use.
+    /// The wire had been connected.
     pub was_up: bool,
     /// What became of its calls.
     pub lost: CallLost,
@@ -91,28 +91,21 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         }
     }
 
-    /// The wires, to be looked at, given up, or drained.
+    /// The underlying table of wires.
     pub fn wires(&mut self) -> &mut Wires<K> {
         &mut self.wires
     }
 
     /// Whether nothing is under way.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_empty()
-    }
-
-    /// Calls to a key that are under way.
-    #[must_use]
-    pub fn in_flight(&self, key: &K) -> usize {
-        let calls = self.under_way.values();
-        calls.filter(|call| call.key == *key).count()
     }
 
     /// Asks `to`, at these addresses, over the wire to it, which is made if there is none.
     ///
     /// # Errors
-    /// Gives the tag back when as many calls as may be are under way, or the key rests.
+    /// Returns the tag when too many calls are in flight, or it is too early to reconnect.
     #[allow(clippy::too_many_arguments)]
     pub fn call(
         &mut self,
@@ -124,7 +117,8 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         payload: &[u8],
         tag: T,
     ) -> Result<(), T> {
-        let crowded = self.in_flight(key) >= self.rules.max_in_flight;
+        let in_flight = self.under_way.values().filter(|call| call.key == *key);
+        let crowded = in_flight.count() >= self.rules.max_in_flight;
         if crowded || !self.wires.ensure(now, key, addresses, to) {
             return Err(tag);
         }
@@ -145,7 +139,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         self.wires.handle_up(wire, local, peer)
     }
 
-    /// The call that this envelope answers, which is over with it.
+    /// Ends and returns the call that this envelope answers.
     pub fn handle_received(&mut self, wire: WireId, envelope: &Envelope<'_>) -> Option<(K, T)> {
         let key = self.wires.key(wire)?;
         let correlation = envelope.header.correlation;
@@ -157,7 +151,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         Some((call.key, call.tag))
     }
 
-    /// A wire has ended, and its calls with it. `None`: of an older life.
+    /// Ends a wire and its calls. `None`: the wire id is stale.
     pub fn handle_down(
         &mut self,
         now: Micros,
@@ -189,7 +183,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         calls.map(|(_, call)| call.tag).collect()
     }
 
-    /// Lets time pass: the calls that were not answered in time, which are over.
+    /// Ends and returns the calls that have timed out.
     pub fn handle_tick(&mut self, now: Micros) -> Vec<(K, T)> {
         let late = self.under_way.extract_if(.., |_, call| call.until <= now);
         late.map(|(_, call)| (call.key, call.tag)).collect()
