@@ -1,4 +1,4 @@
-//! `ramkeep grant`, `revoke` and `user`: what clients may do with which tables, and who may do nothing any more.
+//! `ramkeep grant`, `revoke` and `user`: the rights of clients on tables, and blocked names.
 
 use clap::{Args, Subcommand};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
@@ -27,7 +27,7 @@ pub(crate) struct ChangeArgs {
     connect: ConnectArgs,
 }
 
-/// Whose rights.
+/// The clients whose rights change.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Who {
@@ -39,14 +39,14 @@ struct Who {
     everyone: bool,
 }
 
-/// Where they count.
+/// The tables that the rights apply to.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct ScopeArgs {
     /// On this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// On all tables, those to come included
+    /// On all tables, including future ones
     #[arg(long)]
     all_tables: bool,
 }
@@ -57,22 +57,23 @@ struct ScopeArgs {
 pub(crate) struct UserArgs {
     #[command(subcommand)]
     blocking: Option<Blocking>,
-    /// Only what counts for this client
+    /// Show only the rights of this client
     #[arg(value_parser = cert::name)]
     name: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// Whose certificates count.
+/// Subcommands of `user`.
 #[derive(Clone, Debug, Subcommand)]
 enum Blocking {
-    /// Take back all certificates with a name: they count no more, also on connections that are open
+    /// Refuse all certificates with this name, also on open connections
     ///
-    /// Nobody can block itself, so an operator is always left. Processes of the servers' own user may always do
-    /// everything, and `ramkeep cert operator` makes another operator.
+    /// An operator cannot block their own name, so one operator is always left. Processes of the
+    /// servers' own user may always do everything, and `ramkeep cert operator` makes another
+    /// operator.
     Block(BlockArgs),
-    /// Let them count again
+    /// Accept certificates with this name again
     Unblock(BlockArgs),
 }
 
@@ -82,7 +83,7 @@ struct BlockArgs {
     /// The name in the certificates, of a client or operator
     #[arg(value_parser = cert::name)]
     name: String,
-    /// It is a server's: it counts as dead, with all copies that it holds
+    /// The name belongs to a server: the server counts as dead, and its replicas as lost
     #[arg(long)]
     server: bool,
     #[command(flatten)]
@@ -100,11 +101,11 @@ impl BlockArgs {
         let (text, json) = match blocked {
             true => (
                 format!("{who} is blocked: nobody gets in with a certificate of that name"),
-                json!({ "blocked": in_words(&who) }),
+                json!({ "blocked": holder_json(&who) }),
             ),
             false => (
                 format!("{who} is not blocked"),
-                json!({ "unblocked": in_words(&who) }),
+                json!({ "unblocked": holder_json(&who) }),
             ),
         };
         let request = Request::Block { who, blocked };
@@ -115,7 +116,7 @@ impl BlockArgs {
 }
 
 impl ChangeArgs {
-    /// Gives the rights, or takes them, and shows what is left.
+    /// Grants or revokes the rights, and prints the resulting rights.
     pub(crate) fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
         let (who, place) = (self.who.user.as_deref(), self.place.table.as_deref());
         let (rights, others) = runtime::current_thread()?.block_on(async {
@@ -148,16 +149,16 @@ impl ChangeArgs {
         );
         if !others.is_empty() {
             text += &format!(
-                "\nbeside that, rights of their own have: {}",
+                "\nthese clients also have rights of their own: {}",
                 others.join(", ")
             );
         }
-        Ok(output.line(text, &in_json(who, place, rights))?)
+        Ok(output.line(text, &rights_json(who, place, rights))?)
     }
 }
 
 impl UserArgs {
-    /// Shows who may do what, or changes who may do anything.
+    /// Shows the rights, or blocks or unblocks a name.
     pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
         match &self.blocking {
             None => self.show(output),
@@ -185,7 +186,7 @@ impl UserArgs {
         let mut json = Vec::new();
         for (scope, rights) in access.iter() {
             let table = scope.table.map(name);
-            json.push(in_json(scope.user.as_deref(), table.as_deref(), rights));
+            json.push(rights_json(scope.user.as_deref(), table.as_deref(), rights));
             columns.row([
                 scope
                     .user
@@ -201,13 +202,13 @@ impl UserArgs {
             None => "nobody was given a right; operators may do everything\n".to_owned(),
         };
         text.extend(blocked.iter().map(|who| format!("{who} is blocked\n")));
-        let blocked: Vec<_> = blocked.iter().map(in_words).collect();
+        let blocked: Vec<_> = blocked.iter().map(holder_json).collect();
         let json = json!({ "rights": json, "blocked": blocked });
         Ok(output.line(text.trim_end(), &json)?)
     }
 }
 
-/// Clients that have rights of their own there.
+/// The clients that were granted rights by name on `table` (`None`: on any table).
 fn others_with_rights(access: &Access, table: Option<TableId>) -> Vec<String> {
     let is_there = |scope: &Scope| table.is_none() || scope.table.is_none() || scope.table == table;
     let named = access.iter().filter(|(scope, _)| is_there(scope));
@@ -216,14 +217,14 @@ fn others_with_rights(access: &Access, table: Option<TableId>) -> Vec<String> {
     named
 }
 
-fn in_words(who: &Holder) -> Value {
+fn holder_json(who: &Holder) -> Value {
     match who {
         Holder::User(name) => json!({ "user": name }),
         Holder::Server(name) => json!({ "server": name }),
     }
 }
 
-fn in_json(user: Option<&str>, table: Option<&str>, rights: Rights) -> Value {
+fn rights_json(user: Option<&str>, table: Option<&str>, rights: Rights) -> Value {
     json!({ "client": user, "table": table, "may": rights.to_string() })
 }
 
@@ -231,7 +232,7 @@ async fn tables(coordinators: &CoordinatorClient) -> Result<Vec<MappedTable>, Fa
     let known = MapVersion(0);
     match coordinators.ask(&Request::Map { known }).await?.answer {
         Answer::Map(Some(map)) => Ok(map.tables),
-        other => Err(Failure::new(format_args!("no map, but {other:?}"))),
+        other => Err(Failure::new(format_args!("expected a map, got {other:?}"))),
     }
 }
 
@@ -239,6 +240,8 @@ async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
     let known = ListVersion(0);
     match coordinators.ask(&Request::Servers { known }).await?.answer {
         Answer::Servers(Some(list)) => Ok(list.access),
-        other => Err(Failure::new(format_args!("no server list, but {other:?}"))),
+        other => Err(Failure::new(format_args!(
+            "expected a server list, got {other:?}"
+        ))),
     }
 }

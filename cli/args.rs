@@ -80,7 +80,7 @@ pub(crate) enum CliCommand {
     /// Make certificates, for clusters of several machines or users
     #[command(subcommand)]
     Cert(CertArgs),
-    /// Show how the cluster is: servers, memory, tables, tablets
+    /// Show the state of the cluster: servers, memory, tables, tablets
     Status(StatusArgs),
     /// Show recoveries, or give up what can't be recovered
     #[command(subcommand)]
@@ -88,11 +88,11 @@ pub(crate) enum CliCommand {
     /// Make, drop or list tables
     #[command(subcommand)]
     Table(TableArgs),
-    /// Let clients do something with tables
+    /// Give clients rights on tables
     Grant(ChangeArgs),
-    /// Let them do it no more
+    /// Take rights on tables away from clients
     Revoke(ChangeArgs),
-    /// Show what clients may do, or take certificates back
+    /// Show the rights of clients, or block certificates
     User(UserArgs),
     /// Set the value of a key
     Put(PutArgs),
@@ -108,7 +108,7 @@ pub(crate) enum CliCommand {
     Load(LoadArgs),
     /// Put load on a cluster and measure it
     Bench(BenchArgs),
-    /// Break a cluster of its own on purpose and check that it keeps its promises
+    /// Start a test cluster, break it on purpose and check that it keeps its promises
     #[command(subcommand)]
     Drill(DrillArgs),
 }

@@ -1,5 +1,5 @@
-//! `ramkeep cert`: a cluster's own authorities, and the certificates that they give. One is for clients only: whoever
-//! has its key can let in clients, and be nobody else.
+//! `ramkeep cert`: makes a cluster's two certificate authorities and issues certificates. One
+//! authority is for clients only: its key cannot certify any other role.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write;
@@ -28,8 +28,8 @@ const DAY: Duration = Duration::from_hours(24);
 /// What to make.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CertArgs {
-    /// Make the authorities, once for a cluster: one for clients, one for all others. Their directory stays where
-    /// certificates are made, and is copied to no server
+    /// Make the authorities, once for a cluster: one for clients, one for all others. Their
+    /// directory stays where certificates are made, and is copied to no server
     Init(InitArgs),
     /// Make a certificate for a coordinator
     Coordinator(MakeArgs),
@@ -49,24 +49,24 @@ pub(crate) struct InitArgs {
     authority: PathBuf,
 }
 
-/// Flags of the others.
+/// Flags of the subcommands that issue a certificate.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MakeArgs {
-    /// Whose it is: letters, digits and dashes
+    /// The name of the holder: letters, digits and dashes
     #[arg(value_parser = name)]
     name: String,
     /// Directory of the authority
     #[arg(long, value_name = "DIR", default_value = "authority")]
     authority: PathBuf,
-    /// Directory to make, for --certificate on the machine where it is used [default: its name]
+    /// Directory to make, for --certificate on the machine where it is used [default: NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// After how many days it ends
+    /// Days until the certificate expires
     #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
 }
 
-/// A name as it stands in a certificate.
+/// Parses the name of a certificate's holder.
 pub(crate) fn name(text: &str) -> Result<String, String> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let has_edge = text.starts_with('-') || text.ends_with('-');
@@ -129,7 +129,7 @@ pub(crate) fn make_authority(directory: &Path) -> Result<(), Failure> {
     write(directory, &files)
 }
 
-/// Makes a new directory with what `name` proves itself with in that role.
+/// Makes a new directory with a key and a certificate for `name`, signed by the authority in `by`.
 pub(crate) fn certify(
     by: &Path,
     role: Role,
@@ -157,7 +157,7 @@ pub(crate) fn certify(
     let mut params = CertificateParams::new(names(role, name)).map_err(Failure::new)?;
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now();
-    // Clocks differ.
+    // Valid since yesterday, because the clocks of machines differ.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     let certificate = params.signed_by(&key, &issuer).map_err(Failure::new)?;
@@ -170,7 +170,7 @@ pub(crate) fn certify(
     write(directory, &files)
 }
 
-/// The authority whose key that is: another key makes another name.
+/// The parameters of the authority with this key. Its name is derived from the key.
 fn authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -181,7 +181,7 @@ fn authority(key: &KeyPair) -> CertificateParams {
     params
 }
 
-/// Makes a directory with these files, for its owner only. Nothing that is there is written over.
+/// Makes a directory with these files, readable by its owner only. Never overwrites anything.
 fn write(directory: &Path, files: &[(&str, String)]) -> Result<(), Failure> {
     let failed = |path: &Path, error| Failure::new(format_args!("{}: {error}", path.display()));
     let made = DirBuilder::new().mode(0o700).create(directory);

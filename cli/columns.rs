@@ -9,7 +9,7 @@ pub(crate) struct Columns<const N: usize> {
 }
 
 impl<const N: usize> Columns<N> {
-    /// A table with these headings. Those that begin with `>` stand to the right, with their cells.
+    /// A table with these headings. A heading that begins with `>` aligns its column to the right.
     pub(crate) fn new(headings: [&str; N]) -> Self {
         Self {
             rows: vec![headings.map(str::to_owned)],

@@ -13,7 +13,7 @@ use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::units;
 
-/// Where coordinators are looked for unless somebody says otherwise.
+/// The default of `--coordinators`.
 pub(crate) const DEFAULT_COORDINATORS: [&str; 3] =
     ["127.0.0.1:7100", "127.0.0.1:7101", "127.0.0.1:7102"];
 
@@ -69,7 +69,7 @@ impl ConnectArgs {
             .map_err(|error| self.failure(name, &error))
     }
 
-    /// What to say when the coordinators were asked about table `name` in vain.
+    /// The failure to report when a request to the coordinators about table `name` failed.
     pub(crate) fn failure(&self, name: &str, error: &Error) -> Failure {
         match error {
             Error::Unavailable { reason } => no_answer(&self.addresses().join(","), reason),
@@ -78,7 +78,7 @@ impl ConnectArgs {
     }
 }
 
-/// What to say when an operation on table `name`, which was found, failed.
+/// The failure to report when an operation on table `name` failed.
 pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
     match error {
         Error::TableNotFound => Failure::new(format_args!(
@@ -91,15 +91,15 @@ pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
     }
 }
 
-/// What to say when there is no cluster where it was looked for.
+/// The failure to report when no cluster answers at `addresses`.
 pub(crate) fn no_answer(addresses: &str, reason: impl Display) -> Failure {
     Failure::NoCluster(format!(
         "no cluster answers at {addresses}: {reason} (`ramkeep up` starts one, --coordinators names another)"
     ))
 }
 
-/// A connection to a server, which talks to processes of its own cluster only: where no coordinator says
-/// which that is, its refusal does.
+/// Connects to a server. A server accepts only processes of its own cluster. If this process knows
+/// no cluster yet, it takes the cluster id from the server's refusal and connects again.
 pub(crate) async fn link_to_server(
     address: &Address,
     identity: &Identity,

@@ -1,5 +1,4 @@
-//! `ramkeep coordinator`: one of the processes that know who owns what, and how a lost one is
-//! replaced.
+//! `ramkeep coordinator`: runs a coordinator, or replaces a lost one.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,9 +36,9 @@ pub(crate) struct CoordinatorArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum CoordinatorSubcommand {
-    /// Put a coordinator that has asked to join in the place of one that is lost
+    /// Replace a lost coordinator with one that has asked to join
     Replace(ReplaceArgs),
-    /// Go on from the directory of one when most coordinators are lost for good
+    /// Rebuild the group from one coordinator's directory when the majority is permanently lost
     Rescue(RescueArgs),
 }
 
@@ -49,30 +48,30 @@ struct RunArgs {
     /// Where to listen, as host:port or unix:/path
     #[arg(long, value_name = "ADDRESS")]
     listen: Address,
-    /// Directory of its journal, which belongs to it alone
+    /// Directory of the journal; no other process may use it
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Its number in the group of coordinators
+    /// The number of this coordinator in its group
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     id: u32,
-    /// The coordinators that form a group (1, 3 or 5), this one among them, as ID=ADDRESS,...;
-    /// without this one, the group that it joins. Default: this one alone
+    /// The group of 1, 3 or 5 coordinators, as ID=ADDRESS,... If this coordinator is not listed, it
+    /// asks to join that group. Default: this coordinator alone
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = peer)]
     peers: Vec<(PeerId, Address)>,
-    /// Silence of the leader after which another coordinator asks to lead; the same for all
+    /// How long the leader may be silent before an election; use the same value everywhere
     #[arg(long, default_value = "250ms", value_parser = units::duration)]
     election_timeout: Duration,
-    /// Make a new cluster if the directories of this one and of all its peers are empty. Without it an empty
-    /// one waits to be taken into the group of its peers
+    /// Make a new cluster if the directories of all coordinators are empty. Without this flag, a
+    /// coordinator with an empty directory waits until its peers add it to their group
     #[arg(long)]
     new_cluster: bool,
-    /// Copies of each write beside the master's own. This and the durations count when the cluster
-    /// is made; they are kept with it
+    /// Copies of each write in addition to the master's. This flag and the durations below take
+    /// effect only when the cluster is made
     #[arg(long, default_value_t = 2,
           value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
     replicas: u8,
-    /// Size of segments: memory is cleaned and copied in these. 2MiB suits masters with up to 1GiB of memory,
-    /// 8MiB those with 4GiB or more
+    /// Size of a segment, the unit of cleaning and replication. 2MiB suits masters with up to 1GiB
+    /// of memory, 8MiB those with 4GiB or more
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
     /// Length of a master's lease from its backups
@@ -87,16 +86,14 @@ struct RunArgs {
     /// Silence after which a server is asked whether it is alive
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     suspect_after: Duration,
-    /// The process to end with
+    /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
 }
 
 fn peer(text: &str) -> Result<(PeerId, Address), String> {
-    let (id, address) = text
-        .split_once('=')
-        .ok_or("a coordinator is named ID=ADDRESS")?;
-    let id: u32 = id.parse().map_err(|_| format!("`{id}` is no number"))?;
+    let (id, address) = text.split_once('=').ok_or("expected ID=ADDRESS")?;
+    let id: u32 = id.parse().map_err(|_| format!("`{id}` is not a number"))?;
     if id == 0 {
         return Err("coordinators are numbered from 1".into());
     }
@@ -107,7 +104,7 @@ fn peer(text: &str) -> Result<(PeerId, Address), String> {
 }
 
 impl RunArgs {
-    /// The group as named, if it can be one.
+    /// The value of `--peers`, if it is a valid group.
     fn group(&self) -> Result<Vec<(PeerId, Address)>, Failure> {
         let mut ids: Vec<u32> = self.peers.iter().map(|(id, _)| id.0).collect();
         ids.sort_unstable();
@@ -116,7 +113,7 @@ impl RunArgs {
         let size = ids.len().max(1);
         if ids.len() != self.peers.len() || (founds && !GROUP_SIZES.contains(&size)) {
             return Err(Failure::usage(
-                "--peers names a group of 1, 3 or 5 coordinators, each once",
+                "--peers must name a group of 1, 3 or 5 coordinators, each once",
             ));
         }
         Ok(self.peers.clone())
@@ -175,7 +172,7 @@ impl RunArgs {
         let identity = credentials.identity()?;
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(Failure::new(
-                "this is no certificate of a coordinator: `ramkeep cert coordinator` makes one",
+                "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",
             ));
         }
         let config = ShellConfig {
@@ -197,7 +194,7 @@ impl RunArgs {
                 pid: std::process::id(),
                 address: running.address().to_string(),
             };
-            // It serves already; that nobody reads this line is no reason to end.
+            // The coordinator already serves, so a closed standard output must not end it.
             let _ = output.line(announcement.text(), &announcement.json());
             running
                 .run_until(signals.recv())
@@ -213,14 +210,14 @@ struct ReplaceArgs {
     /// The number of the coordinator that is lost
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     lost: u32,
-    /// The number of the one that takes its place; it runs already, with --peers naming the others
+    /// The number of the new coordinator; start it first, with --peers naming the others
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     by: u32,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// From the first attempt until a newcomer must have learned enough.
+/// How long the new coordinator may take to catch up.
 const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
 /// Between two attempts.
 const REPLACE_RETRY: Duration = Duration::from_millis(200);
@@ -237,7 +234,7 @@ impl ReplaceArgs {
         Ok(())
     }
 
-    /// Asks again while the newcomer still learns.
+    /// Repeats the request until the new coordinator has caught up.
     async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
         let request = Request::ReplaceCoordinator {
             lost: PeerId(self.lost),

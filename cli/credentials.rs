@@ -1,4 +1,4 @@
-//! With what processes and commands prove who they are.
+//! The keys and certificates with which processes authenticate.
 
 use std::path::PathBuf;
 
@@ -15,21 +15,21 @@ pub(crate) struct CredentialArgs {
     /// File with the key that the cluster's processes and clients share
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Directory with a certificate of its own, as `ramkeep cert` makes it. With neither, processes of the same
-    /// user on the same machine talk to each other, and to nobody else
+    /// Directory with a certificate, made by `ramkeep cert`. Without a key or a certificate, only
+    /// processes of the same user on the same machine can connect
     #[arg(long, value_name = "DIR", conflicts_with = "key_file")]
     pub(crate) certificate: Option<PathBuf>,
-    /// Encrypt also what goes to processes of the same user on the same machine
+    /// Also encrypt connections to processes of the same user on the same machine
     #[arg(long)]
     pub(crate) encrypt: bool,
-    /// Talk to anybody, unencrypted: whoever reaches one of the cluster's processes may do everything. For networks
-    /// on which all are trusted; all processes and clients of a cluster have this flag, or none
+    /// Turn off authentication and encryption: anybody who reaches the cluster may do everything.
+    /// Only for trusted networks. Set it on all processes and clients, or on none
     #[arg(long)]
     pub(crate) insecure: bool,
 }
 
 impl CredentialArgs {
-    /// A client that proves itself with them.
+    /// Sets these credentials on a client builder.
     pub(crate) fn give(&self, mut builder: Builder) -> Builder {
         if let Some(file) = &self.key_file {
             builder = builder.key_file(file);
@@ -42,7 +42,7 @@ impl CredentialArgs {
             .insecure(self.insecure)
     }
 
-    /// Who this process is, as far as files say.
+    /// Reads the identity of this process from the key or certificate.
     pub(crate) fn identity(&self) -> Result<Identity, Failure> {
         Identity::from_files(
             self.key_file.as_deref(),

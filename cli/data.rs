@@ -55,7 +55,7 @@ pub(crate) struct PutArgs {
     /// The value; - reads it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
-    /// Only if the object has just this version
+    /// Only if the object has exactly this version
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["if_absent", "if_exists"])]
     if_version: Option<u64>,
     /// Only if there is no such object
@@ -82,7 +82,7 @@ pub(crate) struct GetArgs {
 pub(crate) struct RmArgs {
     #[command(flatten)]
     place: ObjectArgs,
-    /// Only if the object has just this version
+    /// Only if the object has exactly this version
     #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
     if_version: Option<u64>,
     /// Only if there is such an object; a missing one is a failure in any case
@@ -126,7 +126,7 @@ pub(crate) fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     Ok(output.line(format_args!("version {version}"), &Value::Object(json))?)
 }
 
-/// Shows a value: as it is, with a line's end after it.
+/// Prints a value, followed by a newline.
 pub(crate) fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
     let found = runtime::current_thread()?.block_on(async {

@@ -11,15 +11,15 @@ use crate::output::{Printer, printable};
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It could not be done. Exit code 1.
+    /// The command failed. Exit code 1.
     Failed(String),
     /// No cluster answers, or none that has a leader. Exit code 1.
     NoCluster(String),
-    /// It was asked for wrongly. Exit code 2.
+    /// The command was used wrongly. Exit code 2.
     Usage(String),
-    /// The argument parser has its own words, for wrong usage and for `--help`.
+    /// A message of the argument parser: wrong usage, or `--help`.
     Parser(Box<clap::Error>),
-    /// Nobody reads standard output any more; there is nobody to tell either. Exit code 1.
+    /// Standard output is closed. Nothing is printed. Exit code 1.
     NoReader,
 }
 
@@ -34,7 +34,7 @@ impl Failure {
         Self::Usage(message.to_string())
     }
 
-    /// The same, with what it happened in.
+    /// Puts context before the message.
     pub(crate) fn within(self, what: impl Display) -> Self {
         match self {
             Self::Failed(message) => Self::Failed(format!("{what}: {message}")),
@@ -43,7 +43,7 @@ impl Failure {
         }
     }
 
-    /// The same, with what is behind it.
+    /// Appends a cause to the message.
     pub(crate) fn because(self, why: impl Display) -> Self {
         match self {
             Self::Failed(message) => Self::Failed(format!("{message}; {why}")),
@@ -52,13 +52,13 @@ impl Failure {
         }
     }
 
-    /// Tells the person, or the program, once, and gives the exit code.
+    /// Prints the failure and returns the exit code.
     pub(crate) fn report(self, output: Printer) -> ExitCode {
         let code = self.code();
         match self {
             Self::NoReader => {}
             Self::Parser(error) if !(output.is_json() && error.use_stderr()) => {
-                // Printing fails only when nobody listens.
+                // Printing fails only when the output is closed.
                 let _ = error.print();
             }
             failure if output.is_json() => eprintln!("{}", failure.json()),
@@ -75,7 +75,7 @@ impl Failure {
         }
     }
 
-    /// For programs: what kind of failure it is, and what a person is told.
+    /// The kind of failure and its message, for `--json`.
     fn json(&self) -> Value {
         let error = match self {
             Self::Failed(_) => "failed",
@@ -87,7 +87,6 @@ impl Failure {
     }
 }
 
-/// As it is told.
 impl Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -25,7 +25,7 @@ impl Printer {
         self.json
     }
 
-    /// Writes one result: `json` as a line, or `text` as one, and makes sure that it is out.
+    /// Writes one result, as `json` or as `text`, and flushes it.
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
@@ -36,7 +36,7 @@ impl Printer {
         out.flush()
     }
 
-    /// Writes a value, with a line's end after it. For text only.
+    /// Writes a value, followed by a newline. For text output only.
     pub(crate) fn bytes(self, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(!self.json);
         let mut out = io::stdout().lock();
@@ -46,7 +46,7 @@ impl Printer {
     }
 }
 
-/// Bytes of others as they are; to a terminal as it may be shown them.
+/// Escapes untrusted bytes if standard output is a terminal. Otherwise leaves them unchanged.
 pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
     if io::stdout().is_terminal() {
         return printable(&String::from_utf8_lossy(bytes))
@@ -56,7 +56,7 @@ pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
     bytes.into()
 }
 
-/// Text of others as it may be shown: without what a terminal would obey.
+/// Escapes the control characters in untrusted text, so that a terminal does not execute them.
 pub(crate) fn printable(text: &str) -> String {
     let show = |one: char| match one {
         '\n' | '\t' => one.to_string(),

@@ -1,7 +1,7 @@
-//! `ramkeep recovery`: recoveries under way, and an operator's word on what can't be recovered.
+//! `ramkeep recovery`: lists recoveries, and lets an operator give up data that is lost.
 //!
 //! # Invariants
-//! 1. What is given up is named by who gives it up, all of it: the coordinator refuses anything else
+//! 1. The operator must name exactly the missing data. The coordinator refuses any other request
 //!    (SAFETY 19).
 
 use clap::{Args, Subcommand};
@@ -25,10 +25,11 @@ pub(crate) enum RecoveryArgs {
     List(RecoveryListArgs),
     /// Give up what is missing of a crashed server's log, so that the rest is served
     ///
-    /// What is given up is lost for good. `recovery list` and `status` show what is missing and the
-    /// command that gives it up; anything but all of it is refused. Servers named by --dead are those
-    /// whose frames have not come back: make sure first that none of them runs, and that none of
-    /// their frames can be had. One that still ran could go on acknowledging writes that are lost.
+    /// The data is then lost permanently. `recovery list` and `status` show what is missing, and
+    /// the exact command that gives it up. A command that names only a part is refused. --dead
+    /// names the servers whose frames have not come back. Make sure first that none of them runs
+    /// and that their frames cannot be restored. A server that still runs could keep acknowledging
+    /// writes that are then lost.
     AcceptLoss(AcceptLoss),
 }
 
@@ -42,22 +43,22 @@ pub(crate) struct RecoveryListArgs {
 /// Arguments of `recovery accept-loss`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptLoss {
-    /// The crashed server whose log lacks something
+    /// The crashed server whose log is incomplete
     server: u64,
-    /// The servers that are dead, with their frames
+    /// The dead servers whose frames are lost
     #[arg(long, value_name = "SERVERS", value_delimiter = ',')]
     dead: Vec<u64>,
     /// The segments that are given up
     #[arg(long, value_name = "SEGMENTS", value_delimiter = ',')]
     segments: Vec<u64>,
-    /// Give up what was written last: nobody knows where the log ended
+    /// Give up the latest writes, because the end of the log is unknown
     #[arg(long)]
     tail: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub(crate) fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
     match args {
         RecoveryArgs::List(list) => list.run(output),
@@ -144,19 +145,19 @@ pub(crate) fn command(master: ServerId, loss: &Loss) -> String {
     text
 }
 
-/// What can be given up, and what was, for people; nothing if there is nothing.
+/// One line for each loss that an operator can accept or has accepted.
 pub(crate) fn notes(status: &ClusterStatus) -> String {
     let missing = status.recoveries.iter().filter_map(|report| {
         let command = command(report.master, report.missing.as_ref()?);
         let master = report.master;
         Some(format!(
-            "What is missing of server {master}'s log comes back with its backups. To give it up \
+            "The missing part of server {master}'s log returns if its backups do. To give it up \
              for good: {command}\n"
         ))
     });
     let lost = status.losses.iter().map(|accepted| {
         let what = describe(&accepted.loss);
-        format!("Of server {}'s log was given up: {what}\n", accepted.master)
+        format!("Given up from server {}'s log: {what}\n", accepted.master)
     });
     missing.chain(lost).collect()
 }

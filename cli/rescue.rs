@@ -1,4 +1,5 @@
-//! `ramkeep coordinator rescue`: goes on from the last coordinator's directory when most are lost for good.
+//! `ramkeep coordinator rescue`: rebuilds the group from one coordinator's directory when the
+//! majority is permanently lost.
 
 use std::path::PathBuf;
 
@@ -17,17 +18,18 @@ use crate::runtime;
 /// Flags of `coordinator rescue`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RescueArgs {
-    /// Directory of the coordinator that is left; its process is stopped
+    /// Directory of the surviving coordinator; stop its process first
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Where it will listen, if that is not where it did
+    /// The new address of the surviving coordinator, if it changes
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<Address>,
-    /// Further coordinators of the new group (none, 2 or 4), as ID=ADDRESS=DIR,...: the directories are made
-    /// here, and may be moved to their machines before they are started
+    /// Further coordinators of the new group (none, 2 or 4), as ID=ADDRESS=DIR,...: the directories
+    /// are made here, and may be moved to their machines before they are started
     #[arg(long = "with", value_name = "LIST", value_delimiter = ',', value_parser = new_member)]
     with: Vec<NewMember>,
-    /// The cluster's id, which `rescue` prints without this flag: all that is named as lost is given up
+    /// Carry out the rescue and accept the listed losses. Takes the cluster's id, which `rescue`
+    /// prints without this flag
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -38,9 +40,9 @@ fn new_member(text: &str) -> Result<NewMember, String> {
     let mut parts = text.splitn(3, '=');
     let (Some(id), Some(address), Some(directory)) = (parts.next(), parts.next(), parts.next())
     else {
-        return Err("a coordinator is named ID=ADDRESS=DIR".into());
+        return Err("expected ID=ADDRESS=DIR".into());
     };
-    let id: u32 = id.parse().map_err(|_| format!("`{id}` is no number"))?;
+    let id: u32 = id.parse().map_err(|_| format!("`{id}` is not a number"))?;
     if id == 0 || directory.is_empty() {
         return Err("coordinators are numbered from 1, and each has a directory".into());
     }
@@ -66,14 +68,14 @@ impl RescueArgs {
         }
         output.line(text, &report)?;
         Err(Failure::usage(match &self.confirm {
-            None => format!("nothing was changed; to go on like this: --confirm {cluster}"),
+            None => format!("nothing was changed; to carry out this rescue: --confirm {cluster}"),
             Some(other) => format!(
                 "nothing was changed: --confirm {other} is another cluster, this one is {cluster}"
             ),
         }))
     }
 
-    /// Those that answer are not lost: with enough of them there is nothing to rescue.
+    /// Refuses the rescue if enough coordinators answer to form a majority.
     fn check_lost(&self, prepared: &Prepared) -> Result<(), Failure> {
         let identity = self.credentials.identity()?;
         let was = &prepared.rescue.was;
@@ -86,10 +88,10 @@ impl RescueArgs {
             }
             Ok::<_, Failure>(there)
         })?;
-        // One that is alone may be given others.
+        // A group of one may use a rescue to add members.
         if was.members.len() > 1 && 1 + there.len() >= was.majority() {
             return Err(Failure::new(format_args!(
-                "{} answers, and with this one that is enough to lead: start this one as it is. Nothing was \
+                "{} answers, which with this coordinator is a majority: start this coordinator normally. Nothing was \
                  changed",
                 there.join(", ")
             )));
@@ -132,7 +134,7 @@ fn text(prepared: &Prepared, done: bool) -> String {
         ),
         format!("given up for good: coordinators {}", others.join(", ")),
         format!(
-            "lost is whatever they decided without this one after slot {}: tables made or dropped, servers \
+            "lost: all that they decided without this coordinator after slot {}: tables made or dropped, servers \
              that joined or were found dead, changes of backups, recoveries. A server that joined since has \
              to join again; if a master dies whose backups changed since, its last writes may be lost",
             rescue.slot
@@ -140,14 +142,14 @@ fn text(prepared: &Prepared, done: bool) -> String {
     ];
     if rescue.taken > 0 {
         lines.push(format!(
-            "taken for decided: the last {} slots, which this one had accepted",
+            "treated as decided: the last {} slots, which this coordinator had accepted",
             rescue.taken
         ));
     }
     if !rescue.holes.is_empty() {
         let holes: Vec<_> = rescue.holes.iter().map(u64::to_string).collect();
         lines.push(format!(
-            "lost with the others: what slots {} held",
+            "also lost: the commands in slots {}",
             holes.join(", ")
         ));
     }
@@ -155,7 +157,7 @@ fn text(prepared: &Prepared, done: bool) -> String {
     if done {
         lines.push(
             "done: start these with their directories, and servers and clients with their addresses; the \
-             directories of the others are of no more use"
+             directories of the others can no longer be used"
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! The runtime under commands that wait.
+//! The tokio runtime on which commands run.
 
 use crate::failure::Failure;
 

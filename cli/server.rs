@@ -1,9 +1,9 @@
 //! `ramkeep server`: one process with a master and a backup, or with one of them.
 //!
 //! # Invariants
-//! 1. The frame directory is locked before anybody hears of this process (SAFETY 6).
-//! 2. A server that was decided crashed never goes on under another identity: its process begins
-//!    again from nothing but its arguments and its frames, and joins as a new server.
+//! 1. The frame directory is locked before this process contacts any other (SAFETY 6).
+//! 2. A server that was decided crashed carries no state over to a new identity. Its process
+//!    restarts with only its arguments and its frames, and joins as a new server.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,10 +27,10 @@ use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::runtime;
 use crate::units::{self, Size};
 
-/// How long replies that wait for backups may take once the process is to stop.
+/// How long a stopping server waits for backups, to finish its held replies.
 const STOP_GRACE: Duration = Duration::from_secs(2);
-/// Frames for copies of others' segments, per segment of own memory, unless `--frames` says
-/// otherwise: two copies each, unevenly spread, or three; and a quarter is kept for recoveries.
+/// The default number of frames for each segment of `--memory`. That is enough for two unevenly
+/// spread replicas, or for three, plus the quarter that is kept for recoveries.
 const FRAMES_PER_SEGMENT: u64 = 4;
 
 /// Flags of `server`.
@@ -48,8 +48,8 @@ pub(crate) struct ServerArgs {
     /// Memory of the master, for its log and index
     #[arg(long, default_value = "256MiB")]
     memory: Size,
-    /// Have the system back all of --memory, and a quarter of the frames ahead of their use, rather
-    /// than as they are written
+    /// Allocate all of --memory and a quarter of the frames in advance, not when they are first
+    /// written
     #[arg(long)]
     prefault: bool,
     /// Run only a backup
@@ -58,10 +58,11 @@ pub(crate) struct ServerArgs {
     /// Run only a master
     #[arg(long)]
     no_backup: bool,
-    /// Copies of others' segments that there is room for [default: four for each segment of --memory]
+    /// How many replicas of segments the backup can hold [default: four for each segment of
+    /// --memory]
     #[arg(long)]
     frames: Option<u32>,
-    /// Size of the segments that the frames of an empty --data directory are for: that of the cluster
+    /// The cluster's segment size; used only when the --data directory is empty
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
     /// Worker threads
@@ -72,7 +73,7 @@ pub(crate) struct ServerArgs {
     poll: PollMode,
     #[command(flatten)]
     credentials: CredentialArgs,
-    /// The process to end with
+    /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
 }
@@ -93,7 +94,7 @@ impl ServerArgs {
         }
     }
 
-    /// What the directory has stays, unless `--frames` says otherwise.
+    /// An existing directory keeps its segment size, and shrinks only if `--frames` says so.
     fn geometry(&self) -> Result<Geometry, LayoutError> {
         let found = geometry(&self.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
@@ -116,7 +117,7 @@ impl ServerArgs {
     }
 }
 
-/// Runs a server until a signal; one that is decided crashed begins again.
+/// Runs a server until a signal. A server that is decided crashed restarts.
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
@@ -139,9 +140,9 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
 
 /// Why a server has ended.
 enum ServerExit {
-    /// It was asked to.
+    /// A signal stopped the server.
     Stopped,
-    /// It was decided crashed.
+    /// The coordinators decided that the server crashed.
     Crashed(ServerEnd),
 }
 
@@ -175,13 +176,13 @@ async fn serve(
         pid: std::process::id(),
         address: addresses.into_iter().next().unwrap_or_default(),
     };
-    // Known to the coordinator by now; that nobody reads this line is no reason to end.
+    // The server has already joined, so a closed standard output must not end it.
     drop(output.line(announcement.text(), &announcement.json()));
     tokio::select! {
         ended = end_of(args, &mut running) => return ended,
         () = signals.recv() => {}
     }
-    // Writes that are on their way still need the server to become durable.
+    // Keep the server running until the pending writes are durable.
     tokio::select! {
         _ = &mut running => {}
         () = stop(listening) => {}
@@ -189,7 +190,7 @@ async fn serve(
     Ok(ServerExit::Stopped)
 }
 
-/// Why a server ended that nobody has asked to.
+/// Waits until the server ends by itself, and returns why.
 async fn end_of(
     args: &ServerArgs,
     running: &mut JoinHandle<ServerEnd>,

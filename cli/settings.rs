@@ -1,10 +1,10 @@
 //! Where a flag's value comes from: the command line, else `RAMKEEP_*`, else the configuration
 //! file, else its default.
 //!
-//! Every long flag of every command takes part, under its own name: `--key-file` is `key-file` in
-//! the file and `RAMKEEP_KEY_FILE` in the environment. In the file, what stands at the top is for
-//! every command that has such a flag; a table named like a command is for that command alone and
-//! wins. A name that no command knows is refused, so that a slip of the pen is not passed over.
+//! This applies to every long flag: `--key-file` is `key-file` in the file and `RAMKEEP_KEY_FILE`
+//! in the environment. A top-level key of the file applies to every command with that flag. A table
+//! named after a command applies to that command only, and wins. An unknown name is refused, so
+//! that typos are noticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -40,7 +40,7 @@ fn variable(long: &str) -> String {
     format!("{PREFIX}{}", long.to_uppercase().replace('-', "_"))
 }
 
-/// Found before the real parse, because it decides what the real parse falls back to.
+/// Finds `--config` before the arguments are parsed, because the file supplies their defaults.
 fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
     let mut rest = arguments
         .iter()
@@ -70,7 +70,7 @@ fn read(path: &std::path::Path) -> Result<Table, Failure> {
     })
 }
 
-/// The command with variables and the file's values behind its flags.
+/// The parser, with the environment and the file as fallbacks for its flags.
 fn layered(table: &Table) -> Result<clap::Command, String> {
     let mut file = File::default();
     file.flatten(table, "");
@@ -80,7 +80,7 @@ fn layered(table: &Table) -> Result<clap::Command, String> {
             "the configuration file's `{name}` must be text, a number, true or false"
         )),
         (None, Some(name)) => Err(format!(
-            "the configuration file sets `{name}`, which is no flag of that command, or of any; \
+            "the configuration file sets `{name}`, which is not a known flag there; \
              see `ramkeep help`"
         )),
         (None, None) => Ok(command),
@@ -132,7 +132,7 @@ impl File {
         let own = format!("{prefix}{long}");
         self.unused.remove(&own);
         let mut found = self.values.get(&own).map(|value| (own, value));
-        // A flag with a variable of its own has a meaning of its own: the file's top is not for it.
+        // A flag with a custom variable has a different meaning, so top-level keys do not apply.
         if arg.get_env() == Some(variable(long).as_ref()) {
             self.unused.remove(long);
             found = found.or_else(|| self.values.get(long).map(|value| (long.to_owned(), value)));

@@ -14,9 +14,9 @@ use crate::runtime;
 /// What to do with tables.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TableArgs {
-    /// Make a table, unless it is there
+    /// Make a table, unless it exists
     Create(TableNameArgs),
-    /// Drop a table with all that is in it
+    /// Drop a table and all its objects
     Drop(TableNameArgs),
     /// Show all tables
     List(TableListArgs),
@@ -38,7 +38,7 @@ pub(crate) struct TableListArgs {
     connect: ConnectArgs,
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub(crate) fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
         TableArgs::Create(named) => create(named, output),
@@ -60,7 +60,7 @@ fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     Ok(output.line(text, &json!({ "id": table.id().0, "name": name }))?)
 }
 
-/// Making or dropping a table waits for masters, and they for backups.
+/// Explains a timeout by a shortage, if there is one: table changes need masters and backups.
 async fn explained(connect: &ConnectArgs, name: &str, error: &Error) -> Failure {
     let failure = connect.failure(name, error);
     match error {

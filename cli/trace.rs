@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal};
 
 use tracing_subscriber::EnvFilter;
 
-/// Starts tracing: by `filter` if given (as in `info,ramkeep_master=debug`), else everything of
-/// Ramkeep when `verbose`, else warnings, and who changed what.
+/// Starts tracing with `filter` (as in `info,ramkeep_master=debug`). The default is `debug` when
+/// `verbose`, else warnings and audit events.
 pub(crate) fn start(filter: Option<&str>, verbose: bool) {
     let fallback = if verbose { "debug" } else { "warn,audit=info" };
     let filter = EnvFilter::new(filter.unwrap_or(fallback));

@@ -8,7 +8,7 @@ const THETA: f64 = 0.99;
 /// Bytes of a key: `user` and 16 decimal digits.
 pub(super) const KEY_LEN: usize = 20;
 
-/// Random numbers for the workload: repeatable, and cheap beside an operation.
+/// Random numbers for the workload: repeatable, and cheap compared to an operation.
 #[derive(Clone, Debug)]
 pub(super) struct Random(u64);
 
@@ -78,7 +78,7 @@ impl KeyChooser {
         }
     }
 
-    /// A key of those that exist; `newest` is the number of the last one.
+    /// Chooses an existing key. `newest` is the number of the last key.
     pub(super) fn choose(&self, random: &mut Random, newest: u64) -> u64 {
         match self.distribution {
             Distribution::Uniform => random.below(self.items),

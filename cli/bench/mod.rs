@@ -25,16 +25,17 @@ use workload::OperationMix;
 /// The table that is used unless another is named.
 const TABLE: &str = "bench";
 
-/// Put load on a cluster, or on one that is started for it.
+/// Put load on a cluster and measure it.
 ///
-/// Workloads a to f are YCSB's (scrambled zipfian keys; d: latest), and write-hot writes such keys only;
-/// read, write and mixed choose keys evenly. Without --coordinators a cluster is started and stopped again.
+/// Workloads a to f are YCSB's (scrambled zipfian keys; d: latest), and write-hot writes such keys
+/// only; read, write and mixed choose keys evenly. Without --coordinators a cluster is started and
+/// stopped again.
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// a, b, c, d, e, f, read, write, write-hot or mixed
     #[arg(long, default_value = "a")]
     workload: OperationMix,
-    /// Keys in the table, put there first
+    /// Number of keys; they are written before the run
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     /// Bytes of each value
@@ -55,7 +56,7 @@ pub(crate) struct BenchArgs {
     /// The table to use
     #[arg(long, default_value = TABLE)]
     table: String,
-    /// The keys are in the table from a run before: don't put them there again
+    /// Don't write the keys first: an earlier run left them in the table
     #[arg(long)]
     no_fill: bool,
     /// Seeds the choice of keys
@@ -66,7 +67,7 @@ pub(crate) struct BenchArgs {
     /// Servers of the cluster that is started when no --coordinators are given
     #[arg(long, default_value_t = 3)]
     servers: u32,
-    /// Processes of it that run only a backup
+    /// Backup-only processes of that cluster
     #[arg(long, default_value_t = 0)]
     backups: u32,
     /// Copies of each segment on backups

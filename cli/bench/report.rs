@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::workload::BenchOp;
 
-/// Longest latency that is told apart, microseconds.
+/// Longer latencies are recorded as this many microseconds.
 const LONGEST_US: u64 = 600_000_000;
 
 /// Latencies and failures of one task, merged at the end.
@@ -27,7 +27,7 @@ impl Measured {
         let histogram = self.histograms.entry(action.label()).or_insert_with(|| {
             Histogram::new_with_bounds(1, LONGEST_US * 1000, 3).expect("constant bounds fit")
         });
-        // In nanoseconds: medians of a few microseconds deserve their fractions.
+        // Nanoseconds, because medians are only a few microseconds.
         histogram.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1));
     }
 
@@ -56,7 +56,7 @@ impl Measured {
         self.errors.values().sum()
     }
 
-    /// The JSON of the interfaces page.
+    /// The result for `--json`.
     pub(super) fn json(&self, workload: &str, elapsed: Duration) -> Value {
         let latencies: serde_json::Map<String, Value> = self
             .histograms

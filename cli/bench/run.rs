@@ -31,7 +31,7 @@ pub(crate) struct BenchPlan {
     pub(crate) depth: usize,
     /// Operations a second in all; `None`: closed loop.
     pub(crate) rate: Option<f64>,
-    /// No operation is meant to start later.
+    /// In an open loop, no operation is scheduled after this time.
     pub(crate) duration: Duration,
     pub(crate) seed: u64,
 }
@@ -39,7 +39,7 @@ pub(crate) struct BenchPlan {
 struct BenchState {
     plan: BenchPlan,
     keys: KeyChooser,
-    /// Keys that exist: inserts add to it.
+    /// The number of the last key. Each insert raises it.
     newest: AtomicU64,
     /// Number of the next intended operation, in an open loop.
     ticket: AtomicU64,
@@ -71,7 +71,8 @@ pub(crate) async fn fill(
     Ok(())
 }
 
-/// Runs the plan over these connections until `end`; returns what was measured and how long it took.
+/// Runs the plan over these connections until `end`; returns what was measured and how long it
+/// took.
 pub(crate) async fn run(
     clients: Vec<Client>,
     table: &str,
@@ -121,7 +122,7 @@ async fn work(shared: Arc<BenchState>, table: Table, seed: u64) -> Measured {
     measured
 }
 
-/// Takes up to `count` objects, others for each key.
+/// Reads up to `count` objects. `key` selects where the scan starts.
 async fn scan(table: &Table, key: &[u8], count: u64) -> Result<(), Error> {
     let mut objects = table.sample(key);
     for _ in 0..count {
@@ -189,7 +190,7 @@ impl BenchState {
     async fn read(&self, table: &Table, number: u64, key: &[u8]) -> Result<(), Error> {
         let found = table.read(key).await?;
         match found {
-            // One that another task inserts may not be there yet.
+            // Only the initial keys must exist: another task may still be inserting a newer key.
             None if number < self.plan.keys => Err(Error::Protocol(
                 "a key that was written is not there".into(),
             )),

@@ -31,7 +31,7 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
-    /// How the file is written [default: by its ending: .csv, .jsonl or .ndjson, else lines]
+    /// The format of the file [default: by its extension: .csv, .jsonl or .ndjson, else lines]
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// The column or field that is the key [default: a CSV's first column; the line's number]
@@ -41,7 +41,7 @@ pub(crate) struct LoadArgs {
     connect: ConnectArgs,
 }
 
-/// How a file is written.
+/// The format of an input file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Comma-separated values with a heading

@@ -232,7 +232,7 @@ fn next_line(
 
 fn json_key(value: &[u8], field: &str, line: u64) -> Result<Vec<u8>, Failure> {
     let object: Map<String, Value> = serde_json::from_slice(value)
-        .map_err(|error| Failure::new(format_args!("line {line} is no JSON object: {error}")))?;
+        .map_err(|error| Failure::new(format_args!("line {line} is not a JSON object: {error}")))?;
     match object.get(field) {
         Some(Value::String(text)) => Ok(text.clone().into_bytes()),
         Some(Value::Null) | None => Err(Failure::new(format_args!(

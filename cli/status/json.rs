@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{frames_bound, overhead_per_object, total, write_cost};
 use crate::recovery::{losses, recovery};
 
-/// The whole answer. `ballot` is the ballot's round; with `leader` beside it, it is the ballot.
+/// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
     let masters = status
         .servers
@@ -81,7 +81,7 @@ pub(super) fn tablet_state(state: TabletState) -> &'static str {
     }
 }
 
-/// Why a tablet is not served, if its owner crashed, and how its recovery is.
+/// If the tablet's owner crashed: says so, with the phase of the recovery.
 pub(super) fn reason(tablet: &Tablet, recoveries: &[RecoveryReport]) -> Option<String> {
     if !matches!(tablet.state, TabletState::Down | TabletState::Recovering) {
         return None;
@@ -158,7 +158,6 @@ fn frames(stats: &BackupStats) -> Value {
     json!({ "total": stats.frames, "used": stats.used, "inherited": stats.inherited, "damaged": stats.damaged, "kept": stats.kept })
 }
 
-/// Hashes are hexadecimal text: they go past what a JSON number holds exactly.
 fn shortage(shortage: &Shortage) -> Value {
     json!({
         "kind": shortage_kind(shortage.kind),
@@ -176,6 +175,7 @@ pub(super) fn shortage_kind(kind: ShortageKind) -> &'static str {
     }
 }
 
+/// Hashes are hexadecimal text, because a JSON number cannot hold 64 bits exactly.
 fn tablet(name: &str, tablet: &Tablet, recoveries: &[RecoveryReport]) -> Value {
     json!({
         "table": tablet.table.0,

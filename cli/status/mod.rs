@@ -1,4 +1,4 @@
-//! `ramkeep status`: how the cluster is.
+//! `ramkeep status`: the state of the cluster.
 
 mod json;
 mod prometheus;
@@ -31,7 +31,7 @@ pub(crate) struct StatusArgs {
     pub(crate) connect: ConnectArgs,
 }
 
-/// What a person is told of a cluster that answers who is insecure.
+/// The warning for a cluster that runs with `--insecure`.
 const INSECURE: &str =
     "INSECURE: whoever reaches its processes may read, change and remove everything\n";
 
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
             "--prometheus is a format of its own: leave --json out",
         ));
     }
-    // Who answers is as insecure as who asks.
+    // Only an insecure cluster answers an insecure client.
     let insecure = args.connect.credentials.insecure;
     let warning = if insecure { INSECURE } else { "" };
     let line = |text: &str, mut json: Value| {
@@ -70,18 +70,18 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     Ok(line(&text, json::status(status, response.ballot))?)
 }
 
-/// Bytes per object above its key and value, the index included.
+/// Bytes per object in addition to its key and value, including the index.
 fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
     let above = (stats.live + stats.index).saturating_sub(stats.payload);
     (stats.objects > 0).then(|| above as f64 / stats.objects as f64)
 }
 
-/// Bytes that the cleaner has copied for each that was written.
+/// Bytes copied by the cleaner for each byte written.
 fn write_cost(stats: &CleaningStats) -> f64 {
     stats.relocated as f64 / stats.written.max(1) as f64
 }
 
-/// Frames that copies of all that masters have memory for take: there are never more in use for long.
+/// The frames needed to replicate all memory of all masters. Use exceeds this only briefly.
 pub(crate) fn frames_bound(status: &ClusterStatus) -> u64 {
     let masters = status.servers.iter();
     let masters = masters.filter_map(|one| one.heartbeat.as_ref()?.master);

@@ -1,8 +1,7 @@
 //! `status --prometheus`: the cluster's figures as text that Prometheus reads (OpenMetrics).
 //!
 //! # Invariants
-//! 1. Everything is a gauge: the leader's soft state begins anew with each leader, so nothing here
-//!    only grows.
+//! 1. Every metric is a gauge: a new leader starts with empty soft state, so any value can fall.
 //! 2. A figure that nobody has reported is left out, never shown as 0.
 
 use std::fmt;
@@ -57,30 +56,21 @@ const OF_MASTERS: [OfMaster; 20] = [
         Some(Unit::Bytes),
         |one| one.used as f64,
     ),
-    (
-        "memory_live",
-        "Entries that count",
-        Some(Unit::Bytes),
-        |one| one.live as f64,
-    ),
-    (
-        "memory_free",
-        "Memory in which nothing stands",
-        Some(Unit::Bytes),
-        |one| one.free() as f64,
-    ),
+    ("memory_live", "Live entries", Some(Unit::Bytes), |one| {
+        one.live as f64
+    }),
+    ("memory_free", "Unused memory", Some(Unit::Bytes), |one| {
+        one.free() as f64
+    }),
     (
         "memory_reclaimable",
         "What cleaning could give back",
         Some(Unit::Bytes),
         |one| one.reclaimable() as f64,
     ),
-    (
-        "tombstones",
-        "Tombstones that count",
-        Some(Unit::Bytes),
-        |one| one.tombstones as f64,
-    ),
+    ("tombstones", "Live tombstones", Some(Unit::Bytes), |one| {
+        one.tombstones as f64
+    }),
     (
         "results",
         "Results that clients may still ask for",
@@ -144,7 +134,7 @@ const OF_MASTERS: [OfMaster; 20] = [
     ),
     (
         "cleaner_waited",
-        "For how long mutations were told so",
+        "Time that mutations waited for the cleaner",
         Some(Unit::Seconds),
         |one| seconds(one.cleaning.waited_us),
     ),
@@ -171,7 +161,7 @@ const OF_BACKUPS: [OfBackup; 4] = [
     ),
 ];
 
-/// The whole answer.
+/// All metrics of the cluster.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
@@ -211,14 +201,18 @@ impl Metrics {
         let each = || status.coordinators.iter();
         let label = |peer: u32| vec![("coordinator", peer.to_string())];
         self.put(
-            ("coordinator_leads", "1 of the coordinator that leads", None),
+            (
+                "coordinator_leads",
+                "1 for the coordinator that leads",
+                None,
+            ),
             each().map(|one| (label(one.peer.0), flag(one.peer == status.leader))),
         );
         self.put(
-            ("coordinator_member", "1 of a coordinator that votes", None),
+            ("coordinator_member", "1 for a coordinator that votes", None),
             each().map(|one| (label(one.peer.0), flag(one.member))),
         );
-        let silent = "Since the leader heard of the coordinator";
+        let silent = "Time since the leader heard from the coordinator";
         self.put(
             ("coordinator_silent", silent, Some(Unit::Seconds)),
             each().filter_map(|one| Some((label(one.peer.0), seconds(one.silent_us?)))),
@@ -251,7 +245,7 @@ impl Metrics {
         self.put(
             (
                 "server_up",
-                "1 of a server that is in service, 0 of one that joins",
+                "1 for a server that is in service, 0 for one that joins",
                 None,
             ),
             living().map(|one| (label(one), flag(one.entry.state == ServerState::Up))),
@@ -272,7 +266,7 @@ impl Metrics {
         }
         self.put_one(
             "frames_bound",
-            "Frames that copies of all that masters have memory for take",
+            "Frames needed to replicate all memory of all masters",
             super::frames_bound(status) as f64,
         );
         self.put(
@@ -335,7 +329,11 @@ impl Metrics {
         });
         self.put(("shortage", help, None), short);
         self.put(
-            ("recovery_under_way", "For how long", Some(Unit::Seconds)),
+            (
+                "recovery_under_way",
+                "Age of the recovery",
+                Some(Unit::Seconds),
+            ),
             under_way().map(|one| (of(one.master.0), seconds(one.since_us))),
         );
         let help = "From the decision that the master crashed to its last tablet's new owner";

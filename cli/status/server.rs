@@ -1,4 +1,4 @@
-//! `status --server`: how one server is, asked of itself, for when no coordinator answers.
+//! `status --server`: asks one server for its state. Works when no coordinator answers.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use crate::units::Size;
 
 const NOTHING: &str = "-";
 
-/// The whole answer.
+/// The status of the cluster.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -175,7 +175,7 @@ pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
     columns
 }
 
-/// Who holds replicas that are not what they should be. The last found comes last.
+/// For each backup: the number of damaged replicas, and the one found last.
 fn damaged(all: &[DamagedReplica]) -> Columns<3> {
     let mut by_backup: BTreeMap<ServerId, Vec<&DamagedReplica>> = BTreeMap::new();
     for replica in all {
@@ -234,7 +234,7 @@ fn summary(status: &ClusterStatus) -> String {
     text + "\n" + &cleaning(status, &sum)
 }
 
-/// What cleaning has given and could give, and what it costs.
+/// The memory that cleaning has freed and could free, and the cost of cleaning.
 fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     let stats = sum.cleaning;
     let share = |bytes: u64| bytes as f64 / sum.used.max(1) as f64 * 100.0;
@@ -256,7 +256,7 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     if sum.rotten > 0 {
         let _ = write!(
             text,
-            "; the memory of {} segments rots, and is mended from backups",
+            "; the memory of {} segments is corrupt, and is repaired from backups",
             sum.rotten
         );
     }

@@ -1,4 +1,5 @@
-//! Several passengers want the same seat, and one gets it: each write counts only if nobody wrote since it read.
+//! Several passengers want the same seat, and one gets it: each write counts only if nobody wrote
+//! since it read.
 //!
 //! `ramkeep up`, and beside it `cargo run -p ramkeep-client --example compare_and_swap`.
 #![forbid(unsafe_code)]

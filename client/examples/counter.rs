@@ -1,4 +1,5 @@
-//! Many count at once, and nothing is counted twice or not at all, whatever happens to servers meanwhile.
+//! Many count at once, and nothing is counted twice or not at all, whatever happens to servers
+//! meanwhile.
 //!
 //! `ramkeep up`, and beside it `cargo run -p ramkeep-client --example counter`.
 #![forbid(unsafe_code)]

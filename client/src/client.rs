@@ -38,7 +38,7 @@ impl Drop for ClientState {
 }
 
 impl ClientState {
-    /// Lanes are given out in turn.
+    /// Returns the lanes round-robin.
     pub(crate) fn next_lane(&self) -> Arc<Lane> {
         let next = self.next_lane.fetch_add(1, Ordering::Relaxed);
         self.lanes[next % self.lanes.len()].clone()
@@ -98,7 +98,8 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Where the coordinators listen: `host:port` or `unix:/path`; any one that lives is enough.
+    /// The coordinators' addresses, as `host:port` or `unix:/path`. One running coordinator is
+    /// enough to find the others.
     pub fn coordinators<I>(mut self, addresses: I) -> Self
     where
         I: IntoIterator,
@@ -108,8 +109,8 @@ impl Builder {
         self
     }
 
-    /// The file with the cluster's shared key. Without it, and without a certificate, only processes of the same
-    /// user on this machine can be talked to.
+    /// The file with the cluster's shared key. Without it, and without a certificate, only
+    /// processes of the same user on this machine can be talked to.
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
         self
@@ -121,14 +122,15 @@ impl Builder {
         self
     }
 
-    /// Whether to encrypt also what goes to processes of the same user on the same machine.
+    /// Whether to also encrypt connections to processes of the same user on the same machine.
     pub fn encrypt_everywhere(mut self, yes: bool) -> Self {
         self.encrypt_everywhere = yes;
         self
     }
 
-    /// Whether to talk in plain to a cluster whose processes are all `--insecure`, and to no other. Whoever is
-    /// between can read and change everything. Not together with a key or a certificate.
+    /// Whether to connect without authentication or encryption. Works only with a cluster that runs
+    /// with `--insecure`. Anybody on the network path can read and change everything. Cannot be
+    /// combined with a key or a certificate.
     pub fn insecure(mut self, yes: bool) -> Self {
         self.insecure = yes;
         self
@@ -146,8 +148,9 @@ impl Builder {
         self
     }
 
-    /// Connections to each server; clones of the client and of its tables take them in turn. 1
-    /// unless set, which many tasks may share; more help when many threads use one client.
+    /// The number of connections to each server; 1 unless set. Clones of the client and of its
+    /// tables use them round-robin. Many tasks can share one; more help when many threads use one
+    /// client.
     pub fn connections(mut self, count: usize) -> Self {
         self.connections = count.clamp(1, MAX_CONNECTIONS_PER_SERVER);
         self
@@ -161,11 +164,14 @@ impl Builder {
     ///
     /// # Panics
     /// Outside of a tokio runtime.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: dropping the future closes the connections opened so far.
     pub async fn connect(self) -> Result<Client, Error> {
         let unavailable = |reason: String| Error::Unavailable { reason };
         if self.coordinators.is_empty() || self.coordinators.len() > MAX_COORDINATORS {
             return Err(unavailable(format!(
-                "1 to {MAX_COORDINATORS} coordinators are to be named, not {}",
+                "expected 1 to {MAX_COORDINATORS} coordinators, got {}",
                 self.coordinators.len()
             )));
         }
@@ -206,7 +212,7 @@ pub struct TableInfo {
     pub name: String,
     /// Its id, never used for another.
     pub id: TableId,
-    /// Tablets that it is cut into.
+    /// The number of its tablets.
     pub tablets: usize,
 }
 
@@ -215,6 +221,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`Builder::connect`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: dropping the future closes the connections opened so far.
     pub async fn connect<I>(coordinators: I) -> Result<Self, Error>
     where
         I: IntoIterator,
@@ -228,7 +237,7 @@ impl Client {
         Builder::default()
     }
 
-    /// The same client with another deadline for what is begun through it.
+    /// A clone of this client whose operations have another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self {
@@ -241,6 +250,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidTableName`], [`Error::LimitReached`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
     pub async fn create_table(&self, name: &str) -> Result<Table, Error> {
         check_name(name)?;
         let name = name.to_owned();
@@ -254,6 +266,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::TableNotFound`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
     pub async fn table(&self, name: &str) -> Result<Table, Error> {
         check_name(name)?;
         let tables = self.tables().await?;
@@ -263,10 +278,13 @@ impl Client {
         }
     }
 
-    /// Removes a table with all that is in it.
+    /// Removes a table and all its objects.
     ///
     /// # Errors
     /// [`Error::TableNotFound`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
     pub async fn drop_table(&self, name: &str) -> Result<(), Error> {
         check_name(name)?;
         let name = name.to_owned();
@@ -276,10 +294,15 @@ impl Client {
         }
     }
 
-    /// Gives rights to clients, or takes them. Returns what those may do there then, once every server goes by it.
+    /// Grants or revokes rights. Returns the resulting rights in that scope, once every server
+    /// enforces them.
     ///
     /// # Errors
-    /// [`Error::Denied`], [`Error::TableNotFound`], [`Error::LimitReached`], and those of any request.
+    /// [`Error::Denied`], [`Error::TableNotFound`], [`Error::LimitReached`], and those of any
+    /// request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
     pub async fn change_access(&self, change: AccessChange) -> Result<Rights, Error> {
         let request = Request::ChangeAccess { change, once: None };
         match self.ask(request).await? {
@@ -297,7 +320,10 @@ impl Client {
     /// All tables, by id.
     ///
     /// # Errors
-    /// Those of any request.
+    /// The errors of any request: [`Error::Timeout`] and [`Error::Unavailable`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
     pub async fn tables(&self) -> Result<Vec<TableInfo>, Error> {
         let lane = self.shared.next_lane();
         let number = lane.refresh_map();
@@ -312,10 +338,13 @@ impl Client {
         }))
     }
 
-    /// How the cluster is: its servers, tables, tablets and their owners.
+    /// The state of the cluster: its servers, tables, tablets and their owners.
     ///
     /// # Errors
     /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
         match self.ask(Request::Status).await? {
             Answer::Status(status) => Ok(*status),

@@ -1,11 +1,11 @@
-//! What can go wrong, as a program can act on it.
+//! The errors of the client.
 
 use ramkeep_wire::Version;
 use ramkeep_wire::limits::{MAX_KEY, MAX_TABLE_NAME, MAX_VALUE};
 
 /// Why an operation has no result.
 ///
-/// Redirects, retries and reconnecting are over when one of these comes back.
+/// The client returns an error only after it has finished redirecting, retrying and reconnecting.
 ///
 /// ```
 /// use ramkeep_client::{Error, Version};
@@ -32,8 +32,8 @@ pub enum Error {
         /// The object's version; `None`: there is no such object.
         version: Option<Version>,
     },
-    /// There is no such table, or it was dropped. A write that was under way then may have run before, and is gone
-    /// with the table.
+    /// There is no such table, or it was dropped. A write that was under way then may have run
+    /// before, and is gone with the table.
     #[error("no such table")]
     TableNotFound,
     /// Key or value over its limit; nothing was sent.
@@ -42,14 +42,14 @@ pub enum Error {
     /// Keys have at least one byte; nothing was sent.
     #[error("a key has at least one byte")]
     EmptyKey,
-    /// Empty, over its limit, or with characters that move a cursor.
+    /// The name is empty, is too long, or contains control characters.
     #[error("a table's name has 1 to {MAX_TABLE_NAME} bytes, and no control characters")]
     InvalidTableName,
-    /// Live data fills the memory of the server, or that of its copies; removing makes room.
+    /// Live data fills the memory of the master or of its backups. Removing objects makes room.
     #[error("memory is full of live data; remove objects or add servers")]
     OutOfMemory,
-    /// Fewer backups are there than copies were asked for; nothing was written.
-    #[error("fewer backups are in service than copies are to be kept; nothing was written")]
+    /// The cluster has fewer backups than it needs for its replicas; nothing was written.
+    #[error("fewer backups are in service than each write needs; nothing was written")]
     NotEnoughBackups,
     /// This client lacks the right; nothing was done.
     #[error("this client has no right to do that: `ramkeep user` shows who may do what")]
@@ -60,21 +60,22 @@ pub enum Error {
     /// The sum, or the object's next version, would not fit in 64 bits; nothing was changed.
     #[error("the sum, or the next version, would not fit in 64 bits; nothing was changed")]
     Overflow,
-    /// Too many objects share the hash of this new key; nothing was written. That only happens to keys that somebody
-    /// chose for it.
+    /// Too many objects share the hash of this new key; nothing was written. This happens only with
+    /// keys that were chosen to collide.
     #[error("too many objects share the hash of this key: choose another one")]
     Crowded,
     /// A limit of the cluster is reached.
     #[error("a limit of the cluster is reached: {0}")]
     LimitReached(String),
-    /// No answer within the deadline. A broken connection alone is none of the caller's business: what was
-    /// sent is sent again, and runs once.
+    /// No answer within the deadline. A broken connection alone does not cause this error: the
+    /// client sends the operation again, and it runs once.
     #[error("no answer in time{}", if *.maybe_applied { "; the operation may or may not have been applied" } else { "; the operation was not applied" })]
     Timeout {
         /// The operation was sent and may have taken effect, now or a little later.
         maybe_applied: bool,
     },
-    /// Who has to answer could not be reached within the deadline; nothing was applied.
+    /// The server or the coordinators could not be reached within the deadline; nothing was
+    /// applied.
     #[error("cannot reach the cluster: {reason}")]
     Unavailable {
         /// What was tried, and how it failed.
@@ -83,8 +84,8 @@ pub enum Error {
     /// The shared key's file or the certificate could not be used.
     #[error("cannot use the key or certificate: {0}")]
     KeyFile(String),
-    /// A server answered what it must not. A bug, or something else listens there.
-    #[error("the answer makes no sense: {0}")]
+    /// An answer broke the protocol. This is a bug, or another program listens at that address.
+    #[error("unexpected answer: {0}")]
     Protocol(String),
 }
 

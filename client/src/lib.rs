@@ -40,18 +40,20 @@
 //! # }
 //! ```
 //!
-//! Retries, redirects and failover are this library's business; they end at a deadline, and whatever is
-//! sent again takes effect exactly once (RIFL, Lee et al., SOSP 2015). What comes back as an [`Error`] says whether the operation may have been applied.
+//! The library handles retries, redirects and failover until a deadline. An operation that is sent
+//! again takes effect exactly once (RIFL, Lee et al., SOSP 2015). An [`Error`] says whether the
+//! operation may have been applied.
 //!
 //! # Latency
-//! Whoever awaits an answer polls for it, so that one read at a time costs little more than a bare
-//! echo over the same socket. That holds on current-thread runtimes; a multi-thread runtime also
-//! wakes one of its idle threads for each answer, which costs some microseconds. Poll modes are a
-//! setting of `Builder`.
+//! The task that awaits an answer polls the socket itself, so one read at a time costs little more
+//! than a bare echo over the same socket. That holds on current-thread runtimes. A multi-thread
+//! runtime also wakes an idle thread for each answer, which costs some microseconds. `Builder` sets
+//! the poll mode.
 //!
 //! # Inside
-//! [`session`] is a pure state machine, the same that the simulator runs. The rest drives it: whoever
-//! awaits an operation sends it and polls for the answer, receiving for all others meanwhile.
+//! [`session`] is a pure state machine, which the simulator also runs. The rest of the crate drives
+//! it: a task that awaits an operation sends it, polls for the answer, and meanwhile receives the
+//! answers of all other tasks.
 #![forbid(unsafe_code)]
 
 mod core;

@@ -25,11 +25,11 @@ pub(crate) const KEEP_BUFFER: usize = 1 << 10;
 
 /// How long operations may take, unless the caller says otherwise.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
-/// Longest wait for a tablet that nobody serves now, until the map is asked for anew. A recovery
-/// takes tenths of a second and more, and what waits for it should notice its end soon.
+/// The longest wait between map requests while a tablet is not served. Short, so that the client
+/// soon notices the end of a recovery.
 pub(crate) const NOT_SERVED_LAST: Duration = Duration::from_millis(32);
-/// Longest wait before a server is asked again that said that it can't just now. Mostly it waits for its cleaner, which
-/// gives a segment back every few milliseconds.
+/// The longest wait after `RetryLater`. The server usually waits for its cleaner, which frees a
+/// segment every few milliseconds.
 pub(crate) const BUSY_LAST: Duration = Duration::from_millis(8);
 /// When answers have been owed by a server for this long, the map is asked for anew.
 pub(crate) const SILENCE: Duration = Duration::from_millis(500);

@@ -1,6 +1,6 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
-    /// Client: what may have been applied goes out again as another call.
+    /// Client: retries a mutation that may have been applied under a new rpc id.
     RETRY_AS_ANOTHER_CALL = "retry-as-another-call",
 }

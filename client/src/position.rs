@@ -1,8 +1,8 @@
-//! Where a scan goes on.
+//! The position from which a scan continues.
 //!
 //! # Invariants
-//! 1. Each hash of which objects may come stands in one group, and of that what is before its place was seen. So an
-//!    object comes once, however the tablets are cut and moved meanwhile.
+//! 1. Each unfinished hash is in exactly one group, and the scan has returned the group's objects
+//!    before its cursor. So each object is returned once, even if tablets are split or moved.
 
 use std::ops::RangeInclusive;
 
@@ -10,16 +10,16 @@ use bytes::Bytes;
 use ramkeep_wire::data::ScanCursor;
 use ramkeep_wire::{KeyHash, Spot};
 
-/// Where a scan goes on; the default is the beginning.
+/// The position from which a scan continues. The default is the beginning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPosition {
-    /// Whoever has this hash is asked first.
+    /// The owner of this hash is asked first.
     near: KeyHash,
-    /// What is left, the next last.
+    /// The unfinished groups, as a stack.
     groups: Vec<ScannedRanges>,
 }
 
-/// Hashes of which the objects before some place were seen.
+/// Hash ranges that share one cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ScannedRanges {
     hashes: Vec<RangeInclusive<KeyHash>>,
@@ -34,8 +34,8 @@ impl Default for ScanPosition {
 }
 
 impl ScanPosition {
-    /// For a scan of some objects only: those at this place or after it, beginning with those of the server that has this
-    /// hash.
+    /// The start of a partial scan: it returns the objects from `at` on, and asks the owner of
+    /// `near` first.
     pub(crate) fn sample(near: KeyHash, at: Spot) -> Self {
         let everything = ScannedRanges {
             hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
@@ -50,7 +50,7 @@ impl ScanPosition {
         self.groups.last().expect("a position is before something")
     }
 
-    /// Whoever has this hash is asked next.
+    /// The owner of this hash is asked next.
     pub(crate) fn hash(&self) -> KeyHash {
         let hashes = &self.next().hashes;
         match hashes.iter().any(|range| range.contains(&self.near)) {
@@ -59,7 +59,7 @@ impl ScanPosition {
         }
     }
 
-    /// What is asked for next.
+    /// The cursor of the next request.
     pub(crate) fn cursor(&self) -> ScanCursor<'_> {
         let ScannedRanges { hashes, at, after } = self.next();
         ScanCursor {
@@ -69,7 +69,7 @@ impl ScanPosition {
         }
     }
 
-    /// Leaves for later what `divide` puts second: who is asked does not have it.
+    /// Splits the next group. `divide` returns the hashes to request now, then those for later.
     pub(crate) fn divide(
         &mut self,
         divide: impl FnOnce(&[RangeInclusive<KeyHash>]) -> [Vec<RangeInclusive<KeyHash>>; 2],
@@ -87,7 +87,8 @@ impl ScanPosition {
         }
     }
 
-    /// A page was taken that shows all up to this spot, and there up to this key if it is not empty. None after the last.
+    /// Advances past a page that covers the spots up to `until`. If `key` is not empty, the page
+    /// covers the last spot only up to that key. Returns `None` after the last page.
     pub(crate) fn go_on(mut self, until: Spot, key: Bytes) -> Option<Self> {
         let group = self.groups.last_mut()?;
         let place = match key.is_empty() {

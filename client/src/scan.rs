@@ -18,7 +18,7 @@ type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 /// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes
 /// on where it failed.
 ///
-/// Each page has the table's deadline for itself.
+/// The table's deadline applies to each page separately.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
     table: Table,
@@ -39,6 +39,9 @@ impl Scan {
     }
 
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the scan keeps the pending page, so no object is skipped.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
         poll_fn(|cx| self.poll_object(cx)).await
     }

@@ -14,8 +14,8 @@ use crate::types::{Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
 ///
-/// All calls end at the client's deadline at the latest. They may be given up by dropping their
-/// future; a mutation may be applied nonetheless.
+/// Every call ends by the client's deadline. Dropping its future cancels the call, but a mutation
+/// may still be applied.
 pub struct Table {
     shared: Arc<ClientState>,
     lane: Arc<Lane>,
@@ -70,7 +70,7 @@ impl Table {
         self.id
     }
 
-    /// The same table with another deadline for what is begun through it.
+    /// A clone of this table whose operations have another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self {
@@ -84,6 +84,9 @@ impl Table {
     /// # Errors
     /// [`Error::TableNotFound`], [`Error::TooLarge`], [`Error::EmptyKey`], [`Error::Timeout`] and
     /// [`Error::Unavailable`], as all operations.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
     pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, Error> {
         let table = self.id;
         let key = key.as_ref();
@@ -95,6 +98,9 @@ impl Table {
     ///
     /// # Errors
     /// Also [`Error::OutOfMemory`] and [`Error::NotEnoughBackups`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
     pub async fn write(
         &self,
         key: impl AsRef<[u8]>,
@@ -107,6 +113,9 @@ impl Table {
     ///
     /// # Errors
     /// Also [`Error::Rejected`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
     pub async fn write_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -127,6 +136,9 @@ impl Table {
     ///
     /// # Errors
     /// As all operations.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<Option<Version>, Error> {
         self.remove_with(key, Reject::never()).await
     }
@@ -135,6 +147,9 @@ impl Table {
     ///
     /// # Errors
     /// Also [`Error::Rejected`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
     pub async fn remove_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -144,12 +159,16 @@ impl Table {
         removed_outcome(self.one(Operation::Remove { table, key, reject }).await)
     }
 
-    /// Adds to a counter and returns the sum. A counter is 8 bytes, little-endian, two's complement; an
-    /// absent one counts as 0.
+    /// Adds to a counter and returns the sum. A counter is 8 bytes, little-endian, two's
+    /// complement; an absent one counts as 0.
     ///
     /// # Errors
-    /// Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum is past the ends of `i64`: nothing
-    /// is changed then.
+    /// Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum does not fit in an `i64`.
+    /// The counter is then unchanged.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
+    /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
         let (table, key) = (self.id, key.as_ref());
         match self.one(Operation::Increment { table, key, delta }).await? {
@@ -158,11 +177,14 @@ impl Table {
         }
     }
 
-    /// Reads many keys, batched per server. The results are in the order of the keys; each is
-    /// read by itself, not all at one moment.
+    /// Reads many keys, batched per server. The results are in the order of the keys. They are not
+    /// a snapshot: each key is read separately.
     ///
     /// # Errors
     /// The first error of any read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
     pub async fn multi_read<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -176,8 +198,11 @@ impl Table {
         results.into_iter().map(read_outcome).collect()
     }
 
-    /// Writes many objects, batched per server: one result for each, in order. They are not
-    /// applied together: each may succeed or fail by itself, and those of one key in any order.
+    /// Writes many objects, batched per server, and returns one result for each, in order. Not
+    /// atomic: each write may fail separately. Writes to the same key are applied in any order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
     pub async fn multi_write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         items: &[(K, V)],
@@ -194,6 +219,9 @@ impl Table {
     }
 
     /// Removes many objects, batched per server: one result for each, in order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
     pub async fn multi_remove<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -208,13 +236,14 @@ impl Table {
         results.into_iter().map(removed_outcome).collect()
     }
 
-    /// All objects, in no order that means something. An object that is there throughout comes
-    /// once; one written or removed meanwhile may or may not come.
+    /// All objects, in no particular order. An object that exists during the whole scan is returned
+    /// once. An object that is written or removed meanwhile may or may not be returned.
     pub fn scan(&self) -> Scan {
         Scan::new(self.clone(), ScanPosition::default())
     }
 
-    /// Some of the objects, half of all in the mean: others for each `key`.
+    /// A partial scan that starts at a position derived from `key`. It returns half of the objects
+    /// on average.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
         let hash = self.lane.key_hasher().hash(self.id, key.as_ref());
         Scan::new(self.clone(), ScanPosition::sample(hash, hash.spot()))

@@ -1,4 +1,4 @@
-//! What operations take and give back.
+//! The arguments and results of operations.
 
 use bytes::Bytes;
 use ramkeep_wire::data::RejectRules;
@@ -59,7 +59,7 @@ impl Reject {
         })
     }
 
-    /// Refuse unless the object exists with just this version.
+    /// Refuse unless the object exists with exactly this version.
     #[must_use]
     pub fn unless_version(version: Version) -> Self {
         Self(RejectRules {
@@ -112,7 +112,7 @@ pub enum Operation<'a> {
     Scan {
         /// The table.
         table: TableId,
-        /// Where to go on.
+        /// Where the page begins.
         from: &'a ScanPosition,
     },
 }
@@ -120,13 +120,13 @@ pub enum Operation<'a> {
 /// A page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Objects, in no order that means something.
+    /// Objects, in no particular order.
     pub objects: Vec<(Bytes, Object)>,
     /// Where the next page begins; `None`: this was the last.
     pub next: Option<ScanPosition>,
 }
 
-/// What came of an operation.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Of a read.

@@ -32,7 +32,7 @@ struct World {
     results: BTreeMap<(ClientId, u64), Answer>,
     made: u32,
     map: TabletMap,
-    /// Who was asked what.
+    /// The requests that each coordinator received.
     asked: Vec<(usize, Request)>,
 }
 
@@ -78,7 +78,7 @@ impl Group {
         }
     }
 
-    /// A client that was told of these only.
+    /// A client that knows only these coordinators.
     async fn client(&self, known: &[usize]) -> Client {
         let addresses = self.world.lock().addresses.clone();
         let known = known.iter().map(|&number| addresses[number].clone());
@@ -93,7 +93,7 @@ impl Group {
         world.round += 1;
     }
 
-    /// As what tables were to be made, in the order of asking, by whom it was asked for.
+    /// The receiver and exactly-once id of each request to make a table, in order.
     fn mutations(&self) -> Vec<(usize, Once)> {
         let world = self.world.lock();
         let once = |(number, request): &(usize, Request)| match request {

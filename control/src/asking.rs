@@ -1,13 +1,13 @@
-//! A conversation with the coordinators and the connections that it needs: what a process embeds that
-//! asks them.
+//! A conversation with the coordinators, together with its connections (wires).
 //!
-//! Pure. After any input the caller drains [`Asking::poll_answered`] and [`Asking::poll_output`], then
-//! looks at [`Asking::next_timeout`]. `ramkeep_rpc::Wiring` carries the outputs out over sockets.
+//! Pure. After any input the caller drains [`Asking::poll_answered`] and [`Asking::poll_output`],
+//! then looks at [`Asking::next_timeout`]. `ramkeep_rpc::Wiring` carries the outputs out over
+//! sockets.
 //!
 //! # Invariants
-//! 1. There is one wire to a coordinator at most; an answer counts only from the wire that the request
-//!    left on.
-//! 2. A wire on which something comes that is no answer is closed.
+//! 1. There is one wire to a coordinator at most; an answer counts only from the wire that the
+//!    request left on.
+//! 2. A wire that delivers anything but an answer is closed.
 
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
@@ -19,13 +19,13 @@ use ramkeep_wire::{ClusterId, Micros, Party, postcards};
 use crate::conversation::{Answered, Conversation, Sequencing};
 use crate::limits::MAX_ASKS;
 
-/// The conversation paces its attempts by itself, and sends only on what is up.
+/// No pause between attempts: the conversation paces itself, and sends only on open wires.
 const RULES: WireRules = WireRules {
     rest: std::time::Duration::ZERO,
     max_waiting: MAX_ASKS,
 };
 
-/// A conversation over wires. `O` says who asked.
+/// A conversation over wires. `O` identifies the owner of a request.
 #[derive(Debug)]
 pub struct Asking<O> {
     conversation: Conversation<O>,
@@ -34,7 +34,7 @@ pub struct Asking<O> {
 }
 
 impl<O: PartialEq> Asking<O> {
-    /// With the coordinators at these addresses; its wires are of this room.
+    /// Talks to the coordinators at these addresses. `room` keeps its wire ids apart from others.
     #[must_use]
     pub fn new(
         room: u8,
@@ -49,7 +49,7 @@ impl<O: PartialEq> Asking<O> {
         }
     }
 
-    /// What is under way, and with whom.
+    /// The state of the conversation.
     #[must_use]
     pub fn conversation(&self) -> &Conversation<O> {
         &self.conversation
@@ -87,7 +87,7 @@ impl<O: PartialEq> Asking<O> {
         self.conversation.pop_forgotten()
     }
 
-    /// A wire is up, between these parties of this cluster. False: of an older life.
+    /// A wire is up between these parties of this cluster. Returns false if the wire is outdated.
     pub fn handle_up(
         &mut self,
         now: Micros,
@@ -103,7 +103,7 @@ impl<O: PartialEq> Asking<O> {
         true
     }
 
-    /// An envelope came. False: its wire is of an older life.
+    /// Handles an envelope. Returns false if its wire is outdated.
     pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) -> bool {
         let Some(&peer) = self.wires.key(wire) else {
             return false;
@@ -127,7 +127,7 @@ impl<O: PartialEq> Asking<O> {
         Ok(())
     }
 
-    /// A wire has ended, or could not be made. False: of an older life.
+    /// A wire closed or could not be opened. Returns false if the wire is outdated.
     pub fn handle_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> bool {
         let Some((peer, _)) = self.wires.handle_down(now, wire) else {
             return false;
@@ -140,8 +140,8 @@ impl<O: PartialEq> Asking<O> {
         true
     }
 
-    /// Closes all connections: this process is somebody else from now on. What is under way is asked
-    /// again on new ones.
+    /// Closes all connections, as needed when the identity of this process changes. Open requests
+    /// are sent again on new connections.
     pub fn reconnect(&mut self, now: Micros) {
         let connected: Vec<_> = self.wires.keys().copied().collect();
         for peer in connected {
@@ -152,7 +152,7 @@ impl<O: PartialEq> Asking<O> {
         self.pump(now);
     }
 
-    /// Lets time pass.
+    /// Handles the timers that are due.
     pub fn handle_tick(&mut self, now: Micros) {
         self.conversation.handle_tick(now);
         self.pump(now);
@@ -169,12 +169,12 @@ impl<O: PartialEq> Asking<O> {
         self.conversation.pop_answered()
     }
 
-    /// What is to be done with a wire.
+    /// The next action on a wire.
     pub fn poll_output(&mut self) -> Option<WireOutput> {
         self.wires.poll_output()
     }
 
-    /// Closes what was silent, and sends what is due or connects for it.
+    /// Closes the wires of silent coordinators. Sends the due requests, or connects first.
     fn pump(&mut self, now: Micros) {
         while let Some(peer) = self.conversation.pop_closing() {
             self.wires.forget(&peer);

@@ -1,8 +1,8 @@
-//! Asking the coordinators: finding the one that leads, staying with it, and saying truthfully what
-//! came of a request. Clients, servers, the command line and the simulator ask through this crate.
+//! Requests to the coordinators: finds the leader, retries, and reports whether a request may have
+//! been applied. Clients, servers, the command line and the simulator use this crate.
 //!
-//! [`Conversation`] is a pure state machine, [`Asking`] adds the connections that it needs. Nothing else
-//! in the workspace decides whom to ask.
+//! [`Conversation`] is a pure state machine, [`Asking`] adds the connections that it needs. Nothing
+//! else in the workspace decides whom to ask.
 #![forbid(unsafe_code)]
 
 mod asking;

@@ -10,7 +10,7 @@ pub const MAX_ASKS: usize = 2_048;
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(1);
 /// Longest wait before trying again.
 pub const BACKOFF_LAST: Duration = Duration::from_millis(128);
-/// A request that may take long is sent again after this, to a coordinator that answers others.
+/// A slow request is sent again after this time, if its coordinator still answers probes.
 pub const SLOW_PATIENCE: Duration = Duration::from_secs(2);
 
 const _: () = assert!(PATIENCE.as_micros() < SLOW_PATIENCE.as_micros());

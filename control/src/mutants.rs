@@ -1,9 +1,9 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
-    /// Control: a process is of the cluster of whoever answers first, leader or not.
+    /// Control: a process joins the cluster of the first coordinator that answers, leader or not.
     JOIN_ON_ANY_WORD = "join-on-any-word",
-    /// Control: what a leader says of the group is only added to what is known.
+    /// Control: the leader's member list extends the known list instead of replacing it.
     ONLY_LEARN_COORDINATORS = "only-learn-coordinators",
     /// Control: coordinators that name each other as the leader are followed without a rest.
     REDIRECT_WITHOUT_REST = "redirect-without-rest",

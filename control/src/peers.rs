@@ -1,15 +1,14 @@
-//! Finding the leader: whom to ask, and what an answer says about who leads. Clients, servers and the
-//! command line follow the same rules.
+//! Finds the leader: chooses the coordinator to ask, and learns from its answer. Clients, servers
+//! and the command line follow the same rules.
 //!
 //! # Invariants
 //! 1. A coordinator keeps its number as long as it is listed, and no other ever gets that number.
-//! 2. What a leader says of the group takes the place of what was known, unless an earlier one of a later
-//!    generation said more (SAFETY 28). Addresses that this process was started with stay, but are
-//!    tried only when none of the known members answers.
-//! 3. An answer under a lower ballot than one that was taken before is not taken.
-//! 4. Between two rests at most as many are left as are known: two that name each other as the
-//!    leader don't keep the asker busy, and a group without a leader is asked at a bounded pace.
-//! 5. One that was silent is asked again only after [`AVOID`], unless all others are like that.
+//! 2. A leader's member list replaces the known list, unless that is of a later generation (SAFETY
+//!    28). Configured addresses stay, but are tried only when no known member answers.
+//! 3. An answer with a lower ballot than an accepted answer is rejected.
+//! 4. The process rests after as many failed tries as it knows coordinators. So a redirect loop, or
+//!    a group without a leader, causes requests at a bounded rate.
+//! 5. A silent coordinator is asked again only after [`AVOID`], unless all others are avoided too.
 
 use std::time::Duration;
 
@@ -22,19 +21,18 @@ use crate::mutants;
 
 /// A coordinator that owes an answer, or a connection, for this long is given up for the next.
 pub const PATIENCE: Duration = Duration::from_millis(500);
-/// One that was silent is not asked again for this long while others are known, though they name it
-/// as the leader: with [`PATIENCE`], longer than they take to elect another. Nor much longer: it may
-/// have been slow only.
+/// How long a silent coordinator is avoided, even if others name it as the leader. Together with
+/// [`PATIENCE`] this outlasts an election. It is short, because the coordinator may only be slow.
 pub const AVOID: Duration = Duration::from_millis(300);
-/// Longest rest before all are asked anew while some say that they don't lead.
+/// The longest rest between rounds while some coordinators answer that they don't lead.
 pub const ELECTION_REST: Duration = Duration::from_millis(20);
-/// First rest after all were asked in vain; each further one is twice as long.
+/// The rest after the first failed round. It doubles with each further round.
 const FIRST_REST: Duration = Duration::from_millis(1);
 /// Longest rest while none answers.
 const LONGEST_REST: Duration = Duration::from_millis(128);
-/// Rest while nobody answers but coordinators of another cluster: that may last.
+/// The rest while only coordinators of another cluster answer, which may last long.
 const FOREIGN_REST: Duration = Duration::from_secs(1);
-/// Enough to get from the first to the longest.
+/// The doublings from [`FIRST_REST`] to [`LONGEST_REST`].
 const MAX_DOUBLINGS: u32 = 7;
 
 const _: () = assert!(FIRST_REST.as_millis() << MAX_DOUBLINGS == LONGEST_REST.as_millis());
@@ -43,18 +41,18 @@ const _: () = assert!(FIRST_REST.as_millis() << MAX_DOUBLINGS == LONGEST_REST.as
 struct KnownPeer {
     number: usize,
     address: String,
-    /// This process was started with it.
+    /// This process was started with this address.
     configured: bool,
-    /// The leader names it.
+    /// The leader lists this coordinator.
     member: bool,
-    /// It did not answer, since the leader answered last.
+    /// The coordinator has failed to answer since the leader last answered.
     silent: bool,
-    /// Of the process that its connection leads to, as far as that knew it.
+    /// The cluster that the coordinator named in its handshake.
     cluster: ClusterId,
     /// Since when a connection is being opened.
     connecting: Option<Micros>,
     avoided_until: Micros,
-    /// Why it was left, since the leader answered last.
+    /// Why the last try failed. Cleared when the leader answers.
     trouble: Option<String>,
 }
 
@@ -63,26 +61,26 @@ struct KnownPeer {
 pub struct Peers {
     identity: Identity,
     all: Vec<KnownPeer>,
-    /// So many numbers were given.
+    /// The number for the next new coordinator.
     numbers: usize,
     /// The group as the leader says.
     known: Option<GroupFacts>,
-    /// Those that are listed no more, whose connections are to be closed.
+    /// Removed coordinators whose connections must be closed.
     gone: Vec<usize>,
-    /// Another cluster was met where the coordinators are, since the leader answered last.
+    /// Another cluster found at a coordinator's address since the leader last answered.
     foreign: Option<ClusterId>,
     current: usize,
-    /// The last one taken in turn, not on another's word.
+    /// The last coordinator chosen round-robin, not by a redirect.
     turn: usize,
     resting: Option<Micros>,
     /// When [`Peers::ready`] named the current one last.
     looked: Micros,
-    /// How many were left since the last rest.
+    /// Failed tries since the last rest.
     left: usize,
     rests: u32,
-    /// One of those said that it does not lead: an election may be under way.
+    /// A coordinator answered in this round that it does not lead: an election may be under way.
     answered: bool,
-    /// The highest under which an answer was taken.
+    /// The highest ballot of an accepted answer.
     ballot: Ballot,
     trouble: Option<String>,
 }
@@ -129,7 +127,7 @@ impl Peers {
         self.all.iter_mut().find(|peer| peer.number == number)
     }
 
-    /// Whose turn it is.
+    /// The coordinator that is asked now.
     #[must_use]
     pub fn current(&self) -> usize {
         self.current
@@ -147,31 +145,31 @@ impl Peers {
         self.get(peer).map(|peer| &peer.address)
     }
 
-    /// What each one said that was asked in vain since the leader answered last.
+    /// Why each coordinator failed that was tried since the leader last answered.
     #[must_use]
     pub fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// The leader answers, but not as wished.
+    /// Records why the leader's answer was of no use.
     pub fn set_trouble(&mut self, trouble: String) {
         self.trouble = Some(trouble);
     }
 
-    /// Whether the current one can be sent to.
+    /// Whether a request can be sent to the current coordinator.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         let connecting = |peer: &KnownPeer| peer.connecting.is_some();
         self.resting.is_none() && !self.get(self.current).is_none_or(connecting)
     }
 
-    /// The current one, if it can be sent to.
+    /// The current coordinator, if a request can be sent to it.
     pub fn ready(&mut self, now: Micros) -> Option<usize> {
         self.looked = now;
         self.is_usable().then_some(self.current)
     }
 
-    /// A connection to this one is being opened, since it was ready.
+    /// A connection is being opened. Its timeout counts from the last call of [`Peers::ready`].
     pub fn connecting(&mut self, peer: usize) {
         let looked = self.looked;
         if let Some(peer) = self.get_mut(peer) {
@@ -190,15 +188,15 @@ impl Peers {
         }
     }
 
-    /// The connection to this one broke or could not be made. Returns whether it was the current
-    /// one, and is left.
+    /// The connection to `peer` broke or could not be opened. If `peer` is the current coordinator,
+    /// moves on and returns true.
     pub fn link_down(&mut self, now: Micros, peer: usize, reason: &str) -> bool {
         self.ended_connecting(peer);
-        self.is_silent(peer);
+        self.mark_silent(peer);
         self.leave(now, peer, now + ELECTION_REST, reason)
     }
 
-    /// A process of this cluster was met where a coordinator is.
+    /// Records that the process at a coordinator's address belongs to `cluster`.
     pub fn met(&mut self, cluster: ClusterId) {
         let known = [ClusterId::default(), self.identity.cluster()];
         if !known.contains(&cluster) {
@@ -206,19 +204,18 @@ impl Peers {
         }
     }
 
-    /// The cluster that was met where the coordinators of this process's own were, as long as none of
-    /// those answers as the leader.
+    /// Another cluster found at a coordinator's address since the leader last answered.
     #[must_use]
     pub fn foreign(&self) -> Option<ClusterId> {
         self.foreign
     }
 
-    /// One that is listed no more: its connection is to be closed.
+    /// The next removed coordinator whose connection must be closed.
     pub fn pop_gone(&mut self) -> Option<usize> {
         self.gone.pop()
     }
 
-    /// This side has closed the connection to this one, or the attempt to open it.
+    /// This process closed the connection to `peer`, or stopped opening it.
     pub fn link_closed(&mut self, peer: usize) {
         self.ended_connecting(peer);
     }
@@ -229,19 +226,20 @@ impl Peers {
         }
     }
 
-    fn is_silent(&mut self, peer: usize) {
+    fn mark_silent(&mut self, peer: usize) {
         if let Some(peer) = self.get_mut(peer) {
             peer.silent = true;
         }
     }
 
-    /// The socket takes no more.
+    /// Pauses sending until this time.
     pub fn rest(&mut self, until: Micros) {
         self.resting = Some(until);
     }
 
-    /// Whether an answer comes from this process's cluster. The first leader that answers says which that
-    /// is: whoever else is met at a known address may be of any.
+    /// Whether an answer comes from this process's cluster. Only a leader's answer makes the
+    /// process join a cluster: any other coordinator at a known address may belong to another
+    /// cluster.
     pub fn is_ours(&mut self, peer: usize, response: &Response) -> bool {
         let Some(cluster) = self.get(peer).map(|peer| peer.cluster) else {
             return false;
@@ -260,8 +258,8 @@ impl Peers {
         ours
     }
 
-    /// Takes what an answer of this coordinator says about who leads. Returns whether it is the
-    /// leader's; else the request is to be made again.
+    /// Learns from an answer which coordinator leads. Returns whether the leader sent the answer.
+    /// If not, the request must be repeated.
     pub fn judge(&mut self, now: Micros, peer: usize, response: &Response) -> bool {
         let older = response.ballot < self.ballot;
         let stale = older && !mutants::TAKE_OLD_BALLOT.is_planted();
@@ -274,7 +272,7 @@ impl Peers {
                 coordinators,
                 why,
             }) => {
-                // It may know a ballot under which nobody leads: that is not held against others.
+                // Do not record a follower's ballot: it may belong to a failed election.
                 let leader = leader.as_deref().filter(|_| !stale);
                 for address in coordinators.iter().map(String::as_str).chain(leader) {
                     self.learn(address, MAX_COORDINATORS);
@@ -291,7 +289,7 @@ impl Peers {
             _ => {
                 self.ballot = response.ballot;
                 self.current = peer;
-                self.recover();
+                self.clear_failures();
                 if let Some(facts) = &response.group {
                     self.replace(facts);
                 }
@@ -300,7 +298,7 @@ impl Peers {
         }
     }
 
-    /// Takes what an answer says of the group that answers nothing any more: it is said once.
+    /// Takes the member list from an outdated answer, because the leader sends the list only once.
     pub fn hear_facts(&mut self, peer: usize, response: &Response) {
         let ours = |peer: &KnownPeer| peer.cluster == self.identity.cluster();
         let known = self.get(peer).is_some_and(ours);
@@ -312,8 +310,8 @@ impl Peers {
         }
     }
 
-    /// The leader says who the coordinators are: what was known before counts no more. Whoever this
-    /// process was started with stays, and the one that says so.
+    /// Replaces the known coordinators with the leader's list. Configured addresses and the current
+    /// coordinator stay.
     fn replace(&mut self, facts: &GroupFacts) {
         let older = |known: &GroupFacts| facts.generation < known.generation;
         if self.known.as_ref().is_some_and(older) {
@@ -351,7 +349,7 @@ impl Peers {
         found.map(|peer| peer.number)
     }
 
-    /// The current one does not lead: on to the one that it names, or to the next.
+    /// The current coordinator does not lead. Moves to the leader that it names, or to the next.
     fn redirect(&mut self, now: Micros, leader: Option<&str>, why: Option<&str>) {
         self.answered = true;
         let named = leader.and_then(|address| self.number(address));
@@ -361,14 +359,15 @@ impl Peers {
         };
         let named = named.filter(fit);
         match why {
-            None => self.go(now, named, "it does not lead"),
-            Some(why) => self.go(now, named, &format!("it does not lead: {why}")),
+            None => self.move_on(now, named, "it does not lead"),
+            Some(why) => self.move_on(now, named, &format!("it does not lead: {why}")),
         }
     }
 
-    /// This one is silent: if it is the current one, on to the next, and not back soon.
+    /// Marks `peer` as silent. If it is the current coordinator, moves on and avoids it for a
+    /// while.
     pub fn give_up(&mut self, now: Micros, peer: usize, reason: &str) {
-        self.is_silent(peer);
+        self.mark_silent(peer);
         self.leave(now, peer, now + AVOID, reason);
     }
 
@@ -378,12 +377,12 @@ impl Peers {
             if let Some(peer) = self.get_mut(peer) {
                 peer.avoided_until = peer.avoided_until.max(avoid);
             }
-            self.go(now, None, reason);
+            self.move_on(now, None, reason);
         }
         is_current
     }
 
-    fn go(&mut self, now: Micros, named: Option<usize>, reason: &str) {
+    fn move_on(&mut self, now: Micros, named: Option<usize>, reason: &str) {
         if let Some(peer) = self.get_mut(self.current) {
             peer.trouble = Some(reason.to_owned());
         }
@@ -427,12 +426,12 @@ impl Peers {
         self.turn
     }
 
-    /// Whether one is asked in turn as long as any such one answers.
+    /// Whether `peer` is asked in normal rounds. Others are asked only if all of these are silent.
     fn counts(&self, peer: &KnownPeer) -> bool {
         self.known.is_none() || peer.member || !peer.configured
     }
 
-    /// None of those who count has answered, since the leader answered last.
+    /// Whether all coordinators of the normal rounds are silent.
     fn none_answers(&self) -> bool {
         let mut counted = self.all.iter().filter(|peer| self.counts(peer));
         counted.all(|peer| peer.silent)
@@ -447,8 +446,8 @@ impl Peers {
         all.join("; ")
     }
 
-    /// The current one answers as the leader does.
-    fn recover(&mut self) {
+    /// The current coordinator answered as the leader: forgets all failures.
+    fn clear_failures(&mut self) {
         self.turn = self.current;
         self.foreign = None;
         if self.trouble.is_none() && self.left == 0 && self.rests == 0 {
@@ -461,7 +460,8 @@ impl Peers {
         }
     }
 
-    /// Lets time pass. Returns whether the current one was left, as it takes too long to connect.
+    /// Handles timers. Returns whether it gave up the current coordinator for connecting too
+    /// slowly.
     pub fn tick(&mut self, now: Micros) -> bool {
         if self.resting.is_some_and(|until| until <= now) {
             self.resting = None;

@@ -2,14 +2,15 @@
 //!
 //! # Invariants
 //! 1. An rpc id is given once, in growing order, from 1.
-//! 2. `ack()` is lower than every rpc id that is given and not finished, by [`MAX_RPC_WINDOW`] at most.
+//! 2. `ack()` is lower than every rpc id that is given and not finished, by [`MAX_RPC_WINDOW`] at
+//!    most.
 
 use std::collections::VecDeque;
 
 use ramkeep_wire::RpcId;
 use ramkeep_wire::limits::MAX_RPC_WINDOW;
 
-/// Gives rpc ids and knows which are outstanding. Takes no memory per call once warm.
+/// Assigns rpc ids and tracks the outstanding ones. Does not allocate once warm.
 #[derive(Debug)]
 pub struct RpcIds {
     /// Lowest outstanding, or the next to be given.
@@ -28,7 +29,7 @@ impl Default for RpcIds {
 }
 
 impl RpcIds {
-    /// Whether another may be given: masters remember results of so many calls at most.
+    /// Whether another id fits in the window of results that masters keep.
     #[inline]
     #[must_use]
     pub fn has_room(&self) -> bool {

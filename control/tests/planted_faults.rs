@@ -1,4 +1,4 @@
-//! The checks bite: with a fault planted, what must hold does not hold.
+//! The checks find each planted fault.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 #[path = "conversation/bench.rs"]

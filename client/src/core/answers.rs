@@ -13,7 +13,7 @@ use crate::types::{Object, Outcome, Page};
 
 type ItemResult = Result<Outcome, Error>;
 
-/// What the item means for the operation in `slot`. Not for statuses which mean: again.
+/// The result of the operation in `slot`. The caller handles the statuses that ask for a retry.
 #[inline]
 pub(crate) fn outcome(
     hasher: &KeyHasher,
@@ -21,7 +21,7 @@ pub(crate) fn outcome(
     item: &ResponseItem<'_>,
 ) -> Result<ItemResult, &'static str> {
     match item.status {
-        Status::Stale => Err("the server calls a call over that is not"),
+        Status::Stale => Err("the server reports an open call as finished"),
         Status::Ok => done(hasher, slot, item).map(Ok),
         Status::Absent => absent(slot.op).map(Ok),
         Status::Rejected => Ok(Err(Error::Rejected {
@@ -35,10 +35,10 @@ pub(crate) fn outcome(
         Status::Overflow => Ok(Err(Error::Overflow)),
         Status::Crowded => Ok(Err(Error::Crowded)),
         Status::Invalid => Ok(Err(Error::Protocol(
-            "the server calls the operation invalid".to_owned(),
+            "the server rejects the operation as invalid".to_owned(),
         ))),
         Status::RetryLater | Status::WrongServer | Status::LeaseOver => {
-            Err("a status that is no result")
+            Err("a retry status instead of a result")
         }
     }
 }
@@ -51,7 +51,7 @@ fn absent(op: Op) -> Result<Outcome, &'static str> {
     match op {
         Op::Read => Ok(Outcome::Read(None)),
         Op::Remove => Ok(Outcome::Removed(None)),
-        Op::Write | Op::Increment | Op::Scan => Err("an absent object where none is asked for"),
+        Op::Write | Op::Increment | Op::Scan => Err("status Absent for a write, increment or scan"),
     }
 }
 

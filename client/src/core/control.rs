@@ -1,7 +1,7 @@
-//! What a client wants of the coordinators: the map, a lease, and what its callers ask.
+//! A client's requests to the coordinators: for the map, for a lease, and on behalf of callers.
 //!
 //! # Invariants
-//! 1. A refresh of the map that was sent before it was asked for does not satisfy who asked.
+//! 1. A caller that wants a fresh map is never satisfied by a request that was sent earlier.
 //! 2. There is one request for the map at most, and one about the lease.
 
 use ramkeep_control::{Answered, Conversation, Sequencing, Unanswered};
@@ -13,7 +13,7 @@ use crate::core::slots::OpId;
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
 
-/// Who wants an answer.
+/// The part of the client that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AnswerOwner {
     Caller(OpId),
@@ -24,23 +24,23 @@ enum AnswerOwner {
 /// What an answer means for the rest of the core.
 #[derive(Debug)]
 pub(crate) enum ControlEvent {
-    /// The refresh of this number came back; `None`: the map is the newest.
+    /// The refresh with this number was answered. `None`: the cached map is current.
     Map(u64, Option<TabletMap>),
     /// A client lease and its length, microseconds.
     Lease(ClientLease, u64),
-    /// The lease lives on.
+    /// The lease was renewed.
     Renewed,
     /// The client lease is not known any more.
     LeaseLost,
-    /// No client lease is to be had now.
+    /// The coordinators grant no client lease now.
     LeaseRefused,
-    /// This lease was not known when a request came.
+    /// The leader refused a mutation because it does not know this lease.
     Forgotten(ClientLease),
     /// A caller's request is over.
     Done(OpId, Result<Box<Answer>, Error>),
 }
 
-/// When something was asked is of no interest here: only when it was sent.
+/// Passed as the time of every request. The client never reads that time back.
 const ASKED: Micros = Micros(0);
 
 /// The client's conversation.
@@ -104,8 +104,7 @@ impl ClientControl {
         self.conversation.asked(&owner).next().is_some()
     }
 
-    /// Sees to it that the map is asked for from now on. Returns the number of the refresh whose
-    /// answer is new enough.
+    /// Requests a fresh map. Returns the number of the first refresh that is new enough.
     pub(crate) fn refresh(&mut self) -> u64 {
         if self.conversation.is_sent(&AnswerOwner::Map) {
             self.refresh_again = true;
@@ -119,7 +118,7 @@ impl ClientControl {
         self.refresh
     }
 
-    /// The map that came last is seen to: this one is known now.
+    /// Records the version of the installed map, and starts the next refresh if one is wanted.
     pub(crate) fn installed(&mut self, version: MapVersion) {
         self.known = version;
         if std::mem::take(&mut self.refresh_again) {
@@ -139,14 +138,13 @@ impl ClientControl {
         self.conversation.cancel(&AnswerOwner::Caller(op));
     }
 
-    /// The coordinator to which something is to be sent now, by who has this lease.
+    /// The coordinator for which a request is due. Mutations use `lease`.
     pub(crate) fn ready(&mut self, now: Micros, lease: ClientLease) -> Option<usize> {
         self.number_for(lease);
         self.conversation.ready(now)
     }
 
-    /// Appends the payload of the next request, if there is one for this coordinator, which goes out
-    /// under [`ClientControl::next_correlation`].
+    /// Appends the payload of the next request, if there is one for this coordinator.
     pub(crate) fn fill(
         &mut self,
         now: Micros,
@@ -228,7 +226,7 @@ impl ClientControl {
             .handle_response(now, peer, correlation, response);
     }
 
-    /// What came of time and answers.
+    /// The next event caused by an answer or a timeout.
     pub(crate) fn poll_event(&mut self) -> Option<ControlEvent> {
         if let Some(lease) = self.conversation.pop_forgotten() {
             return Some(ControlEvent::Forgotten(lease));
@@ -266,7 +264,7 @@ impl ClientControl {
     }
 }
 
-/// What came of a caller's request, to the caller.
+/// Converts the outcome of a request into the caller's result.
 fn result(request: &Request, outcome: Result<Response, Unanswered>) -> Result<Box<Answer>, Error> {
     match outcome {
         Ok(response) => match response.answer {
@@ -281,7 +279,7 @@ fn result(request: &Request, outcome: Result<Response, Unanswered>) -> Result<Bo
     }
 }
 
-/// What a refusal is to the caller.
+/// Converts a refusal into the caller's error.
 fn refusal(refused: Refused) -> Error {
     match refused {
         Refused::NoSuchTable => Error::TableNotFound,
@@ -292,7 +290,7 @@ fn refusal(refused: Refused) -> Error {
     }
 }
 
-/// The answer, if it is one to this request.
+/// Checks that the kind of answer matches the request.
 fn fits(request: &Request, answer: Answer) -> Result<Box<Answer>, Error> {
     let fits = matches!(
         (request, &answer),
@@ -307,7 +305,7 @@ fn fits(request: &Request, answer: Answer) -> Result<Box<Answer>, Error> {
         Ok(Box::new(answer))
     } else {
         Err(Error::Protocol(
-            "the coordinator answered another question".to_owned(),
+            "the coordinator's answer does not match the request".to_owned(),
         ))
     }
 }

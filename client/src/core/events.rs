@@ -1,4 +1,4 @@
-//! What comes in from servers and coordinators.
+//! Handles answers and connection events from servers and coordinators.
 
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::coordinator::Response;
@@ -19,7 +19,7 @@ const MAYBE: Error = Error::Timeout {
 };
 
 impl Core {
-    /// Takes the payload of a DataResponse. One that can't be read breaks the connection off.
+    /// Handles the payload of a `DataResponse`. A malformed payload closes the connection.
     pub(crate) fn handle_response(&mut self, now: Micros, server: ServerId, payload: &[u8]) {
         let Some(link) = self.servers.get_mut(&server) else {
             return;
@@ -46,7 +46,7 @@ impl Core {
         self.handle_link_down(now, Target::Server(server), what);
     }
 
-    /// Takes one answer. An error: the server breaks the protocol.
+    /// Handles one answer. Fails if the server breaks the protocol.
     #[inline]
     pub(super) fn handle_item(
         &mut self,
@@ -60,7 +60,7 @@ impl Core {
         if let Some(link) = self.servers.get_mut(&server) {
             link.in_flight = link.in_flight.saturating_sub(1);
         }
-        self.slots.settle(op);
+        self.slots.clear_wire(op);
         let Some(slot) = self.slots.get_mut(op) else {
             return Ok(());
         };
@@ -119,17 +119,17 @@ impl Core {
     ) {
         self.attention = true;
         self.control.handle(now, peer, correlation, response);
-        self.heed_control(now);
+        self.drain_control(now);
     }
 
-    /// Does what follows from what the coordinators answered, or did not in time.
-    pub(super) fn heed_control(&mut self, now: Micros) {
+    /// Handles the answers and timeouts of requests to the coordinators.
+    pub(super) fn drain_control(&mut self, now: Micros) {
         while let Some(event) = self.control.poll_event() {
             match event {
                 ControlEvent::Map(number, map) => self.handle_map(now, number, map),
                 ControlEvent::Lease(lease, lease_us) => {
                     self.lease.opened(now, lease, lease_us);
-                    self.leave_for_lease(now);
+                    self.resume_with_lease(now);
                 }
                 ControlEvent::Renewed => {}
                 ControlEvent::LeaseLost => self.lease.lost(now),
@@ -147,7 +147,7 @@ impl Core {
     }
 
     /// Operations that waited for the lease go out.
-    fn leave_for_lease(&mut self, now: Micros) {
+    fn resume_with_lease(&mut self, now: Micros) {
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             if let OperationPhase::Waiting {
@@ -160,7 +160,7 @@ impl Core {
         }
     }
 
-    /// A connection is being opened: nothing is given out for it until it is up or down.
+    /// A connection is being opened. Nothing is sent to the target until it is up or down.
     pub(crate) fn handle_connecting(&mut self, to: Target) {
         match to {
             Target::Coordinator(peer) => self.control.connecting(peer),
@@ -185,7 +185,7 @@ impl Core {
         }
     }
 
-    /// The connection takes no more for now: nothing is given out for it until a moment later.
+    /// The connection's send buffer is full. Sending pauses briefly.
     pub(crate) fn handle_full(&mut self, now: Micros, to: Target) {
         self.attention = true;
         match to {
@@ -198,7 +198,7 @@ impl Core {
         }
     }
 
-    /// A connection broke or could not be opened; what was on it is lost and goes out again.
+    /// A connection broke or could not be opened. Its unanswered operations are sent again.
     pub(crate) fn handle_link_down(&mut self, now: Micros, to: Target, reason: &str) {
         let server = match to {
             Target::Coordinator(peer) => {
@@ -217,7 +217,7 @@ impl Core {
                 continue;
             }
             let (phase, mutates) = (slot.phase, slot.op.mutates());
-            self.slots.settle(op);
+            self.slots.clear_wire(op);
             if phase != OperationPhase::Sent {
                 continue;
             }

@@ -1,14 +1,14 @@
 //! The client lease: the right to have this client's completions kept.
 //!
-//! Taken with the first mutation and renewed while the client lives. Mutations wait for it, since only under a lease
-//! can they be sent again without running twice.
+//! Taken with the first mutation and renewed while the client lives. Mutations wait for it, since
+//! only under a lease can they be sent again without running twice.
 
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::{ClientLease, Micros};
 
-/// Try again after this long when the coordinator gave none.
+/// The wait after the coordinators refused a lease.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The lease and when to ask about it.
@@ -33,7 +33,7 @@ impl Lease {
         }
     }
 
-    /// As what mutations are sent; none until it is held.
+    /// The lease under which mutations are sent; `NONE` until one is granted.
     #[inline]
     pub(crate) fn held(&self) -> ClientLease {
         self.held
@@ -49,7 +49,7 @@ impl Lease {
         self.due(now)
     }
 
-    /// A mutation waits for the lease; it is asked for at the next look at the time.
+    /// A mutation waits for the lease. The next tick requests it.
     pub(crate) fn want_soon(&mut self) {
         self.wanted = true;
     }

@@ -1,9 +1,8 @@
-//! One connection per server: what waits for it, what is on it, and how it is.
+//! The state of the connection to each server, with its queued and unanswered operations.
 //!
 //! # Invariants
 //! 1. At most [`MAX_IN_FLIGHT_ITEMS`] items are on a connection; others wait in order.
-//! 2. A server is in the core's ready list once at most, and whenever it has something to send and
-//!    may.
+//! 2. A server is in the core's ready list at most once, and always when its link is ready.
 
 use std::collections::VecDeque;
 
@@ -13,14 +12,14 @@ use ramkeep_wire::limits::MAX_IN_FLIGHT_ITEMS;
 use crate::core::slots::OpId;
 use crate::limits::{SILENCE, backoff};
 
-/// How a connection is.
+/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
     /// Up, or to be opened when there is something to send.
     Usable,
     /// Being opened.
     Connecting,
-    /// Broken, or it takes no more; not to be tried again before this time.
+    /// Broken or full. The client does not use it before this time.
     Resting(Micros),
 }
 
@@ -34,10 +33,10 @@ pub(crate) struct ServerLink {
     pub(crate) in_flight: usize,
     /// Whether it is in the ready list.
     pub(crate) listed: bool,
-    /// When it was last heard of, or asked about.
+    /// The start of the server's current silence.
     pub(crate) heard: Micros,
     failures: u32,
-    /// Why it was down last; none once it has answered.
+    /// Why the connection last failed. Cleared by the next answer.
     pub(crate) trouble: Option<String>,
 }
 
@@ -71,7 +70,7 @@ impl ServerLink {
         self.trouble = Some(reason.to_owned());
     }
 
-    /// The socket takes no more.
+    /// Pauses sending, because the send buffer is full.
     pub(crate) fn rest(&mut self, now: Micros) {
         self.state = LinkState::Resting(now + backoff(1));
     }
@@ -86,7 +85,7 @@ impl ServerLink {
         }
     }
 
-    /// Lets go of what was waited for. Returns whether the connection may be tried again.
+    /// Ends a pause that has expired. Returns whether it did.
     pub(crate) fn tick(&mut self, now: Micros) -> bool {
         match self.state {
             LinkState::Resting(until) if until <= now => {
@@ -97,8 +96,8 @@ impl ServerLink {
         }
     }
 
-    /// Whether answers have been owed for so long that the server may have been replaced. Says so
-    /// once for each such time.
+    /// Whether the server has owed answers for so long that it may have been replaced. True once
+    /// per [`SILENCE`].
     pub(crate) fn is_silent(&mut self, now: Micros) -> bool {
         let silent = self.in_flight > 0 && now.since(self.heard) >= SILENCE;
         if silent {
@@ -107,7 +106,7 @@ impl ServerLink {
         silent
     }
 
-    /// When one of these has something to do.
+    /// When the pause ends or the server counts as silent, whichever is first.
     pub(crate) fn next_timeout(&self) -> Option<Micros> {
         let rest = match self.state {
             LinkState::Resting(until) if !self.queue.is_empty() => Some(until),

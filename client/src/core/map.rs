@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. A map is replaced only by one of the same or a higher version.
-//! 2. A table's tablets are in order and cover all hashes; a table that came otherwise serves
-//!    nothing until the next map.
+//! 2. A table's tablets are sorted and cover all hashes. Otherwise the table is not routed until
+//!    the next map.
 
 use std::ops::RangeInclusive;
 
@@ -22,11 +22,11 @@ pub(crate) enum Route {
     NoTable,
 }
 
-/// The map as last heard.
+/// The latest map received.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     version: MapVersion,
-    /// Any until there is a map.
+    /// A placeholder until the first map arrives.
     hasher: KeyHasher,
     tables: Vec<MappedTable>,
 }
@@ -40,7 +40,7 @@ impl Routes {
         &self.hasher
     }
 
-    /// The first map says how keys are hashed, for good.
+    /// Takes the hash seed from the first map only. Returns whether this is the first map.
     pub(crate) fn learn_hasher(&mut self, seed: HashSeed) -> bool {
         let is_first = self.version == MapVersion::default();
         if is_first {
@@ -49,7 +49,7 @@ impl Routes {
         is_first
     }
 
-    /// Takes a map unless it is older. `tables` must be in order of ids; they are put so.
+    /// Installs a map unless it is older than the current one. Returns whether it did.
     pub(crate) fn install(&mut self, version: MapVersion, mut tables: Vec<MappedTable>) -> bool {
         if version < self.version {
             return false;

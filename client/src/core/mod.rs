@@ -1,13 +1,13 @@
 //! The client's core: a state machine that routes operations to servers, batches them into
-//! envelopes and sees them through redirects, refusals and broken connections.
+//! envelopes and retries them after redirects, refusals and broken connections.
 //!
-//! Pure: time comes in as an argument. The order of calls: after any of `start`, `handle_*`, see to
-//! [`Core::pop_completed`], [`Core::pop_closing`], [`Core::next_ready`] with [`Core::fill`], then to
-//! [`Core::next_timeout`].
+//! Pure: time comes in as an argument. After `start` or any `handle_*`, the caller drains
+//! [`Core::pop_completed`], [`Core::pop_closing`] and [`Core::next_ready`] with [`Core::fill`],
+//! then reads [`Core::next_timeout`].
 //!
 //! # Invariants
-//! 1. A mutation is sent under a lease, and if it may have been applied it is sent again only as the same
-//!    call: under the same lease and rpc id, which masters run once.
+//! 1. A mutation is sent under a lease, and if it may have been applied it is sent again only as
+//!    the same call: under the same lease and rpc id, which masters run once.
 //! 2. Every operation begun gets one result, at its deadline at the latest.
 //! 3. `Timeout { maybe_applied: false }` and `Unavailable` mean that no server has, or will, apply
 //!    the operation.
@@ -45,22 +45,23 @@ use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use crate::position::ScanPosition;
 use crate::types::{Operation, Outcome};
 
-/// Whom something is sent to.
+/// The receiver of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// A server.
     Server(ServerId),
-    /// The coordinator of this place in the list given at first, or one learned of since.
+    /// A coordinator, by its index in the initial list. Coordinators learned later get the next
+    /// numbers.
     Coordinator(usize),
 }
 
 /// Why an operation did not begin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotStarted {
-    /// As many as may be are under way; try again when one is over.
+    /// Too many operations are under way. Try again when one has finished.
     #[error("too many operations are under way")]
     Full,
-    /// It can't succeed.
+    /// The operation cannot succeed.
     #[error(transparent)]
     Refused(#[from] Error),
 }
@@ -74,7 +75,7 @@ pub(crate) struct Core {
     routes: Routes,
     slots: Slots,
     servers: BTreeMap<ServerId, ServerLink>,
-    /// Servers that have something to be sent and may.
+    /// Servers whose links are ready to send.
     ready: VecDeque<ServerId>,
     control: ClientControl,
     lease: Lease,
@@ -155,7 +156,7 @@ impl Core {
                 self.start_item(now, Item { value, ..item }, deadline)
             }
             Operation::Scan { table, from } => {
-                // What is asked for is written when it is known of whom.
+                // The cursor is encoded later, when the server is known.
                 let item = item(Op::Scan, table, &[], &[]);
                 self.begin(now, item, from.hash(), deadline, Some(from))
             }
@@ -240,8 +241,8 @@ impl Core {
         self.control.refresh()
     }
 
-    /// Whether, since the last call, something began to wait for time or for a coordinator: look
-    /// at [`Core::next_ready`] and [`Core::next_timeout`]. Saves looking after each answer.
+    /// Whether [`Core::next_ready`] or [`Core::next_timeout`] needs checking, because something
+    /// began to wait for a timer or a coordinator. Resets the flag.
     pub(crate) fn take_attention(&mut self) -> bool {
         std::mem::take(&mut self.attention)
     }
@@ -263,8 +264,8 @@ impl Core {
         self.control.answered_refresh()
     }
 
-    /// To be said to a coordinator when the client ends, if there is something: it gives its lease
-    /// back. Nobody waits for the answer.
+    /// The request that returns the lease when the client ends. The client does not await the
+    /// answer.
     #[must_use]
     pub(crate) fn farewell(&self) -> Option<(Target, Request)> {
         let to = Target::Coordinator(self.control.current());
@@ -297,7 +298,7 @@ impl Core {
         }
     }
 
-    /// Nobody wants this operation's result. It may still be applied if it was sent.
+    /// Discards the operation's result. An operation that was sent may still be applied.
     pub(crate) fn cancel(&mut self, op: OpId) {
         if op.is_control() {
             self.control.cancel(op);
@@ -320,7 +321,7 @@ impl Core {
         Some(Target::Coordinator(silent))
     }
 
-    /// An operation that has its result. Each is named once.
+    /// The next finished operation. Each is returned once.
     #[inline]
     pub(crate) fn pop_completed(&mut self) -> Option<OpId> {
         self.completed.pop_front()

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::limits::{NOT_SERVED_LAST, backoff};
 
 impl Core {
-    /// Sends an operation on its way by the map, or lets it wait.
+    /// Queues an operation for the owner of its tablet, or makes it wait for a newer map.
     pub(super) fn dispatch(&mut self, now: Micros, op: OpId) {
         let Some(slot) = self.slots.get_mut(op) else {
             return;
@@ -76,14 +76,14 @@ impl Core {
         }
     }
 
-    /// An operation has the map that it waited for.
+    /// Routes an operation again, after the map that it waited for has arrived.
     pub(super) fn dispatch_anew(&mut self, now: Micros, op: OpId) {
         let Some(slot) = self.slots.get_mut(op) else {
             return;
         };
         match self.routes.route(slot.table, slot.hash) {
             Route::NoTable => self.complete(op, Err(Error::TableNotFound)),
-            // It still is the owner by the map, and may be about to learn it.
+            // The map still names this server, which may not know yet that it owns the tablet.
             Route::Server(server) if slot.refused_by == Some(server) => {
                 slot.refused_by = None;
                 let until = now + backoff(slot.attempts);
@@ -115,8 +115,7 @@ impl Core {
         }
     }
 
-    /// Breaks off with servers that left the map. They own nothing any more: what they still owe is
-    /// as good as lost, and reads go elsewhere.
+    /// Closes the links to servers that left the map, and routes their unanswered operations again.
     fn retire(&mut self, now: Micros) {
         let gone: Vec<_> = (self.servers.iter())
             .filter(|(_, link)| link.addresses.is_empty())

@@ -1,4 +1,4 @@
-//! What goes out: queues of servers become envelopes.
+//! Packs the queued operations of each server into envelopes.
 
 use ramkeep_wire::data;
 use ramkeep_wire::envelope::{Header, Kind};
@@ -32,7 +32,7 @@ impl Core {
         }
     }
 
-    /// Someone for whom there is something to send.
+    /// The next target for which there is something to send.
     pub(crate) fn next_ready(&mut self, now: Micros) -> Option<Target> {
         if let Some(peer) = self.control.ready(now, self.lease.held()) {
             return Some(Target::Coordinator(peer));
@@ -51,8 +51,8 @@ impl Core {
     /// The header of the next envelope for `to`, should there be one.
     #[must_use]
     pub(crate) fn header(&self, to: Target) -> Header {
-        // A connection outlives a lease, and envelopes name who said hello on it; the client's id is
-        // in the payload.
+        // An envelope names the party of the handshake. The client's id is in the payload, because
+        // a connection outlives a lease.
         let from = Party::NONE;
         match to {
             Target::Coordinator(_) => {
@@ -66,8 +66,8 @@ impl Core {
         }
     }
 
-    /// Appends the payload of the next envelope for `to`, which goes out under [`Core::header`] as it
-    /// was before. False: there is nothing (more) to send now.
+    /// Appends the payload of the next envelope for `to`. Call [`Core::header`] first. Returns
+    /// false if there is nothing to send now.
     pub(crate) fn fill(&mut self, now: Micros, to: Target, payload: &mut Vec<u8>) -> bool {
         match to {
             Target::Coordinator(peer) => {

@@ -5,7 +5,7 @@
 //!    with `wire` set is not free, also when nobody waits for its result any more.
 //! 2. A slot's item is encoded once, when the operation begins, and lies unchanged until the slot
 //!    is free (a scan's alone is fitted to the server it is sent to).
-//! 3. Once warm, an operation takes no memory but its result's, and a scan its position's.
+//! 3. Once warm, an operation allocates only its result, and a scan also its position.
 
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, Item, Op};
@@ -17,7 +17,7 @@ use crate::limits::{KEEP_BUFFER, MAX_PENDING};
 use crate::position::ScanPosition;
 use crate::types::Outcome;
 
-/// An operation, from its begin until its result is taken.
+/// Identifies an operation from its start until its result is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(u64);
 
@@ -49,10 +49,10 @@ impl OpId {
     }
 }
 
-/// What an operation waits for that can't be sent.
+/// What an operation waits for before it can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
-    /// Nothing but the time.
+    /// Only the end of its backoff.
     Time,
     /// Whichever refresh of the map is answered next.
     AnyMap,
@@ -69,13 +69,13 @@ pub(crate) enum OperationPhase {
     Free,
     /// In this server's queue.
     Queued(ServerId),
-    /// For something, or until this time; whichever is first.
+    /// Waits for `awaited`, at most until `until`.
     Waiting { awaited: Awaited, until: Micros },
-    /// On the wire; `wire` says with whom.
+    /// Sent to the server in the slot's `wire`.
     Sent,
-    /// It has its result.
+    /// The result is ready.
     Done,
-    /// Nobody wants its result.
+    /// The result was taken or is not wanted.
     Abandoned,
 }
 
@@ -92,14 +92,14 @@ pub(crate) struct OperationSlot {
     /// Where a scan goes on.
     pub(crate) scan: Option<Box<ScanPosition>>,
     pub(crate) rpc: RpcId,
-    /// Under which lease it was sent first, and is sent again; none if not sent yet.
+    /// The lease of the first send, which retries reuse. `NONE` before the first send.
     pub(crate) lease: ClientLease,
-    /// It may have been applied: an answer to it was lost.
+    /// An answer was lost, so the operation may have been applied.
     pub(crate) uncertain: bool,
     pub(crate) deadline: Micros,
-    /// Answers that meant: again.
+    /// The number of retries, for the backoff.
     pub(crate) attempts: u32,
-    /// Who said that the tablet is not its own, last.
+    /// The last server that answered `WrongServer`.
     pub(crate) refused_by: Option<ServerId>,
     /// The item, encoded.
     pub(crate) item: Vec<u8>,
@@ -131,7 +131,7 @@ impl Slots {
         self.slots.len() - self.free.len()
     }
 
-    /// Bytes of the items of those.
+    /// The bytes of all encoded items.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -206,7 +206,7 @@ impl Slots {
             .then(|| OpId::data(index, slot.generation))
     }
 
-    /// Operations began before it was known how keys are hashed.
+    /// Rehashes the keys of operations that began before the hash seed was known.
     pub(crate) fn hash_again(&mut self, hasher: &KeyHasher) {
         for slot in self.slots.iter_mut().filter(|slot| slot.op != Op::Scan) {
             if let Ok(item) = Item::read(&mut Reader(&slot.item)) {
@@ -215,7 +215,7 @@ impl Slots {
         }
     }
 
-    /// Has a scan ask its server for all that this has of what is left.
+    /// Narrows a scan's request to the remaining hashes that its server owns.
     pub(crate) fn fit_scan(&mut self, op: OpId, routes: &Routes) {
         let slot = &mut self.slots[op.index() as usize];
         let Some(position) = &mut slot.scan else {
@@ -268,7 +268,7 @@ impl Slots {
         result
     }
 
-    /// Nobody wants the result any more.
+    /// Discards the result, and frees the slot unless an answer is still owed.
     pub(crate) fn abandon(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
             slot.phase = OperationPhase::Abandoned;
@@ -279,7 +279,7 @@ impl Slots {
 
     /// The server's answer came, or never will.
     #[inline]
-    pub(crate) fn settle(&mut self, op: OpId) {
+    pub(crate) fn clear_wire(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
             slot.wire = None;
             if slot.phase == OperationPhase::Abandoned {
@@ -385,7 +385,7 @@ mod tests {
         assert_ne!(begin(&mut slots).slot(), first.slot());
         assert_eq!(slots.owed(ServerId(2), id), None, "another server's");
         assert_eq!(slots.owed(ServerId(1), id), Some(first));
-        slots.settle(first);
+        slots.clear_wire(first);
         assert_eq!(slots.owed(ServerId(1), id), None);
         assert_eq!(begin(&mut slots).slot(), first.slot());
     }

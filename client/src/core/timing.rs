@@ -9,7 +9,7 @@ use super::{Core, NEVER};
 use crate::error::Error;
 
 impl Core {
-    /// Lets time pass: deadlines, waiting times, renewals.
+    /// Handles the deadlines, waits and renewals that are due.
     pub(crate) fn handle_tick(&mut self, now: Micros) {
         if now >= self.wake_bound {
             self.sweep(now);
@@ -24,13 +24,13 @@ impl Core {
             self.control.refresh();
         }
         self.control.tick(now);
-        self.heed_control(now);
+        self.drain_control(now);
         if let Some(request) = self.lease.due(now) {
             self.control.ask_lease(request);
         }
     }
 
-    /// Ends what is over its deadline and goes on with what has waited enough.
+    /// Fails the operations past their deadline, and retries those whose wait is over.
     pub(super) fn sweep(&mut self, now: Micros) {
         self.wake_bound = NEVER;
         for index in 0..self.slots.high_water() {

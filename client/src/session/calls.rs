@@ -25,7 +25,7 @@ struct OpenCall {
 pub(crate) struct OpenCalls {
     calls: Vec<OpenCall>,
     free: Vec<CallId>,
-    /// Calls that wait for their answers and would receive for all; some are over.
+    /// Waiting calls that may become the leader. Finished ones are skipped later.
     followers: VecDeque<CallId>,
     waiting: usize,
 }
@@ -44,7 +44,7 @@ impl OpenCalls {
         id
     }
 
-    /// The caller is gone.
+    /// Frees the call's id.
     pub(crate) fn close(&mut self, id: CallId) {
         let call = &mut self.calls[id.0 as usize];
         debug_assert!(call.open);
@@ -61,7 +61,7 @@ impl OpenCalls {
         self.waiting
     }
 
-    /// One more operation.
+    /// Counts a new operation of the call.
     pub(crate) fn add(&mut self, id: CallId) {
         let call = &mut self.calls[id.0 as usize];
         if call.remaining == 0 {
@@ -70,7 +70,7 @@ impl OpenCalls {
         call.remaining += 1;
     }
 
-    /// One operation less.
+    /// Counts a finished operation. The last one wakes the caller.
     pub(crate) fn finish(&mut self, id: CallId, wakes: &mut Vec<Waker>) {
         let call = &mut self.calls[id.0 as usize];
         debug_assert!(call.open && call.remaining > 0);
@@ -86,7 +86,7 @@ impl OpenCalls {
         self.calls[id.0 as usize].remaining == 0
     }
 
-    /// The call waits; `waker` is woken when it is over, or is to lead.
+    /// Registers `waker`, which is woken when the call is over or becomes the leader.
     pub(crate) fn follow(&mut self, id: CallId, waker: &Waker) {
         let call = &mut self.calls[id.0 as usize];
         if !call.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
@@ -98,7 +98,7 @@ impl OpenCalls {
         }
     }
 
-    /// Takes one that waits and may lead from the front, with its waker.
+    /// Takes the first waiting call that may lead, with its waker.
     pub(crate) fn next_leader(&mut self) -> Option<(CallId, Waker)> {
         while let Some(id) = self.followers.pop_front() {
             let call = &mut self.calls[id.0 as usize];

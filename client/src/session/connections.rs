@@ -1,9 +1,8 @@
-//! The connections of a session: one to a target at most, from the wish for it to its end.
+//! The connections of a session: at most one to each target.
 //!
 //! # Invariants
-//! 1. A number is given once. What is reported of a connection that was given up, or that another
-//!    has replaced, changes nothing.
-//! 2. Each handle that came in comes out to be closed, once, unless it was reported lost before.
+//! 1. Connection numbers are never reused. Events of a closed or replaced connection are ignored.
+//! 2. Each handle is returned once for closing, unless the driver reported it lost before.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,13 +10,13 @@ use ramkeep_wire::Party;
 
 use crate::core::Target;
 
-/// A wish for a connection. It ends with [`connected`] or [`lost`].
+/// Asks the driver to connect. The driver answers with [`connected`] or [`lost`].
 ///
 /// [`connected`]: crate::session::ClientSession::connected
 /// [`lost`]: crate::session::ClientSession::lost
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connect {
-    /// To whom.
+    /// The server or coordinator to connect to.
     pub target: Target,
     /// Names the connection.
     pub number: u64,
@@ -26,7 +25,7 @@ pub struct Connect {
 }
 
 impl Connect {
-    /// Whom to expect there.
+    /// The party that the handshake must find.
     #[must_use]
     pub fn party(&self) -> Party {
         match self.target {
@@ -94,7 +93,7 @@ impl<L: Clone> SessionConnections<L> {
         })
     }
 
-    /// One to this target is wanted.
+    /// Requests a new connection to this target.
     pub(super) fn wish(&mut self, target: Target) {
         self.last += 1;
         self.forget(target);
@@ -103,7 +102,7 @@ impl<L: Clone> SessionConnections<L> {
         self.wishes.push_back((target, self.last));
     }
 
-    /// The next wish that still stands.
+    /// The next requested connection that is still wanted.
     pub(super) fn pop_wish(&mut self) -> Option<(Target, u64)> {
         while let Some((target, number)) = self.wishes.pop_front() {
             if self.number(target) == Some(number) {
@@ -113,7 +112,7 @@ impl<L: Clone> SessionConnections<L> {
         None
     }
 
-    /// Whether one is to be made.
+    /// Whether a connection was requested.
     pub(super) fn has_wishes(&self) -> bool {
         !self.wishes.is_empty()
     }
@@ -125,7 +124,8 @@ impl<L: Clone> SessionConnections<L> {
         }
     }
 
-    /// The connection of this number is up. False: nobody wants it any more; it is to be closed.
+    /// Records that a connection is up. If it is no longer wanted, queues it for closing and
+    /// returns false.
     pub(super) fn connected(&mut self, target: Target, number: u64, link: L) -> bool {
         let wanted = self.number(target) == Some(number);
         if wanted {
@@ -137,7 +137,7 @@ impl<L: Clone> SessionConnections<L> {
         wanted
     }
 
-    /// The connection of this number is no more. False: it was given up before.
+    /// Records that a connection is lost. Returns false if the session had already given it up.
     pub(super) fn lost(&mut self, target: Target, number: u64) -> bool {
         let known = self.number(target) == Some(number);
         if known {
@@ -153,7 +153,7 @@ impl<L: Clone> SessionConnections<L> {
         }
     }
 
-    /// One that is to be closed.
+    /// The next handle that the driver must close.
     pub(super) fn pop_closed(&mut self) -> Option<L> {
         self.closed.pop_front()
     }

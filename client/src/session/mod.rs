@@ -1,9 +1,9 @@
-//! A session: a core, its connections, and who waits for what. The client's async lanes drive it over
-//! sockets, the simulator over its network.
+//! A session: a core, its connections, and the waiting calls. The client's async lanes drive it
+//! over sockets, the simulator over its network.
 //!
 //! Pure: no clock, no sockets; a connection is a handle `L` that the driver understands. A caller
-//! opens a call, begins operations in it, and takes their results once it is over. The driver, after
-//! any of that:
+//! opens a call, begins operations in it, and takes their results once it is over. The driver,
+//! after any of that:
 //! - connects for each [`ClientSession::poll_connect`], and reports [`ClientSession::connected`],
 //!   [`ClientSession::lost`] or [`ClientSession::refused`];
 //! - sends, while there is a [`ClientSession::next_send`], what [`ClientSession::fill`] gives;
@@ -12,8 +12,8 @@
 //!
 //! # Invariants
 //! 1. Each operation of an open call has one result, which is there when the call is over.
-//! 2. Nothing is received from, or sent on, a connection but the last one to its target.
-//! 3. A call that is given up leaves nothing behind but what servers still owe.
+//! 2. The session sends and receives only on the newest connection to each target.
+//! 3. A cancelled call keeps only the slots for which a server still owes an answer.
 
 mod calls;
 mod connections;
@@ -38,7 +38,7 @@ pub use crate::core::{NotStarted, OpId, Target};
 use crate::error::Error;
 use crate::types::{Operation, Outcome};
 
-/// Why an operation that found no room until its deadline has no result.
+/// The error of an operation that reached its deadline before it could begin.
 pub(crate) const LATE: Error = Error::Timeout {
     maybe_applied: false,
 };
@@ -59,15 +59,15 @@ pub struct ClientSession<L> {
     /// Callers that wait for room, or for a map.
     room: Vec<Waker>,
     maps_seen: u64,
-    /// Coordinators that refused this client for good, and why, since one was connected to last.
+    /// The coordinators that refused this client permanently, and why. Cleared when one accepts it.
     refused: BTreeMap<usize, String>,
-    /// Nothing will come any more.
+    /// The driver has ended, so no more answers arrive.
     stopped: bool,
 }
 
 impl<L: Clone> ClientSession<L> {
-    /// Knows these coordinators, and joins the cluster that they lead; it begins by asking for the map. `nonce` is random, or drawn from the
-    /// seed in a simulation.
+    /// A session with the cluster of these coordinators. It first asks for the map. `nonce` is
+    /// random, or drawn from the seed in a simulation.
     #[must_use]
     pub fn new(identity: Identity, coordinators: Vec<String>, nonce: [u8; 16]) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// Opens a call with no operations; one that may lead may be asked to receive for all.
+    /// Opens an empty call. With `may_lead`, its caller may be asked to receive for all calls.
     pub fn open(&mut self, may_lead: bool) -> CallId {
         self.calls.open(may_lead)
     }
@@ -115,8 +115,8 @@ impl<L: Clone> ClientSession<L> {
         Ok(op)
     }
 
-    /// Begins as many operations of `call` as there is room for, and adds to `begun` what became of
-    /// each: those that can't succeed, or are late, have their error at once.
+    /// Begins as many operations of `call` as there is room for. Appends the id of each to `begun`,
+    /// or an error if the operation is invalid or late.
     pub fn begin_many<'o>(
         &mut self,
         now: Micros,
@@ -177,8 +177,8 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// Nobody wants this operation's result any more, nor its call's: the call is closed next. It may
-    /// still be applied if it was sent.
+    /// Discards the operation's result. The caller must close the call next. An operation that was
+    /// sent may still be applied.
     pub fn cancel(&mut self, op: OpId) {
         self.call_of_request.remove(&op);
         self.core.cancel(op);
@@ -190,7 +190,8 @@ impl<L: Clone> ClientSession<L> {
         self.calls.close(call);
     }
 
-    /// Asks for the map anew. [`ClientSession::map_number`] reaches the returned number with the answer.
+    /// Asks for the map anew. [`ClientSession::map_number`] reaches the returned number with the
+    /// answer.
     pub fn refresh_map(&mut self) -> u64 {
         self.core.refresh_map()
     }
@@ -201,7 +202,7 @@ impl<L: Clone> ClientSession<L> {
         self.core.map_number()
     }
 
-    /// The tables of the map, as last heard.
+    /// The tables of the latest map.
     #[must_use]
     pub fn tables(&self) -> &[MappedTable] {
         self.core.tables()
@@ -222,7 +223,7 @@ impl<L: Clone> ClientSession<L> {
     /// Takes an envelope from the connection of this number.
     ///
     /// # Errors
-    /// What is wrong with it: the connection is given up.
+    /// If the envelope is malformed. The session then gives the connection up.
     pub fn receive(
         &mut self,
         now: Micros,
@@ -235,7 +236,7 @@ impl<L: Clone> ClientSession<L> {
         }
         let taken = self.take_envelope(now, from, envelope);
         match &taken {
-            Ok(()) => self.settle(),
+            Ok(()) => self.drain_core(),
             Err(what) => self.give_up(now, from, what),
         }
         taken
@@ -263,8 +264,8 @@ impl<L: Clone> ClientSession<L> {
         Ok(())
     }
 
-    /// Hands what is over to its calls, and gives up what is to be closed.
-    fn settle(&mut self) {
+    /// Reports finished operations to their calls, and drops the connections that the core closed.
+    fn drain_core(&mut self) {
         let mut any = false;
         while let Some(op) = self.core.pop_completed() {
             any = true;
@@ -286,8 +287,8 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// The next target that something is to be sent to, over a connection that is up. Where there is
-    /// none, it is wished for.
+    /// The next connected target for which there is something to send. Requests connections to the
+    /// unconnected targets that it passes.
     pub fn next_send(&mut self, now: Micros) -> Option<(Target, OpenConnection<L>)> {
         while let Some(target) = self.core.next_ready(now) {
             if let Some(connection) = self.connections.to(target) {
@@ -313,7 +314,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// The target's connection takes no more: its turn comes again a moment later.
+    /// The target's send buffer is full. Sending pauses briefly.
     pub fn full(&mut self, now: Micros, target: Target) {
         self.core.handle_full(now, target);
     }
@@ -328,7 +329,7 @@ impl<L: Clone> ClientSession<L> {
         })
     }
 
-    /// A connection that was wished for is up, to a process of this cluster.
+    /// A requested connection is up. Its other end belongs to `cluster`.
     pub fn connected(&mut self, target: Target, number: u64, link: L, cluster: ClusterId) {
         if self.connections.connected(target, number, link) {
             if matches!(target, Target::Coordinator(_)) {
@@ -342,12 +343,12 @@ impl<L: Clone> ClientSession<L> {
     pub fn lost(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if self.connections.lost(target, number) {
             self.core.handle_link_down(now, target, reason);
-            self.settle();
+            self.drain_core();
         }
     }
 
-    /// The connection of this number could not be made, and never will be as things are. When that is so with all
-    /// coordinators, who waits for a map is told.
+    /// The target refused the connection, and retrying will not help. Once all coordinators have
+    /// refused, callers that wait for a map fail.
     pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if let Target::Coordinator(peer) = target {
             self.refused.insert(peer, reason.to_owned());
@@ -359,18 +360,18 @@ impl<L: Clone> ClientSession<L> {
     fn give_up(&mut self, now: Micros, target: Target, reason: &str) {
         self.connections.forget(target);
         self.core.handle_link_down(now, target, reason);
-        self.settle();
+        self.drain_core();
     }
 
-    /// A connection that is to be closed: nothing of it is of interest any more.
+    /// The next connection that the driver must close.
     pub fn pop_closed(&mut self) -> Option<L> {
         self.connections.pop_closed()
     }
 
-    /// Lets time pass.
+    /// Handles the timers that are due.
     pub fn handle_tick(&mut self, now: Micros) {
         self.core.handle_tick(now);
-        self.settle();
+        self.drain_core();
     }
 
     /// When [`ClientSession::handle_tick`] has something to do.
@@ -388,7 +389,7 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the answer to the refresh of this number is there.
     ///
     /// # Errors
-    /// When it will never be.
+    /// If the session has stopped, or all coordinators refuse this client.
     pub fn has_map(&self, number: u64) -> Result<bool, Error> {
         if self.core.map_number() >= number {
             return Ok(true);
@@ -407,8 +408,8 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// What the client says when it ends, if there is something, and on which connection: it gives its
-    /// lease back. Nobody waits for the answer.
+    /// The envelope that returns the lease when the client ends, and the connection to send it on.
+    /// The client does not await the answer.
     #[must_use]
     pub fn farewell(&self) -> Option<(L, Vec<u8>)> {
         let (to, request) = self.core.farewell()?;
@@ -422,7 +423,7 @@ impl<L: Clone> ClientSession<L> {
         Some((connection.link.clone(), bytes))
     }
 
-    /// Nothing will come any more: all that is under way ends.
+    /// Closes all connections and ends all calls.
     pub fn stop(&mut self, now: Micros) {
         self.stopped = true;
         let up: Vec<_> = self.connections().map(|(to, _)| to).collect();

@@ -1,5 +1,5 @@
-//! Who waits for a session, and who of them receives for all: what the async lanes need beside the
-//! session's own protocol.
+//! The part of a session that only the async lanes need: wakers, and the choice of the call that
+//! receives for all (the leader).
 
 use std::task::Waker;
 
@@ -13,13 +13,12 @@ impl<L: Clone> ClientSession<L> {
         self.calls.waiting()
     }
 
-    /// The call waits; `waker` is woken when it is over, or is to receive for all.
+    /// Registers `waker`, which is woken when the call is over or becomes the leader.
     pub fn follow(&mut self, call: CallId, waker: &Waker) {
         self.calls.follow(call, waker);
     }
 
-    /// A call that waits and may lead is to receive for all from now on: its waker is woken. `None`:
-    /// there is none.
+    /// Chooses a waiting call as the next leader and wakes it. `None`: no waiting call may lead.
     pub fn pass_lead(&mut self) -> Option<CallId> {
         let (call, waker) = self.calls.next_leader()?;
         self.wakes.push(waker);
@@ -31,13 +30,13 @@ impl<L: Clone> ClientSession<L> {
         self.room.push(waker.clone());
     }
 
-    /// Whether anybody is to be woken.
+    /// Whether there are wakers to wake.
     #[must_use]
     pub fn has_wakes(&self) -> bool {
         !self.wakes.is_empty()
     }
 
-    /// Those who are to be woken, for a buffer in exchange.
+    /// Takes the wakers to wake. `empty` becomes the new buffer.
     pub fn take_wakes(&mut self, empty: Vec<Waker>) -> Vec<Waker> {
         debug_assert!(empty.is_empty());
         std::mem::replace(&mut self.wakes, empty)
@@ -55,13 +54,13 @@ impl<L: Clone> ClientSession<L> {
         self.core.last_batch()
     }
 
-    /// Whether, since the last call, something began to wait for time or for a coordinator: look at
-    /// [`ClientSession::next_send`] and [`ClientSession::next_timeout`]. Saves looking after each answer.
+    /// Whether [`ClientSession::next_send`] or [`ClientSession::next_timeout`] needs checking,
+    /// because something began to wait for a timer or a coordinator. Resets the flag.
     pub fn take_attention(&mut self) -> bool {
         self.core.take_attention()
     }
 
-    /// Whether a connection may be to be made.
+    /// Whether [`ClientSession::poll_connect`] may return something.
     #[must_use]
     pub fn has_wishes(&self) -> bool {
         self.connections.has_wishes()

@@ -1,4 +1,4 @@
-//! The futures that callers await. Dropped early, they give up what they began.
+//! The futures that callers await. Dropping one cancels its operations.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -36,7 +36,7 @@ impl Drop for One<'_> {
 }
 
 impl One<'_> {
-    /// Begins, or waits for room to.
+    /// Begins the operation, or waits for room.
     fn begin(
         &mut self,
         may_lead: bool,
@@ -136,7 +136,7 @@ struct Many<'a> {
     lane: &'a Lane,
     deadline: Micros,
     running: Option<(CallId, Turn)>,
-    /// Of the present window.
+    /// The operations of the current window.
     begun: Vec<Result<OpId, Error>>,
     results: Vec<OpResult>,
 }

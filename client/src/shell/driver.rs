@@ -13,8 +13,8 @@ use ramkeep_wire::Micros;
 use super::lane::Lane;
 use crate::session::Connect;
 
-/// While callers poll, the driver looks after them at this distance: it ends what is over its
-/// deadline, and replaces a leader that nobody polls any more.
+/// The driver's interval while callers poll. Each turn fails late operations, and replaces a leader
+/// whose future is no longer polled.
 const ROUND: Duration = Duration::from_millis(10);
 
 /// What the driver does until its next turn.
@@ -85,8 +85,8 @@ async fn wait(lane: &Lane, wake_at: Option<Micros>, links: &[Link]) {
 }
 
 impl Lane {
-    /// Lets time pass, receives when no caller does, and says what to wait for. `None`: no user is
-    /// left.
+    /// Handles timers, receives if no caller does, and returns what to wait for. `None`: the client
+    /// was dropped.
     fn turn(&self, memory: &mut DriverState) -> Option<DriverPlan> {
         let led = self.tick(memory)?;
         self.pump();
@@ -112,7 +112,7 @@ impl Lane {
                 .extend(connections.map(|(_, up)| up.link.clone()));
             state.dozing = idle;
         }
-        // What was found here is seen to in this plan.
+        // This plan already covers the reasons for attention.
         state.session.take_attention();
         self.release(state);
         Some(plan)
@@ -138,7 +138,7 @@ impl Lane {
         Some(led)
     }
 
-    /// Receives on all links, also where no answer is owed: their ends are noticed.
+    /// Receives on all links, also on idle ones, to notice when they close.
     fn receive_all(&self) {
         let connections: Vec<_> = (self.lock().session.connections())
             .map(|(target, connection)| (target, connection.clone()))

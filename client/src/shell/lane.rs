@@ -1,4 +1,4 @@
-//! One lane: a session with one connection per server, shared by all who use it.
+//! A lane: a session with one connection per server, shared by many tasks.
 
 use std::task::{Context, Poll, Waker};
 
@@ -12,26 +12,26 @@ use super::spin::{PollWindow, Spin};
 use crate::limits::MAX_LINK_UNSENT;
 use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
-/// Looks at the sockets in one turn of a leader that nobody else waits for. Bounds how long other
-/// tasks of its runtime wait.
+/// Socket polls per turn of a leader that is the only waiting call. Bounds how long other tasks of
+/// its runtime wait.
 const LOOKS_ALONE: u32 = 16;
 
 /// What a lane's lock guards.
 pub(super) struct LaneState {
     pub(super) session: ClientSession<Link>,
-    /// Who receives for all.
+    /// The call that receives for all calls.
     pub(super) leader: Option<CallId>,
     /// Turns of leaders so far.
     pub(super) turns: u64,
     /// The driver sleeps until it is woken: the next operation wakes it.
     pub(super) dozing: bool,
     pub(super) window: PollWindow,
-    /// No user is left.
+    /// The client and all its tables were dropped.
     pub(super) stopping: bool,
 }
 
 impl LaneState {
-    /// Makes a call that waits the leader. Returns false when nobody leads now though some wait.
+    /// Makes a waiting call the leader. Returns false if calls wait but none may lead.
     fn pass_lead(&mut self) -> bool {
         self.leader = self.session.pass_lead();
         self.leader.is_some() || self.session.waiting() == 0
@@ -86,8 +86,8 @@ impl Lane {
         self.state.lock()
     }
 
-    /// Lets go of the state, and of those who are to be woken. The driver is woken when the core
-    /// has something for it.
+    /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the core has work for
+    /// it.
     pub(super) fn release(&self, mut state: MutexGuard<'_, LaneState>) {
         let session = &mut state.session;
         if session.take_attention() {
@@ -102,7 +102,7 @@ impl Lane {
         let mut wakes = session.take_wakes(Vec::new());
         drop(state);
         wakes.drain(..).for_each(Waker::wake);
-        // The buffer goes back, so that waking takes no memory once warm.
+        // Return the buffer, so that waking does not allocate once warm.
         let mut state = self.state.lock();
         if !state.session.has_wakes() {
             state.session.take_wakes(wakes);
@@ -127,20 +127,20 @@ impl Lane {
         *self.lock().session.key_hasher()
     }
 
-    /// No user is left.
+    /// Returns the lease and stops the driver.
     pub(crate) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
         let farewell = state.session.farewell();
         drop(state);
         if let Some((link, bytes)) = farewell {
-            // If it isn't heard, the lease runs out.
+            // If the message is lost, the lease expires.
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }
         self.driver.notify_one();
     }
 
-    /// Waits for a call's results; receives for all meanwhile, or follows who does.
+    /// Polls for a call's results. The call leads, or sleeps if another call leads.
     pub(super) fn poll_call(
         &self,
         call: CallId,
@@ -159,7 +159,7 @@ impl Lane {
         }
         state.leader = Some(call);
         state.turns += 1;
-        // Where operations came in company before, those of other tasks get their turn first.
+        // If the last envelope held several operations, let other tasks add theirs first.
         let wait_for_company = turn.fresh && state.session.last_batch() > 1;
         let alone = state.session.waiting() == 1;
         self.release(state);
@@ -171,12 +171,17 @@ impl Lane {
             (false, true) => LOOKS_ALONE,
             (false, false) => 1,
         };
-        self.look(call, turn, looks, cx)
+        self.poll_sockets(call, turn, looks, cx)
     }
 
-    /// The leader looks at the sockets some times, then lets the other tasks of its runtime run, or
-    /// goes to sleep.
-    fn look(&self, call: CallId, turn: &mut Turn, looks: u32, cx: &mut Context<'_>) -> Poll<()> {
+    /// The leader polls the sockets up to `looks` times. Then it yields to other tasks, or sleeps.
+    fn poll_sockets(
+        &self,
+        call: CallId,
+        turn: &mut Turn,
+        looks: u32,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         for _ in 0..looks {
             if self.receive() > 0 {
                 let state = self.lock();
@@ -224,7 +229,7 @@ impl Lane {
         Poll::Pending
     }
 
-    /// The call is over or given up; if it led, another does.
+    /// Passes the lead on, if this finished or cancelled call has it.
     fn leave(&self, mut state: MutexGuard<'_, LaneState>, call: CallId) {
         if state.leader == Some(call) && !state.pass_lead() {
             self.driver.notify_one();
@@ -238,7 +243,7 @@ impl Lane {
         self.leave(state, call);
     }
 
-    /// Sends what is queued, and has the driver connect where there is no connection.
+    /// Sends the queued operations. Wakes the driver if a connection is missing.
     pub(super) fn pump(&self) {
         let now = clock::now();
         loop {
@@ -277,14 +282,14 @@ impl Lane {
         }
     }
 
-    /// The target's socket takes no more: its turn comes again a moment later.
+    /// Pauses sending to a target whose send buffer is full.
     fn rest(&self, now: Micros, target: Target) {
         let mut state = self.lock();
         state.session.full(now, target);
         self.release(state);
     }
 
-    /// Looks once at every socket on which an answer is owed. Returns the envelopes received.
+    /// Polls once each socket on which an answer is owed. Returns the number of envelopes received.
     pub(super) fn receive(&self) -> usize {
         let mut received = 0;
         let mut after = None;
@@ -299,7 +304,7 @@ impl Lane {
         }
     }
 
-    /// Looks once at one socket.
+    /// Polls one socket once.
     pub(super) fn receive_from(&self, target: Target, connection: &OpenConnection<Link>) -> usize {
         let link = &connection.link;
         let received = link.try_receive(&mut |envelope| {

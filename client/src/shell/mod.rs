@@ -9,7 +9,7 @@
 //! # Invariants
 //! 1. Locks are taken in this order: a link's receive lock, its send lock, a lane's state. Nothing
 //!    is sent, received or awaited under the state's.
-//! 2. While a call waits, someone leads, or the driver sleeps on the sockets or is about to.
+//! 2. While a call waits, some call leads, or the driver sleeps on the sockets or is about to.
 //! 3. A leader that nobody polls any more is replaced by the driver at its next turn.
 
 mod call;

@@ -7,11 +7,10 @@ use ramkeep_wire::Micros;
 const MIN_WINDOW: u64 = 50;
 /// Longest.
 const MAX_WINDOW: u64 = 1_000;
-/// Looks at the socket between two looks at the clock.
+/// Socket polls between two readings of the clock.
 const LOOKS_PER_CLOCK: u32 = 8;
 
-/// The time that answers are polled for: doubled by each answer that a longest spin would have
-/// met, halved by each that it would not.
+/// How long a caller polls. An answer within [`MAX_WINDOW`] doubles it; a slower one halves it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PollWindow(u64);
 
@@ -52,7 +51,7 @@ impl Spin {
         now.0.saturating_sub(self.since.0)
     }
 
-    /// After a look that found nothing: whether to look again rather than sleep.
+    /// After an empty poll: whether to poll again rather than sleep.
     pub(crate) fn keeps_on(
         &mut self,
         mode: PollMode,
@@ -69,7 +68,7 @@ impl Spin {
         }
     }
 
-    /// Something came, if not for this call: the time begins anew.
+    /// Restarts the window, because an answer to another call arrived.
     pub(crate) fn restart(&mut self, now: Micros) {
         *self = Self::new(now);
     }

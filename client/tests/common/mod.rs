@@ -28,7 +28,7 @@ use ramkeep_wire::{
 /// What a server does with the next item instead of carrying it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Answers so.
+    /// Answers with this status.
     Say(Status),
     /// Never answers.
     Silence,

@@ -1,4 +1,4 @@
-//! What an answer means for the request that it answers, and for who is asked next.
+//! Handles a coordinator's answer: ends the request, or repeats it later or elsewhere.
 
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Refused, Response};
@@ -49,7 +49,7 @@ impl<O: PartialEq> Conversation<O> {
         found
     }
 
-    /// Takes the leader's answer to the ask at this place.
+    /// Handles the leader's answer to the request at index `at`.
     fn take(&mut self, now: Micros, at: usize, response: Response) {
         if let Some(reason) = self.asks[at].not_now(&response.answer) {
             return self.later(now, at, &reason);
@@ -77,8 +77,8 @@ impl<O: PartialEq> Conversation<O> {
         ask.not_before = now + backoff(ask.attempts);
     }
 
-    /// The leader does not know the client under which a mutation was sent. If no other send of it
-    /// may have been run, none was, and it is asked for as another client; else it ends here.
+    /// The leader does not know the lease of a mutation. If no earlier send may have run, the
+    /// mutation is repeated under a new lease. Otherwise it ends unanswered.
     fn forget(&mut self, now: Micros, at: usize) {
         let ask = &mut self.asks[at];
         let Some((lease, sequence)) = ask.once.take() else {

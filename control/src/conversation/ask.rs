@@ -1,5 +1,5 @@
-//! One request to the coordinators: when it is to be sent, for how long it is waited for, and what is
-//! known of it when nobody has answered.
+//! One request to the coordinators: when it is due, when it times out, and whether it may have been
+//! applied.
 
 use ramkeep_wire::coordinator::{Answer, Once, Refused, Request};
 use ramkeep_wire::{ClientLease, Micros, RpcId};
@@ -8,15 +8,15 @@ use super::outcome::{Answered, Sequencing, Unanswered};
 use crate::limits::SLOW_PATIENCE;
 use crate::peers::PATIENCE;
 
-/// Who wants the answer.
+/// The origin of a request.
 #[derive(Debug, PartialEq)]
 pub(super) enum Requester<O> {
     Owner(O),
-    /// The conversation itself: does the coordinator live that takes long for something else?
+    /// The conversation itself, to check that a coordinator is alive during a slow request.
     Probe,
 }
 
-/// The send of a request that counts.
+/// The latest send of a request. Only its answer is accepted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     pub(super) peer: usize,
@@ -32,13 +32,13 @@ pub(super) struct OpenRequest<O> {
     pub(super) deadline: Option<Micros>,
     /// None: to be sent (again).
     pub(super) sent: Option<Sent>,
-    /// When it was sent last; before, when it was asked.
+    /// The time of the latest send; before the first send, the time of the request.
     pub(super) latest: Micros,
     /// Sends that may have been carried out, as far as is known.
     pub(super) unsettled: u32,
     pub(super) not_before: Micros,
     pub(super) attempts: u32,
-    /// As what it runs once; given at the first send.
+    /// The lease and rpc id that make the request run once. Assigned at the first send.
     pub(super) once: Option<(ClientLease, RpcId)>,
 }
 
@@ -77,25 +77,25 @@ impl<O> OpenRequest<O> {
         is_slow(&self.request)
     }
 
-    /// When its coordinator is to be given up.
+    /// When the coordinator counts as silent.
     pub(super) fn silent_at(&self) -> Option<Micros> {
         let sent = self.sent.filter(|_| !self.is_slow())?;
         Some(sent.at + PATIENCE)
     }
 
-    /// When it is to be sent again where it was sent.
+    /// When a slow request is sent again to the same coordinator.
     pub(super) fn again_at(&self) -> Option<Micros> {
         let sent = self.sent.filter(|_| self.is_slow())?;
         Some(sent.at + SLOW_PATIENCE)
     }
 
-    /// The leader has answered the last send: that one did nothing.
+    /// Records the leader's answer that the latest send had no effect.
     pub(super) fn last_did_nothing(&mut self) {
         self.sent = None;
         self.unsettled = self.unsettled.saturating_sub(1);
     }
 
-    /// Why the leader's answer is none, and the request must be made again later.
+    /// The reason to repeat the request later, if the answer gives one.
     pub(super) fn not_now(&self, answer: &Answer) -> Option<String> {
         match answer {
             Answer::Refused(refused @ Refused::NoMaster) => Some(refused.to_string()),
@@ -107,7 +107,7 @@ impl<O> OpenRequest<O> {
         }
     }
 
-    /// What is known of it without an answer.
+    /// The outcome of the request if it ends without an answer.
     pub(super) fn unanswered(&self, reason: Option<String>) -> Unanswered {
         Unanswered {
             maybe_applied: self.unsettled > 0 && !is_question(&self.request),
@@ -115,7 +115,7 @@ impl<O> OpenRequest<O> {
         }
     }
 
-    /// What its owner is told, if it has one.
+    /// The result for the owner. `None` for a probe.
     pub(super) fn end(
         self,
         outcome: Result<ramkeep_wire::coordinator::Response, Unanswered>,
@@ -141,7 +141,7 @@ pub fn is_mutation(request: &Request) -> bool {
     )
 }
 
-/// Whether a request's answer may wait for others than the leader.
+/// Whether the leader may have to wait for other processes before it answers.
 #[must_use]
 pub fn is_slow(request: &Request) -> bool {
     is_mutation(request)
@@ -151,11 +151,11 @@ pub fn is_slow(request: &Request) -> bool {
                 | Request::AcceptLoss(_)
                 | Request::Block { .. }
         )
-        // The one whose directory it has is asked whether it runs.
+        // The leader first checks whether the directory's previous server still runs.
         || matches!(request, Request::Enlist(enlist) if enlist.replaces.is_some())
 }
 
-/// Whether it changes nothing.
+/// Whether the request is read-only.
 fn is_question(request: &Request) -> bool {
     matches!(
         request,

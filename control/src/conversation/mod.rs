@@ -1,20 +1,21 @@
-//! One conversation with the coordinators: requests go to the leader, and to the next that may lead
-//! when it fails, is silent or does not lead.
+//! One conversation with the coordinators. Requests go to the presumed leader. When that
+//! coordinator fails, is silent or does not lead, they go to the next one.
 //!
-//! Pure: time comes in as an argument. Connections are named by the coordinator's number; whoever
-//! drives the conversation opens one to [`Conversation::address`] when [`Conversation::ready`] names
-//! a coordinator that has none.
+//! Pure: time comes in as an argument. A connection has the number of its coordinator. When
+//! [`Conversation::ready`] returns an unconnected coordinator, the caller connects to
+//! [`Conversation::address`].
 //!
 //! # Invariants
-//! 1. An ask has at most one send that counts: answers under an older correlation are ignored.
-//! 2. An answer under a lower ballot than one taken before is not taken.
-//! 3. Every ask ends once: with the leader's answer, or at its deadline.
+//! 1. Only the latest send of a request counts: answers with an older correlation are ignored.
+//! 2. An answer with a lower ballot than an accepted answer is rejected.
+//! 3. Every request ends once: with the leader's answer, or at its deadline.
 //! 4. [`Unanswered::maybe_applied`] is false only when no send of the request was, or will be,
 //!    carried out.
-//! 5. A leader's answer counts from the process's own cluster only, which is that of the first leader
-//!    that answered it (SAFETY 30).
+//! 5. A process joins the cluster of the first leader that answers. It then rejects the answers of
+//!    other clusters (SAFETY 30).
 //! 6. Under [`Sequencing::Under`] a mutation keeps client and sequence over all its sends: the
-//!    coordinators run it once. It gets another sequence only once it is certain that it was not run.
+//!    coordinators run it once. It gets another sequence only once it is certain that it was not
+//!    run.
 
 mod answers;
 mod ask;
@@ -34,7 +35,7 @@ use crate::mutants;
 use crate::peers::{PATIENCE, Peers};
 use crate::rpc_ids::RpcIds;
 
-/// The conversation. `O` says who asked.
+/// The conversation. `O` identifies the owner of a request.
 #[derive(Debug)]
 pub struct Conversation<O> {
     peers: Peers,
@@ -47,15 +48,15 @@ pub struct Conversation<O> {
     next_correlation: u64,
     /// When the current coordinator answered last.
     heard: Micros,
-    /// Of the last map that an owner was given: the leader need not repeat it to a probe.
+    /// The version of the last map given to an owner. Probes send it, to get a short answer.
     map: MapVersion,
     /// Connections to coordinators that were silent.
     closing: VecDeque<usize>,
 }
 
 impl<O: PartialEq> Conversation<O> {
-    /// With the coordinators at these addresses; others are learned from them. The process joins the
-    /// cluster of the first leader that answers, unless it is of one.
+    /// Starts with the coordinators at these addresses, and learns others from them. A process
+    /// without a cluster joins that of the first leader that answers.
     #[must_use]
     pub fn new(identity: Identity, addresses: Vec<String>, sequencing: Sequencing) -> Self {
         Self {
@@ -133,7 +134,7 @@ impl<O: PartialEq> Conversation<O> {
         self.asks.iter().filter(of_owner).map(|ask| &ask.request)
     }
 
-    /// Whether this owner's request was sent, and nothing has come that ends the wait for its answer.
+    /// Whether a request of this owner was sent and awaits its answer.
     #[must_use]
     pub fn is_sent(&self, owner: &O) -> bool {
         let is = |ask: &OpenRequest<O>| matches!(&ask.asker, Requester::Owner(own) if own == owner);
@@ -145,8 +146,7 @@ impl<O: PartialEq> Conversation<O> {
         self.sequencing = sequencing;
     }
 
-    /// A client whose lease the leader does not know, though a mutation was sent under it. Mutations
-    /// wait for another lease meanwhile.
+    /// The next lease that the leader rejected as unknown. Mutations wait for a new lease.
     pub fn pop_forgotten(&mut self) -> Option<ClientLease> {
         self.forgotten.pop_front()
     }
@@ -174,13 +174,13 @@ impl<O: PartialEq> Conversation<O> {
         self.peers.ballot()
     }
 
-    /// Why the coordinators can't be reached, or don't do as they are asked, if so.
+    /// Why the coordinators are unreachable or refuse requests, if they do.
     #[must_use]
     pub fn trouble(&self) -> Option<&str> {
         self.peers.trouble()
     }
 
-    /// The leader answers, but not as wished.
+    /// Records why the leader's answer was of no use.
     pub fn set_trouble(&mut self, trouble: String) {
         self.peers.set_trouble(trouble);
     }
@@ -190,7 +190,7 @@ impl<O: PartialEq> Conversation<O> {
         self.due(now).and_then(|_| self.peers.ready(now))
     }
 
-    /// Where in the list the next request is that is to be sent.
+    /// The index of the next request to send.
     fn due(&self, now: Micros) -> Option<usize> {
         let (sequencing, has_room) = (self.sequencing, self.sequences.has_room());
         (self.asks.iter()).position(|ask| ask.is_due(now, sequencing, has_room))
@@ -224,7 +224,7 @@ impl<O: PartialEq> Conversation<O> {
         Some(correlation)
     }
 
-    /// Says in a mutation as what it runs once.
+    /// Puts into a mutation the lease and sequence that make it run once.
     fn number(&mut self, at: usize) {
         let ask = &mut self.asks[at];
         if mutants::RESEND_AS_ANOTHER.is_planted() {
@@ -252,8 +252,7 @@ impl<O: PartialEq> Conversation<O> {
         self.asks.iter().any(owes)
     }
 
-    /// A connection to this coordinator is being opened: nothing is given out for it until it is up
-    /// or down.
+    /// A connection to this coordinator is being opened. Nothing is sent until it is up or down.
     pub fn connecting(&mut self, peer: usize) {
         self.peers.connecting(peer);
     }
@@ -263,25 +262,25 @@ impl<O: PartialEq> Conversation<O> {
         self.peers.link_up(peer, cluster);
     }
 
-    /// The connection takes no more for now.
+    /// The send buffer is full. Sending pauses briefly.
     pub fn rest(&mut self, now: Micros) {
         self.peers.rest(now + backoff(1));
     }
 
-    /// The connection broke or could not be made: what was on it is sent again.
+    /// The connection broke or could not be opened. Its unanswered requests are sent again.
     pub fn link_down(&mut self, now: Micros, peer: usize, reason: &str) {
         if self.peers.link_down(now, peer, reason) {
             self.ask_anew();
         }
     }
 
-    /// A process of this cluster was met where a coordinator is, and one side refused the other.
+    /// A handshake at a coordinator's address failed, because the process there belongs to
+    /// `cluster`.
     pub fn met(&mut self, cluster: ClusterId) {
         self.peers.met(cluster);
     }
 
-    /// The cluster that is met where the coordinators of this process's own were, as long as none of those
-    /// answers as the leader.
+    /// Another cluster found at a coordinator's address since this process's leader last answered.
     #[must_use]
     pub fn foreign(&self) -> Option<ClusterId> {
         self.peers.foreign()
@@ -292,7 +291,7 @@ impl<O: PartialEq> Conversation<O> {
         self.peers.link_closed(peer);
     }
 
-    /// A connection that is to be closed, or not to be opened any more: the coordinator was silent.
+    /// The next connection to close: its coordinator is silent, foreign or no longer a member.
     pub fn pop_closing(&mut self) -> Option<usize> {
         self.closing.pop_front()
     }
@@ -308,7 +307,7 @@ impl<O: PartialEq> Conversation<O> {
         }
     }
 
-    /// Lets time pass.
+    /// Handles the timers that are due.
     pub fn handle_tick(&mut self, now: Micros) {
         let asked = self.peers.current();
         if self.peers.tick(now) {
@@ -341,7 +340,7 @@ impl<O: PartialEq> Conversation<O> {
         }
     }
 
-    /// When to ask whether the coordinator lives that takes long for something.
+    /// When to probe the coordinator, if only slow requests are open.
     fn probe_at(&self) -> Option<Micros> {
         if self.asks.iter().any(|ask| !ask.is_slow()) {
             return None;

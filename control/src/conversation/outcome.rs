@@ -1,4 +1,4 @@
-//! What comes of a request, and what makes it run once.
+//! The outcome of a request, and how mutations are numbered.
 
 use ramkeep_wire::coordinator::{Request, Response};
 use ramkeep_wire::{ClientLease, Micros};
@@ -15,14 +15,14 @@ pub enum Sequencing {
     Under(ClientLease),
 }
 
-/// What came of a request.
+/// A finished request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answered<O> {
-    /// Who asked.
+    /// The owner of the request.
     pub owner: O,
     /// What was asked, as it was sent.
     pub request: Request,
-    /// When the send left that was answered. Without an answer: the last send, or when it was asked.
+    /// The time of the latest send. If the request was never sent, the time at which it was made.
     pub sent: Micros,
     /// The leader's answer, which may be a refusal.
     pub outcome: Result<Response, Unanswered>,
@@ -34,7 +34,7 @@ pub struct Answered<O> {
 pub struct Unanswered {
     /// The request may have been carried out, or may be yet.
     pub maybe_applied: bool,
-    /// What each coordinator said that was asked in vain since the leader answered last, if any.
+    /// Why each coordinator failed that was tried since the leader last answered.
     pub reason: Option<String>,
 }
 

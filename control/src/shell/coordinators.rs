@@ -1,9 +1,9 @@
 //! Calls to the coordinators' leader, whichever of the group that is.
 //!
 //! # Invariants
-//! 1. Whoever waits lets time pass: while there is a call, its conversation goes on.
-//! 2. What no call waits for any more is not asked any more.
-//! 3. Wires are handled in the order in which the conversation wants it: under its lock.
+//! 1. The waiting calls drive the timers of the conversation.
+//! 2. Dropping a call cancels its request.
+//! 3. Actions on wires run under the conversation's lock, so they keep their order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,9 +22,9 @@ use crate::{Asking, Sequencing, Unanswered, is_slow};
 
 /// How long a call goes on trying, so that an election is bridged.
 pub const CALL_PATIENCE: Duration = Duration::from_secs(1);
-/// How much longer a call may take that waits for others than the leader.
+/// The extra time for a request that [`is_slow`].
 const SLOW_PATIENCE: Duration = Duration::from_secs(10);
-/// Nobody else makes wires over this wiring.
+/// Any room will do: the conversation is the only user of its wiring.
 const ROOM: u8 = 0;
 
 /// The coordinators that this process knows, and its connections to them.
@@ -39,14 +39,14 @@ struct SharedConversation {
     state: Mutex<ConversationState>,
     /// Made by the first call, on its runtime.
     wiring: OnceLock<Wiring>,
-    ears: Arc<Ears>,
-    /// Something came in: the next look at the time may be another.
+    handler: Arc<ConversationHandler>,
+    /// Notified after each input, because the next timeout may have changed.
     moved: Notify,
 }
 
-/// Hears what becomes of the wires, for as long as the coordinators are asked.
+/// Passes the events of wires to the conversation, while that exists.
 #[derive(Debug)]
-struct Ears(Weak<SharedConversation>);
+struct ConversationHandler(Weak<SharedConversation>);
 
 #[derive(Debug)]
 struct ConversationState {
@@ -74,7 +74,7 @@ impl Coordinators {
             identity,
             state: Mutex::new(state),
             wiring: OnceLock::new(),
-            ears: Arc::new(Ears(shared.clone())),
+            handler: Arc::new(ConversationHandler(shared.clone())),
             moved: Notify::new(),
         });
         Self { shared }
@@ -88,8 +88,8 @@ impl Coordinators {
         self.call_within(request, CALL_PATIENCE).await
     }
 
-    /// Asks the leader. The request may be made more than once; one that waits for others than the
-    /// leader may take some seconds more.
+    /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more. The
+    /// request may be sent more than once.
     ///
     /// # Errors
     /// If none answers as leader in time.
@@ -114,7 +114,7 @@ impl Drop for Coordinators {
     }
 }
 
-/// A call that is waited for; given up when this is dropped.
+/// Cancels a call's request when dropped.
 struct AnswerGuard<'a> {
     shared: &'a SharedConversation,
     owner: u64,
@@ -172,13 +172,13 @@ impl SharedConversation {
         owner
     }
 
-    /// Gives the conversation an input, and does what follows.
+    /// Gives the conversation an input, then carries out its outputs.
     fn step<T>(&self, input: impl FnOnce(&mut ConversationState, Micros) -> T) -> T {
         let mut state = self.state.lock();
         let result = input(&mut state, clock::now());
         while let Some(answered) = state.asking.poll_answered() {
             if let Some(waits) = state.waiting.remove(&answered.owner) {
-                // Whoever gave up meanwhile hears nothing.
+                // Fails only if the call was dropped meanwhile.
                 let _ = waits.send(answered.outcome);
             }
         }
@@ -195,11 +195,11 @@ impl SharedConversation {
             let identity = self.identity.clone();
             Wiring::new(identity, PollMode::Never, Handle::current())
         });
-        wiring.perform(output, &self.ears);
+        wiring.perform(output, &self.handler);
     }
 }
 
-impl Ears {
+impl ConversationHandler {
     fn step(&self, input: impl FnOnce(&mut ConversationState, Micros) -> bool) {
         if let Some(shared) = self.0.upgrade() {
             shared.step(input);
@@ -207,7 +207,7 @@ impl Ears {
     }
 }
 
-impl WireHandler for Ears {
+impl WireHandler for ConversationHandler {
     fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId) {
         self.step(|state, now| state.asking.handle_up(now, wire, (local, peer), cluster));
     }

@@ -10,7 +10,7 @@ use ramkeep_wire::{Party, postcards};
 /// How long a coordinator may take to be connected to, and to answer.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// A connection to one coordinator, made anew when it breaks. Clones of one that has asked share it.
+/// A connection to one coordinator, reopened when it breaks. Clones share an open connection.
 #[derive(Clone, Debug)]
 pub struct Direct {
     address: Address,
@@ -20,7 +20,7 @@ pub struct Direct {
     caller: Option<Caller>,
 }
 
-/// It gave no answer. It may have acted on the request.
+/// The coordinator did not answer. It may have carried out the request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("coordinator {address} does not answer: {why}")]
 pub struct NoAnswer {
@@ -41,7 +41,7 @@ impl Direct {
         }
     }
 
-    /// Waits for answers like this, and for so long.
+    /// Sets the poll mode and the timeout.
     #[must_use]
     pub fn waiting(self, mode: PollMode, patience: Duration) -> Self {
         Self {
@@ -51,16 +51,16 @@ impl Direct {
         }
     }
 
-    /// Where it is.
+    /// The coordinator's address.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Its answer.
+    /// Sends a request and returns the answer.
     ///
     /// # Errors
-    /// If it gives none in time.
+    /// If the coordinator does not answer in time.
     pub async fn ask(&mut self, request: &Request) -> Result<Response, NoAnswer> {
         let answer = self.call(request).await;
         answer.map_err(|why| {

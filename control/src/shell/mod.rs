@@ -1,4 +1,4 @@
-//! Asking over sockets, for whoever runs on tokio: the command line, drills, benchmarks, tests.
+//! Requests over sockets, for tokio programs: the command line, drills, benchmarks and tests.
 
 mod coordinators;
 mod direct;

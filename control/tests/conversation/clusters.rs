@@ -1,4 +1,4 @@
-//! Of which cluster a process is: the first leader that answers says so, and nobody else (SAFETY 30).
+//! Only the first leader that answers decides which cluster a process joins (SAFETY 30).
 
 use ramkeep_control::{Sequencing, Unanswered};
 use ramkeep_wire::ClusterId;
@@ -8,8 +8,8 @@ use crate::bench::{Bench, SECOND, create, map, map_after, not_leader, table};
 
 const ANOTHER: ClusterId = ClusterId([2; 16]);
 
-/// What a client hears whose first coordinator's address is another cluster's for a time: that one does
-/// not lead. (Seed 2888 of the simulator.)
+/// A follower of another cluster listens for a while at the client's first address. (Seed 2888 of
+/// the simulator.)
 pub(crate) fn first_met_is_another_clusters() -> Option<Result<Answer, Unanswered>> {
     let mut bench = Bench::leased(2);
     bench.foreign.insert(0, ANOTHER);

@@ -1,4 +1,4 @@
-//! Who is asked when one does not lead, is silent or gone.
+//! Which coordinator is asked next when one does not lead, is silent or is gone.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who the coordinators are: as their leader says, in the place of what was known (SAFETY 28).
+//! The leader's member list replaces the known coordinators (SAFETY 28).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn facts(generation: u32, coordinators: &[&str]) -> Option<GroupFacts> {
     })
 }
 
-/// Asks for the map, and has it answered with these facts beside it.
+/// Asks for the map, and attaches these facts to the answer.
 fn told(bench: &mut Bench, told: Option<GroupFacts>) {
     bench.facts = told;
     let owner = bench.ask(map_after(0));
@@ -24,8 +24,8 @@ fn told(bench: &mut Bench, told: Option<GroupFacts>) {
     assert!(bench.result(owner).is_some());
 }
 
-/// Whom one asks in turn that only ever talked to `c:0`, which led and dies, after the other two were
-/// replaced: at which addresses, until the first comes again.
+/// The leader `c:0` dies after the other two were replaced. Returns the addresses tried in one
+/// round by a client that only ever talked to `c:0`.
 pub(crate) fn asked_after_two_were_replaced() -> Vec<String> {
     let mut bench = Bench::new(3, Sequencing::AsGiven);
     told(&mut bench, facts(0, &["c:0", "c:1", "c:2"]));
@@ -96,7 +96,7 @@ fn addresses_of_the_start_are_tried_again_once_no_member_answers() {
         for (peer, correlation, _) in bench.asked() {
             let address = bench.talk.address(peer).unwrap().clone();
             match address.as_str() {
-                // As long as one of them answers, though it does not lead, the others don't come.
+                // While any member answers, even as a follower, no other address is tried.
                 "d" if asked.len() < 6 => {
                     bench.answer_at(peer, correlation, 0, not_leader(None, &[]));
                 }

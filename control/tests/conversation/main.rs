@@ -1,4 +1,4 @@
-//! Talking to the coordinators: whom is asked, for how long, and what comes of it.
+//! The conversation with the coordinators: which one is asked, for how long, and with what result.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod bench;

@@ -1,7 +1,8 @@
 //! Random groups of coordinators, connections and leases: what must hold whatever they do.
 //!
 //! The group is a model: one leader at a time counts, requests under a lease run once, those who do
-//! not lead say whatever they believe, and a leader that was replaced may go on answering questions.
+//! not lead say whatever they believe, and a leader that was replaced may go on answering
+//! questions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::bench::{CLUSTER, lease};
 
 const STEPS: usize = 600;
 const UNDER_WAY: usize = 6;
-/// What they are asked at one moment at most, however quickly they answer.
+/// The most requests at one instant, however quickly the coordinators answer.
 const ASKED_AT_ONCE: usize = 100;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -176,7 +177,7 @@ impl World {
         self.deadlines.remove(&owner);
     }
 
-    /// Another leader, or the same again. Who does not lead names anybody.
+    /// Elects a leader, possibly the same one. Followers name a random coordinator as the leader.
     fn elect(&mut self) {
         self.round += 1;
         self.leader = self.below(self.led.len());

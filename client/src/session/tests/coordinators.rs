@@ -19,7 +19,7 @@ fn lease_answer(lease: ClientLease) -> Answer {
     Answer::ClientLease { lease, lease_us }
 }
 
-/// Sees to it that the client lease is held; everything else that is asked meanwhile is forgotten.
+/// Obtains the client lease, and discards the other requests sent meanwhile.
 fn hold_lease(bench: &mut Bench, lease: ClientLease) {
     if bench.session.client() == ClientId(0) {
         bench.session.core.lease_mut().want_soon();

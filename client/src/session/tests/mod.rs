@@ -26,7 +26,7 @@ use crate::types::{Object, Operation, Outcome, Reject};
 const TABLE: TableId = TableId(1);
 const ONE: ServerId = ServerId(1);
 const TWO: ServerId = ServerId(2);
-/// Who has the lease from the start.
+/// The lease that the client holds from the start.
 const LEASE: ClientLease = lease(5);
 const HALF: u64 = u64::MAX / 2;
 /// How the cluster hashes keys.
@@ -67,7 +67,7 @@ struct Bench {
     calls: BTreeMap<OpId, CallId>,
     /// The numbers of connections.
     links: BTreeMap<Target, u64>,
-    /// Who takes no connections, and the wishes for them.
+    /// Targets that accept no connections, and the pending attempts to connect to them.
     held: BTreeSet<Target>,
     wishes: Vec<Connect>,
 }
@@ -94,8 +94,8 @@ impl Bench {
         bench
     }
 
-    /// Knows a map, the table's lower half at server 1, its upper half at server 2, and is connected
-    /// to all servers.
+    /// Knows a map, the table's lower half at server 1, its upper half at server 2, and is
+    /// connected to all servers.
     fn unleased() -> Self {
         let mut bench = Self::fresh(1);
         bench.answer_map(map(1, ONE, TWO));
@@ -114,7 +114,7 @@ impl Bench {
         bench
     }
 
-    /// As if there were something to send.
+    /// Connects as if there were something to send.
     fn try_connection(&mut self, target: Target) {
         self.session.core.handle_connecting(target);
         self.session.connections.wish(target);
@@ -125,7 +125,7 @@ impl Bench {
         self.held.insert(target);
     }
 
-    /// The connection that is wished for is made after all.
+    /// Completes the pending connection.
     fn let_through(&mut self, target: Target) {
         self.held.remove(&target);
         let wishes = std::mem::take(&mut self.wishes);
