@@ -5,18 +5,16 @@
 //!    (SAFETY 19).
 
 use clap::{Args, Subcommand};
-use ramkeep_wire::coordinator::{
-    AcceptedLoss, Answer, ClusterStatus, Loss, RecoveryReport, Request,
-};
+use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Request};
 use ramkeep_wire::{SegmentId, ServerId};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
 use crate::runtime;
-use crate::status::recoveries;
+use crate::status::recoveries::{accepted_json, describe, losses, notes, recoveries, recovery};
 
 /// What to do with recoveries.
 #[derive(Clone, Debug, Subcommand)]
@@ -108,116 +106,5 @@ impl AcceptLoss {
         let what = describe(&accepted.loss);
         let text = format!("{what} of server {}'s log is given up", self.server);
         Ok(output.line(text, &accepted_json(&accepted))?)
-    }
-}
-
-/// What is lost, for people.
-fn describe(loss: &Loss) -> String {
-    let mut parts = Vec::new();
-    match loss.segments.len() {
-        0 => {}
-        1 => parts.push("one segment".to_owned()),
-        count => parts.push(format!("{count} segments")),
-    }
-    if loss.tail {
-        parts.push("the tail".to_owned());
-    }
-    parts.join(" and ")
-}
-
-/// The command that gives up what is missing.
-pub(crate) fn command(master: ServerId, loss: &Loss) -> String {
-    let mut text = format!("ramkeep recovery accept-loss {master}");
-    let mut list = |flag: &str, ids: Vec<String>| {
-        if !ids.is_empty() {
-            text += &format!(" {flag} {}", ids.join(","));
-        }
-    };
-    list(
-        "--dead",
-        loss.dead.iter().map(ToString::to_string).collect(),
-    );
-    let segments = loss.segments.iter().map(ToString::to_string);
-    list("--segments", segments.collect());
-    if loss.tail {
-        text += " --tail";
-    }
-    text
-}
-
-/// One line for each loss that an operator can accept or has accepted.
-pub(crate) fn notes(status: &ClusterStatus) -> String {
-    let missing = status.recoveries.iter().filter_map(|report| {
-        let command = command(report.master, report.missing.as_ref()?);
-        let master = report.master;
-        Some(format!(
-            "The missing part of server {master}'s log returns if its backups do. To give it up \
-             for good: {command}\n"
-        ))
-    });
-    let lost = status.losses.iter().map(|accepted| {
-        let what = describe(&accepted.loss);
-        format!("Given up from server {}'s log: {what}\n", accepted.master)
-    });
-    missing.chain(lost).collect()
-}
-
-/// A recovery, for programs.
-pub(crate) fn recovery(report: &RecoveryReport) -> Value {
-    let missing = report.missing.as_ref().map(|loss| {
-        let mut json = loss_json(loss);
-        json["accept"] = command(report.master, loss).into();
-        json
-    });
-    json!({
-        "master": report.master.0,
-        "phase": report.phase,
-        "stuck": report.stuck,
-        "tablets": report.tablets,
-        "since_ms": report.since_us / 1_000,
-        "missing": missing,
-    })
-}
-
-/// The accepted losses, for programs.
-pub(crate) fn losses(status: &ClusterStatus) -> Vec<Value> {
-    status.losses.iter().map(accepted_json).collect()
-}
-
-fn accepted_json(accepted: &AcceptedLoss) -> Value {
-    let mut json = loss_json(&accepted.loss);
-    json["master"] = accepted.master.0.into();
-    json
-}
-
-fn loss_json(loss: &Loss) -> Value {
-    json!({
-        "dead": loss.dead.iter().map(|server| server.0).collect::<Vec<_>>(),
-        "segments": loss.segments.iter().map(|segment| segment.0).collect::<Vec<_>>(),
-        "tail": loss.tail,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_names_all_that_is_missing_and_nothing_else() {
-        let mut loss = Loss {
-            dead: vec![ServerId(2), ServerId(3)],
-            segments: vec![SegmentId(5)],
-            tail: true,
-        };
-        assert_eq!(
-            command(ServerId(1), &loss),
-            "ramkeep recovery accept-loss 1 --dead 2,3 --segments 5 --tail"
-        );
-        loss = Loss {
-            segments: vec![SegmentId(7), SegmentId(9)],
-            ..Loss::default()
-        };
-        let wanted = "ramkeep recovery accept-loss 1 --segments 7,9";
-        assert_eq!(command(ServerId(1), &loss), wanted);
     }
 }

@@ -5,7 +5,7 @@ mod rows;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_client::Table;
 use serde_json::json;
@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
-use rows::{Row, Rows};
+use rows::{Format, Row, Rows};
 
 /// Rows in one batch.
 const BATCH_ROWS: usize = 512;
@@ -39,27 +39,6 @@ pub(crate) struct LoadArgs {
     key: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
-}
-
-/// The format of an input file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// Comma-separated values with a heading
-    Csv,
-    /// One JSON object a line
-    Jsonl,
-    /// Plain lines
-    Lines,
-}
-
-impl Format {
-    fn of(path: &std::path::Path) -> Self {
-        match path.extension().and_then(|ending| ending.to_str()) {
-            Some("csv") => Self::Csv,
-            Some("jsonl" | "ndjson") => Self::Jsonl,
-            _ => Self::Lines,
-        }
-    }
 }
 
 #[derive(Default)]

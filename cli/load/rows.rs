@@ -6,11 +6,32 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use clap::ValueEnum;
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};
 
-use super::Format;
 use crate::failure::Failure;
+
+/// The format of an input file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Comma-separated values with a heading
+    Csv,
+    /// One JSON object a line
+    Jsonl,
+    /// Plain lines
+    Lines,
+}
+
+impl Format {
+    pub(super) fn of(path: &Path) -> Self {
+        match path.extension().and_then(|ending| ending.to_str()) {
+            Some("csv") => Self::Csv,
+            Some("jsonl" | "ndjson") => Self::Jsonl,
+            _ => Self::Lines,
+        }
+    }
+}
 
 /// One row: what becomes an object.
 #[derive(Debug, PartialEq, Eq)]

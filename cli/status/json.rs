@@ -7,8 +7,8 @@ use ramkeep_wire::coordinator::{
 };
 use serde_json::{Value, json};
 
-use super::{frames_bound, overhead_per_object, total, write_cost};
-use crate::recovery::{losses, recovery};
+use super::figures::{frames_bound, overhead_per_object, total, write_cost};
+use super::recoveries::{losses, recovery};
 
 /// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {

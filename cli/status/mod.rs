@@ -1,15 +1,17 @@
 //! `ramkeep status`: the state of the cluster.
 
+mod figures;
 mod json;
 mod prometheus;
+pub(crate) mod recoveries;
 mod server;
 mod text;
 
-pub(crate) use text::recoveries;
+pub(crate) use figures::frames_bound;
 
 use clap::Args;
 use ramkeep_rpc::Address;
-use ramkeep_wire::coordinator::{Answer, CleaningStats, ClusterStatus, MasterStats, Request};
+use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::Value;
 
 use crate::connect::ConnectArgs;
@@ -68,50 +70,4 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     }
     let text = text::status(status, response.ballot);
     Ok(line(&text, json::status(status, response.ballot))?)
-}
-
-/// Bytes per object in addition to its key and value, including the index.
-fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
-    let above = (stats.live + stats.index).saturating_sub(stats.payload);
-    (stats.objects > 0).then(|| above as f64 / stats.objects as f64)
-}
-
-/// Bytes copied by the cleaner for each byte written.
-fn write_cost(stats: &CleaningStats) -> f64 {
-    stats.relocated as f64 / stats.written.max(1) as f64
-}
-
-/// The frames needed to replicate all memory of all masters. Use exceeds this only briefly.
-pub(crate) fn frames_bound(status: &ClusterStatus) -> u64 {
-    let masters = status.servers.iter();
-    let masters = masters.filter_map(|one| one.heartbeat.as_ref()?.master);
-    let segments = masters.map(|one| one.memory / u64::from(status.settings.segment_size));
-    segments.sum::<u64>() * u64::from(status.settings.replicas)
-}
-
-/// The sum over all masters.
-fn total(all: impl Iterator<Item = MasterStats>) -> MasterStats {
-    all.fold(MasterStats::default(), MasterStats::and)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn overhead_is_what_is_neither_key_nor_value() {
-        let one = MasterStats {
-            live: 1_500,
-            index: 100,
-            payload: 1_200,
-            objects: 10,
-            ..<_>::default()
-        };
-        assert_eq!(overhead_per_object(&one), Some(40.0));
-        assert_eq!(
-            overhead_per_object(&total([one, one].into_iter())),
-            Some(40.0)
-        );
-        assert_eq!(overhead_per_object(&MasterStats::default()), None);
-    }
 }

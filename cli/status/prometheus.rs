@@ -16,6 +16,7 @@ use ramkeep_wire::coordinator::{
     BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
 };
 
+use super::figures::frames_bound;
 use super::json::{server_state, shortage_kind, tablet_state};
 
 const PREFIX: &str = "ramkeep";
@@ -267,7 +268,7 @@ impl Metrics {
         self.put_one(
             "frames_bound",
             "Frames needed to replicate all memory of all masters",
-            super::frames_bound(status) as f64,
+            frames_bound(status) as f64,
         );
         self.put(
             (

@@ -8,8 +8,8 @@ use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Party, postcards};
 use serde_json::{Value, json};
 
+use super::figures::overhead_per_object;
 use super::json::cleaning;
-use super::overhead_per_object;
 use crate::connect::link_to_server;
 use crate::failure::Failure;
 use crate::units::Size;

@@ -8,10 +8,10 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::{Ballot, ServerId};
 
+use super::figures::{frames_bound, overhead_per_object, total, write_cost};
 use super::json::{reason, roles, server_state, tablet_state};
-use super::{frames_bound, overhead_per_object, total, write_cost};
+use super::recoveries::{notes, recoveries};
 use crate::columns::Columns;
-use crate::recovery::notes;
 use crate::units::Size;
 
 const NOTHING: &str = "-";
@@ -156,21 +156,6 @@ fn tablets(status: &ClusterStatus) -> Columns<5> {
                 },
             ]);
         }
-    }
-    columns
-}
-
-/// The recoveries under way.
-pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
-    let mut columns = Columns::new([">master", ">tablets", ">for", "", "phase"]);
-    for report in &status.recoveries {
-        columns.row([
-            report.master.to_string(),
-            report.tablets.to_string(),
-            format!("{} ms", report.since_us / 1_000),
-            if report.stuck { "STUCK" } else { "" }.to_owned(),
-            report.phase.clone(),
-        ]);
     }
     columns
 }

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ramkeep_rpc::{Identity, PollMode};
@@ -14,7 +13,7 @@ use ramkeep_wire::{KeyHasher, TableId};
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
 use crate::session::ClientSession;
-use crate::shell::{Lane, ask, drive, wait_for_map};
+use crate::shell::{ClientState, Lane, ask, drive, wait_for_map};
 use crate::table::Table;
 
 /// A connection to a cluster. Cheap to clone, and usable from any task and thread; it lives on the
@@ -23,26 +22,6 @@ use crate::table::Table;
 pub struct Client {
     pub(crate) shared: Arc<ClientState>,
     deadline: Duration,
-}
-
-/// What the clones of a client share.
-pub(crate) struct ClientState {
-    lanes: Vec<Arc<Lane>>,
-    next_lane: AtomicUsize,
-}
-
-impl Drop for ClientState {
-    fn drop(&mut self) {
-        self.lanes.iter().for_each(|lane| lane.shut());
-    }
-}
-
-impl ClientState {
-    /// Returns the lanes round-robin.
-    pub(crate) fn next_lane(&self) -> Arc<Lane> {
-        let next = self.next_lane.fetch_add(1, Ordering::Relaxed);
-        self.lanes[next % self.lanes.len()].clone()
-    }
 }
 
 impl std::fmt::Debug for Client {
@@ -190,10 +169,7 @@ impl Builder {
             let lane = Lane::new(session, identity.clone(), self.poll_mode);
             lanes.push(Arc::new(lane));
         }
-        let shared = Arc::new(ClientState {
-            lanes,
-            next_lane: AtomicUsize::new(0),
-        });
+        let shared = Arc::new(ClientState::new(lanes));
         for lane in &shared.lanes {
             drive(lane.clone());
         }

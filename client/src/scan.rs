@@ -10,7 +10,8 @@ use futures_core::Stream;
 
 use crate::error::Error;
 use crate::position::ScanPosition;
-use crate::table::{Table, unexpected};
+use crate::shell::unexpected;
+use crate::table::Table;
 use crate::types::{Object, Operation, Outcome, Page};
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use ramkeep_wire::{TableId, Version};
 
-use crate::client::ClientState;
 use crate::error::Error;
 use crate::position::ScanPosition;
 use crate::scan::Scan;
-use crate::shell::{Lane, many, one};
+use crate::shell::{ClientState, Lane, many, one, unexpected};
 use crate::types::{Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
@@ -273,8 +272,4 @@ fn removed_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Version>, E
         Outcome::Removed(version) => Ok(version),
         other => Err(unexpected(&other)),
     }
-}
-
-pub(crate) fn unexpected(outcome: &Outcome) -> Error {
-    Error::Protocol(format!("an outcome of another operation: {outcome:?}"))
 }

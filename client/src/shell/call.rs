@@ -253,3 +253,7 @@ pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Re
         }),
     }
 }
+
+pub(crate) fn unexpected(outcome: &Outcome) -> Error {
+    Error::Protocol(format!("an outcome of another operation: {outcome:?}"))
+}

@@ -15,8 +15,10 @@
 mod call;
 mod driver;
 mod lane;
+mod lanes;
 mod spin;
 
-pub(crate) use call::{ask, many, one, wait_for_map};
+pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
 pub(crate) use driver::drive;
 pub(crate) use lane::Lane;
+pub(crate) use lanes::ClientState;
