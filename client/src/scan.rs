@@ -3,15 +3,17 @@
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use ramkeep_wire::TableId;
 
 use crate::error::Error;
 use crate::position::ScanPosition;
-use crate::shell::unexpected;
-use crate::table::Table;
+use crate::shell::{ClientState, one, unexpected};
 use crate::types::{Object, Operation, Outcome, Page};
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
@@ -22,7 +24,9 @@ type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 /// The table's deadline applies to each page separately.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
-    table: Table,
+    client: Arc<ClientState>,
+    table: TableId,
+    deadline: Duration,
     ready: VecDeque<(Bytes, Object)>,
     /// Where the next page begins; none after the last.
     next: Option<ScanPosition>,
@@ -30,9 +34,16 @@ pub struct Scan {
 }
 
 impl Scan {
-    pub(crate) fn new(table: Table, from: ScanPosition) -> Self {
+    pub(crate) fn new(
+        client: Arc<ClientState>,
+        table: TableId,
+        deadline: Duration,
+        from: ScanPosition,
+    ) -> Self {
         Self {
+            client,
             table,
+            deadline,
             ready: VecDeque::new(),
             next: Some(from),
             fetching: None,
@@ -44,48 +55,17 @@ impl Scan {
     /// # Cancel safety
     /// Cancel safe: the scan keeps the pending page, so no object is skipped.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
-        poll_fn(|cx| self.poll_object(cx)).await
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    fn poll_object(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<(Bytes, Object), Error>>> {
-        loop {
-            if let Some(object) = self.ready.pop_front() {
-                return Poll::Ready(Some(Ok(object)));
+    fn fetch(&self, from: ScanPosition) -> NextPage {
+        let (lane, table, deadline) = (self.client.next_lane(), self.table, self.deadline);
+        Box::pin(async move {
+            match one(&lane, Operation::Scan { table, from: &from }, deadline).await? {
+                Outcome::Page(page) => Ok(*page),
+                other => Err(unexpected(&other)),
             }
-            let fetching = match (&mut self.fetching, &self.next) {
-                (Some(fetching), _) => fetching,
-                (None, None) => return Poll::Ready(None),
-                (None, Some(from)) => {
-                    let page = fetch(self.table.clone(), from.clone());
-                    self.fetching.insert(Box::pin(page))
-                }
-            };
-            let Poll::Ready(page) = fetching.as_mut().poll(cx) else {
-                return Poll::Pending;
-            };
-            self.fetching = None;
-            match page {
-                Ok(page) => {
-                    self.ready.extend(page.objects);
-                    self.next = page.next;
-                }
-                Err(error) => return Poll::Ready(Some(Err(error))),
-            }
-        }
-    }
-}
-
-async fn fetch(table: Table, from: ScanPosition) -> Result<Page, Error> {
-    let operation = Operation::Scan {
-        table: table.id(),
-        from: &from,
-    };
-    match table.one(operation).await? {
-        Outcome::Page(page) => Ok(*page),
-        other => Err(unexpected(&other)),
+        })
     }
 }
 
@@ -93,7 +73,22 @@ impl Stream for Scan {
     type Item = Result<(Bytes, Object), Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_object(cx)
+        loop {
+            if let Some(object) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(object)));
+            }
+            if self.fetching.is_none() {
+                self.fetching = self.next.clone().map(|from| self.fetch(from));
+            }
+            let Some(fetching) = &mut self.fetching else {
+                return Poll::Ready(None);
+            };
+            let page = ready!(fetching.as_mut().poll(cx));
+            self.fetching = None;
+            let page = page?;
+            self.ready.extend(page.objects);
+            self.next = page.next;
+        }
     }
 }
 

@@ -238,17 +238,19 @@ impl Table {
     /// All objects, in no particular order. An object that exists during the whole scan is returned
     /// once. An object that is written or removed meanwhile may or may not be returned.
     pub fn scan(&self) -> Scan {
-        Scan::new(self.clone(), ScanPosition::default())
+        let from = ScanPosition::default();
+        Scan::new(self.shared.clone(), self.id, self.deadline, from)
     }
 
     /// A partial scan that starts at a position derived from `key`. It returns half of the objects
     /// on average.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
         let hash = self.lane.key_hasher().hash(self.id, key.as_ref());
-        Scan::new(self.clone(), ScanPosition::sample(hash, hash.spot()))
+        let from = ScanPosition::sample(hash, hash.spot());
+        Scan::new(self.shared.clone(), self.id, self.deadline, from)
     }
 
-    pub(crate) async fn one(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
+    async fn one(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
         one(&self.lane, operation, self.deadline).await
     }
 }

@@ -37,7 +37,7 @@ const MAX_DOUBLINGS: u32 = 7;
 
 const _: () = assert!(FIRST_REST.as_millis() << MAX_DOUBLINGS == LONGEST_REST.as_millis());
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct KnownPeer {
     number: usize,
     address: String,
@@ -115,7 +115,11 @@ impl Peers {
     fn add(&mut self, address: String) -> &mut KnownPeer {
         let number = self.numbers;
         self.numbers += 1;
-        self.all.push(KnownPeer::new(number, address));
+        self.all.push(KnownPeer {
+            number,
+            address,
+            ..KnownPeer::default()
+        });
         self.all.last_mut().expect("it was just put there")
     }
 
@@ -179,8 +183,8 @@ impl Peers {
 
     /// The connection that was being opened is up, to a process of this cluster.
     pub fn link_up(&mut self, peer: usize, cluster: ClusterId) {
-        self.ended_connecting(peer);
         if let Some(peer) = self.get_mut(peer) {
+            peer.connecting = None;
             peer.cluster = cluster;
         }
         if peer == self.current {
@@ -191,7 +195,7 @@ impl Peers {
     /// The connection to `peer` broke or could not be opened. If `peer` is the current coordinator,
     /// moves on and returns true.
     pub fn link_down(&mut self, now: Micros, peer: usize, reason: &str) -> bool {
-        self.ended_connecting(peer);
+        self.link_closed(peer);
         self.mark_silent(peer);
         self.leave(now, peer, now + ELECTION_REST, reason)
     }
@@ -217,10 +221,6 @@ impl Peers {
 
     /// This process closed the connection to `peer`, or stopped opening it.
     pub fn link_closed(&mut self, peer: usize) {
-        self.ended_connecting(peer);
-    }
-
-    fn ended_connecting(&mut self, peer: usize) {
         if let Some(peer) = self.get_mut(peer) {
             peer.connecting = None;
         }
@@ -485,22 +485,6 @@ impl Peers {
         }
         let since = self.get(self.current)?.connecting?;
         Some(since + PATIENCE)
-    }
-}
-
-impl KnownPeer {
-    fn new(number: usize, address: String) -> Self {
-        Self {
-            number,
-            address,
-            configured: false,
-            member: false,
-            silent: false,
-            cluster: ClusterId::default(),
-            connecting: None,
-            avoided_until: Micros(0),
-            trouble: None,
-        }
     }
 }
 

@@ -62,7 +62,10 @@ fn a_retry_that_forgets_the_first_send_shows() {
 fn an_answer_under_an_older_ballot_shows() {
     let play = finding_the_leader::answer_of_an_old_leader;
     assert_eq!(play(), None);
-    assert!(matches!(with(mutants::TAKE_OLD_BALLOT, play), Some(Ok(_))));
+    assert!(matches!(
+        planted::with(mutants::TAKE_OLD_BALLOT, play),
+        Some(Ok(_))
+    ));
 }
 
 #[test]
@@ -98,5 +101,5 @@ fn a_cluster_joined_on_any_word_shows() {
 fn a_group_that_is_only_added_to_shows() {
     let play = group::known_after_many_replacements;
     assert_eq!(play(), 3);
-    assert!(with(mutants::ONLY_LEARN_COORDINATORS, play) > 3);
+    assert!(planted::with(mutants::ONLY_LEARN_COORDINATORS, play) > 3);
 }

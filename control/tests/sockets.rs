@@ -90,7 +90,10 @@ async fn the_leader_that_a_follower_names_is_asked() {
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
     let (_one, leader) = play(&pool, Part::Leads(1));
     let (_other, follower) = play(&pool, Part::Names(Some(leader.to_string())));
-    let response = coordinators(&[follower]).call(&REQUEST).await.unwrap();
+    let response = coordinators(&[follower])
+        .call_within(&REQUEST, Duration::from_secs(1))
+        .await
+        .unwrap();
     assert_eq!(response.answer, Answer::Servers(None));
 }
 
@@ -126,7 +129,11 @@ async fn an_answer_under_an_older_ballot_is_not_taken() {
     let (new, leader) = play(&pool, Part::Leads(2));
     let (_other, old) = play(&pool, Part::Leads(1));
     let all = coordinators(&[leader, old]);
-    assert!(all.call(&REQUEST).await.is_ok());
+    assert!(
+        all.call_within(&REQUEST, Duration::from_secs(1))
+            .await
+            .is_ok()
+    );
     new.stop(Duration::ZERO).await;
     let patience = Duration::from_millis(50);
     let error = all.call_within(&REQUEST, patience).await.unwrap_err();

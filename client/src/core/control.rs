@@ -7,7 +7,7 @@
 use ramkeep_control::{Answered, Conversation, Sequencing, Unanswered};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Response, TabletMap};
-use ramkeep_wire::{ClientLease, ClusterId, MapVersion, Micros};
+use ramkeep_wire::{ClientLease, MapVersion, Micros};
 
 use crate::core::slots::OpId;
 use crate::error::Error;
@@ -15,7 +15,7 @@ use crate::limits::MAX_CONTROL;
 
 /// The part of the client that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AnswerOwner {
+pub(super) enum AnswerOwner {
     Caller(OpId),
     Map,
     Lease,
@@ -46,7 +46,8 @@ const ASKED: Micros = Micros(0);
 /// The client's conversation.
 #[derive(Debug)]
 pub(crate) struct ClientControl {
-    conversation: Conversation<AnswerOwner>,
+    /// The core passes connection events and time to it directly, but makes no requests on it.
+    pub(super) conversation: Conversation<AnswerOwner>,
     next_op: u64,
     /// The map that is installed.
     known: MapVersion,
@@ -68,16 +69,6 @@ impl ClientControl {
             answered: 0,
             refresh_again: false,
         }
-    }
-
-    /// Why the coordinators can't be reached, if they can't.
-    pub(crate) fn trouble(&self) -> Option<&str> {
-        self.conversation.trouble()
-    }
-
-    /// Where the coordinator of this number listens.
-    pub(crate) fn address(&self, peer: usize) -> Option<&String> {
-        self.conversation.address(peer)
     }
 
     pub(crate) fn answered_refresh(&self) -> u64 {
@@ -162,68 +153,6 @@ impl ClientControl {
         } else {
             Sequencing::AwaitsLease
         });
-    }
-
-    /// The correlation of the next request.
-    pub(crate) fn next_correlation(&self) -> u64 {
-        self.conversation.next_correlation()
-    }
-
-    /// The coordinator that is asked.
-    pub(crate) fn current(&self) -> usize {
-        self.conversation.current()
-    }
-
-    /// Whether this coordinator owes an answer.
-    pub(crate) fn expects(&self, peer: usize) -> bool {
-        self.conversation.expects(peer)
-    }
-
-    pub(crate) fn connecting(&mut self, peer: usize) {
-        self.conversation.connecting(peer);
-    }
-
-    pub(crate) fn link_up(&mut self, peer: usize, cluster: ClusterId) {
-        self.conversation.link_up(peer, cluster);
-    }
-
-    /// The socket takes no more.
-    pub(crate) fn rest(&mut self, now: Micros) {
-        self.conversation.rest(now);
-    }
-
-    pub(crate) fn link_down(&mut self, now: Micros, peer: usize, reason: &str) {
-        self.conversation.link_down(now, peer, reason);
-    }
-
-    pub(crate) fn link_closed(&mut self, peer: usize) {
-        self.conversation.link_closed(peer);
-    }
-
-    /// A connection of no more use.
-    pub(crate) fn pop_closing(&mut self) -> Option<usize> {
-        self.conversation.pop_closing()
-    }
-
-    pub(crate) fn tick(&mut self, now: Micros) {
-        self.conversation.handle_tick(now);
-    }
-
-    /// When [`ClientControl::tick`] has something to do.
-    pub(crate) fn next_timeout(&self) -> Option<Micros> {
-        self.conversation.next_timeout()
-    }
-
-    /// Takes an answer.
-    pub(crate) fn handle(
-        &mut self,
-        now: Micros,
-        peer: usize,
-        correlation: u64,
-        response: Response,
-    ) {
-        self.conversation
-            .handle_response(now, peer, correlation, response);
     }
 
     /// The next event caused by an answer or a timeout.

@@ -118,7 +118,9 @@ impl Core {
         response: Response,
     ) {
         self.attention = true;
-        self.control.handle(now, peer, correlation, response);
+        self.control
+            .conversation
+            .handle_response(now, peer, correlation, response);
         self.drain_control(now);
     }
 
@@ -140,7 +142,7 @@ impl Core {
                     }
                 }
                 ControlEvent::Done(op, result) => {
-                    self.complete_request(op, result.map(Outcome::Answer))
+                    self.complete_request(op, result.map(Outcome::Answer));
                 }
             }
         }
@@ -163,7 +165,7 @@ impl Core {
     /// A connection is being opened. Nothing is sent to the target until it is up or down.
     pub(crate) fn handle_connecting(&mut self, to: Target) {
         match to {
-            Target::Coordinator(peer) => self.control.connecting(peer),
+            Target::Coordinator(peer) => self.control.conversation.connecting(peer),
             Target::Server(server) => {
                 if let Some(link) = self.servers.get_mut(&server) {
                     link.state = LinkState::Connecting;
@@ -175,7 +177,7 @@ impl Core {
     /// A connection that was being opened is up.
     pub(crate) fn handle_link_up(&mut self, to: Target, cluster: ClusterId) {
         match to {
-            Target::Coordinator(peer) => self.control.link_up(peer, cluster),
+            Target::Coordinator(peer) => self.control.conversation.link_up(peer, cluster),
             Target::Server(server) => {
                 if let Some(link) = self.servers.get_mut(&server) {
                     link.state = LinkState::Usable;
@@ -189,7 +191,7 @@ impl Core {
     pub(crate) fn handle_full(&mut self, now: Micros, to: Target) {
         self.attention = true;
         match to {
-            Target::Coordinator(_) => self.control.rest(now),
+            Target::Coordinator(_) => self.control.conversation.rest(now),
             Target::Server(server) => {
                 if let Some(link) = self.servers.get_mut(&server) {
                     link.rest(now);
@@ -203,7 +205,7 @@ impl Core {
         let server = match to {
             Target::Coordinator(peer) => {
                 self.attention = true;
-                return self.control.link_down(now, peer, reason);
+                return self.control.conversation.link_down(now, peer, reason);
             }
             Target::Server(server) => server,
         };

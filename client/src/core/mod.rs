@@ -32,18 +32,17 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId, TableId};
+use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId};
 
 use self::control::ClientControl;
 use self::lease::Lease;
 use self::links::ServerLink;
 use self::map::Routes;
 pub use self::slots::OpId;
-use self::slots::{Begin, OperationPhase, Slots};
+use self::slots::{OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
-use crate::position::ScanPosition;
-use crate::types::{Operation, Outcome};
+use crate::types::{Operation, Outcome, Reject};
 
 /// The receiver of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -124,69 +123,16 @@ impl Core {
         operation: Operation<'_>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        match operation {
-            Operation::Read { table, key } => {
-                let item = item(Op::Read, table, key, &[]);
-                self.start_item(now, item, deadline)
+        let mut buffer = [0; 8];
+        let mut item = item(operation, &mut buffer);
+        let (hash, scan) = match operation {
+            Operation::Scan { from, .. } => (from.hash(), Some(from)),
+            _ if item.key.len() < MIN_KEY => return Err(Error::EmptyKey.into()),
+            _ if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE => {
+                return Err(Error::TooLarge.into());
             }
-            Operation::Write {
-                table,
-                key,
-                value,
-                reject,
-            } => {
-                let rules = reject.0;
-                let item = Item {
-                    rules,
-                    ..item(Op::Write, table, key, value)
-                };
-                self.start_item(now, item, deadline)
-            }
-            Operation::Remove { table, key, reject } => {
-                let rules = reject.0;
-                let item = Item {
-                    rules,
-                    ..item(Op::Remove, table, key, &[])
-                };
-                self.start_item(now, item, deadline)
-            }
-            Operation::Increment { table, key, delta } => {
-                let item = item(Op::Increment, table, key, &[]);
-                let value = &delta.to_le_bytes();
-                self.start_item(now, Item { value, ..item }, deadline)
-            }
-            Operation::Scan { table, from } => {
-                // The cursor is encoded later, when the server is known.
-                let item = item(Op::Scan, table, &[], &[]);
-                self.begin(now, item, from.hash(), deadline, Some(from))
-            }
-        }
-    }
-
-    fn start_item(
-        &mut self,
-        now: Micros,
-        item: Item<'_>,
-        deadline: Micros,
-    ) -> Result<OpId, NotStarted> {
-        if item.key.len() < MIN_KEY {
-            return Err(Error::EmptyKey.into());
-        }
-        if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE {
-            return Err(Error::TooLarge.into());
-        }
-        let hash = self.routes.hasher().hash(item.table, item.key);
-        self.begin(now, item, hash, deadline, None)
-    }
-
-    fn begin(
-        &mut self,
-        now: Micros,
-        mut item: Item<'_>,
-        hash: ramkeep_wire::KeyHash,
-        deadline: Micros,
-        scan: Option<&ScanPosition>,
-    ) -> Result<OpId, NotStarted> {
+            _ => (self.routes.hasher().hash(item.table, item.key), None),
+        };
         let callable = !item.op.mutates() || self.rpcs.has_room();
         if !callable || !self.has_room(data::item_len(&item)) {
             return Err(NotStarted::Full);
@@ -198,15 +144,7 @@ impl Core {
                 self.attention = true;
             }
         }
-        let op = self.slots.begin(&Begin {
-            op: item.op,
-            table: item.table,
-            hash,
-            rpc: item.rpc,
-            deadline,
-            item,
-            scan,
-        });
+        let op = self.slots.begin(&item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
         self.dispatch(now, op);
         Ok(op)
@@ -268,14 +206,14 @@ impl Core {
     /// answer.
     #[must_use]
     pub(crate) fn farewell(&self) -> Option<(Target, Request)> {
-        let to = Target::Coordinator(self.control.current());
+        let to = Target::Coordinator(self.control.conversation.current());
         self.lease.farewell().map(|request| (to, request))
     }
 
     /// Why the coordinators can't be reached, if they can't: what each of them said.
     #[must_use]
     pub(crate) fn trouble(&self) -> Option<&str> {
-        self.control.trouble()
+        self.control.conversation.trouble()
     }
 
     /// This client's id; 0 until it has a client lease.
@@ -292,9 +230,11 @@ impl Core {
                 .servers
                 .get(&server)
                 .map_or(&[], |link| &link.addresses),
-            Target::Coordinator(peer) => {
-                self.control.address(peer).map_or(&[], std::slice::from_ref)
-            }
+            Target::Coordinator(peer) => self
+                .control
+                .conversation
+                .address(peer)
+                .map_or(&[], std::slice::from_ref),
         }
     }
 
@@ -316,8 +256,8 @@ impl Core {
         if let Some(target) = self.closing.pop_front() {
             return Some(target);
         }
-        let silent = self.control.pop_closing()?;
-        self.control.link_closed(silent);
+        let silent = self.control.conversation.pop_closing()?;
+        self.control.conversation.link_closed(silent);
         Some(Target::Coordinator(silent))
     }
 
@@ -342,7 +282,7 @@ impl Core {
     pub(crate) fn expects(&self, target: Target) -> bool {
         match target {
             Target::Server(server) => (self.servers.get(&server)).is_some_and(|l| l.in_flight > 0),
-            Target::Coordinator(peer) => self.control.expects(peer),
+            Target::Coordinator(peer) => self.control.conversation.expects(peer),
         }
     }
 
@@ -367,13 +307,32 @@ impl Core {
     }
 }
 
-fn item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
+/// The wire item of an operation, still without ids. `buffer` holds the value of an increment.
+#[inline]
+fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
+    let never = Reject::never();
+    let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
+        Operation::Read { table, key } => (Op::Read, table, key, &[], never),
+        Operation::Write {
+            table,
+            key,
+            value,
+            reject,
+        } => (Op::Write, table, key, value, reject),
+        Operation::Remove { table, key, reject } => (Op::Remove, table, key, &[], reject),
+        Operation::Increment { table, key, delta } => {
+            *buffer = delta.to_le_bytes();
+            (Op::Increment, table, key, &buffer[..], never)
+        }
+        // The cursor is encoded later, when the server is known.
+        Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
+    };
     Item {
         op,
         id: 0,
         table,
         rpc: RpcId(0),
-        rules: data::RejectRules::default(),
+        rules: reject.0,
         key,
         value,
     }

@@ -56,7 +56,7 @@ impl Core {
         let from = Party::NONE;
         match to {
             Target::Coordinator(_) => {
-                let correlation = self.control.next_correlation();
+                let correlation = self.control.conversation.next_correlation();
                 Header::new(Kind::CoordinatorRequest, correlation, Party::NONE, from)
             }
             Target::Server(server) => {

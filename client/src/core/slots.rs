@@ -106,17 +106,6 @@ pub(crate) struct OperationSlot {
     result: Option<Result<Outcome, Error>>,
 }
 
-/// What an operation begins with.
-pub(crate) struct Begin<'a> {
-    pub(crate) op: Op,
-    pub(crate) table: TableId,
-    pub(crate) hash: KeyHash,
-    pub(crate) rpc: RpcId,
-    pub(crate) deadline: Micros,
-    pub(crate) item: Item<'a>,
-    pub(crate) scan: Option<&'a ScanPosition>,
-}
-
 /// The slab.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
@@ -137,24 +126,30 @@ impl Slots {
     }
 
     /// Begins an operation. There must be room: [`Slots::len`] below [`MAX_PENDING`].
-    pub(crate) fn begin(&mut self, begin: &Begin<'_>) -> OpId {
+    pub(crate) fn begin(
+        &mut self,
+        item: &Item<'_>,
+        hash: KeyHash,
+        deadline: Micros,
+        scan: Option<&ScanPosition>,
+    ) -> OpId {
         let index = self.free.pop().unwrap_or_else(|| self.grow());
         let slot = &mut self.slots[index as usize];
         debug_assert!(slot.phase == OperationPhase::Free && slot.wire.is_none());
-        slot.op = begin.op;
-        slot.table = begin.table;
-        slot.hash = begin.hash;
-        slot.scan = begin.scan.cloned().map(Box::new);
-        slot.rpc = begin.rpc;
+        slot.op = item.op;
+        slot.table = item.table;
+        slot.hash = hash;
+        slot.scan = scan.cloned().map(Box::new);
+        slot.rpc = item.rpc;
         slot.lease = ClientLease::NONE;
         slot.uncertain = false;
-        slot.deadline = begin.deadline;
+        slot.deadline = deadline;
         slot.attempts = 0;
         slot.refused_by = None;
         slot.phase = OperationPhase::Abandoned;
         slot.item.clear();
         let id = wire_id(index, slot.generation);
-        Item { id, ..begin.item }.write(&mut slot.item);
+        Item { id, ..*item }.write(&mut slot.item);
         self.bytes += slot.item.len();
         OpId::data(index, slot.generation)
     }
@@ -345,15 +340,7 @@ mod tests {
             key: b"k",
             value: b"",
         };
-        slots.begin(&Begin {
-            op: Op::Read,
-            table: TableId(1),
-            hash: KeyHash(0),
-            rpc: RpcId(0),
-            deadline: Micros(0),
-            item,
-            scan: None,
-        })
+        slots.begin(&item, KeyHash(0), Micros(0), None)
     }
 
     fn wire_id_of(slots: &Slots, op: OpId) -> u32 {

@@ -23,7 +23,7 @@ impl Core {
         if self.servers.values_mut().any(|link| link.is_silent(now)) {
             self.control.refresh();
         }
-        self.control.tick(now);
+        self.control.conversation.handle_tick(now);
         self.drain_control(now);
         if let Some(request) = self.lease.due(now) {
             self.control.ask_lease(request);
@@ -72,7 +72,7 @@ impl Core {
                 .map(|reason| format!("server {server}: {reason}")),
             _ => match self.routes.route(slot.table, slot.hash) {
                 Route::NotServed => Some(self.routes.why_not_served(slot.table, slot.hash)),
-                _ => self.control.trouble().map(str::to_owned),
+                _ => self.control.conversation.trouble().map(str::to_owned),
             },
         };
         match trouble {
@@ -90,7 +90,7 @@ impl Core {
         let slots = (self.wake_bound != NEVER).then_some(self.wake_bound);
         links
             .chain(slots)
-            .chain(self.control.next_timeout())
+            .chain(self.control.conversation.next_timeout())
             .chain(self.lease.next_timeout())
             .min()
     }

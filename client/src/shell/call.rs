@@ -1,7 +1,7 @@
 //! The futures that callers await. Dropping one cancels its operations.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use ramkeep_rpc::clock;
@@ -40,13 +40,13 @@ impl One<'_> {
     fn begin(
         &mut self,
         may_lead: bool,
-        start: &mut impl FnMut(&mut LaneState, Micros, CallId) -> Result<OpId, NotStarted>,
+        start: &mut impl FnMut(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
         waker: &Waker,
     ) -> Poll<Result<(), Error>> {
         let now = clock::now();
         let mut state = self.lane.lock();
         let call = state.session.open(may_lead);
-        let begun = match start(&mut state, now, call) {
+        let begun = match start(&mut state, now, call, self.deadline) {
             Ok(op) => {
                 self.running = Some((call, op, Turn::new(now)));
                 Poll::Ready(Ok(()))
@@ -74,9 +74,7 @@ impl One<'_> {
         let Some((call, op, turn)) = &mut self.running else {
             return Poll::Ready(Err(LATE));
         };
-        if self.lane.poll_call(*call, turn, cx).is_pending() {
-            return Poll::Pending;
-        }
+        ready!(self.lane.poll_call(*call, turn, cx));
         let mut state = self.lane.lock();
         let result = state.session.take(*op);
         state.session.close(*call);
@@ -97,15 +95,9 @@ async fn run(
         deadline,
         running: None,
     };
-    let mut start =
-        |state: &mut LaneState, now: Micros, call: CallId| start(state, now, call, deadline);
     poll_fn(|cx| {
         if one.running.is_none() {
-            match one.begin(may_lead, &mut start, cx.waker()) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => return Poll::Pending,
-            }
+            ready!(one.begin(may_lead, &mut start, cx.waker()))?;
         }
         one.poll(cx)
     })
@@ -188,9 +180,7 @@ impl Many<'_> {
         let Some((call, turn)) = &mut self.running else {
             return Poll::Ready(());
         };
-        if self.lane.poll_call(*call, turn, cx).is_pending() {
-            return Poll::Pending;
-        }
+        ready!(self.lane.poll_call(*call, turn, cx));
         let mut state = self.lane.lock();
         let results = self.begun.drain(..);
         let results = results.map(|begun| begun.and_then(|op| state.session.take(op)));
@@ -217,12 +207,10 @@ pub(crate) async fn many<'o>(
     };
     poll_fn(|cx| {
         while many.results.len() < count {
-            if many.running.is_none() && many.begin(&operation, count, cx.waker()).is_pending() {
-                return Poll::Pending;
+            if many.running.is_none() {
+                ready!(many.begin(&operation, count, cx.waker()));
             }
-            if many.poll(cx).is_pending() {
-                return Poll::Pending;
-            }
+            ready!(many.poll(cx));
         }
         Poll::Ready(())
     })

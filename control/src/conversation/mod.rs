@@ -87,19 +87,9 @@ impl<O: PartialEq> Conversation<O> {
         if self.asks.len() >= MAX_ASKS {
             return Err(owner);
         }
-        self.push(now, Requester::Owner(owner), request, deadline);
+        let ask = OpenRequest::new(now, Requester::Owner(owner), request, deadline);
+        self.asks.push(ask);
         Ok(())
-    }
-
-    fn push(
-        &mut self,
-        now: Micros,
-        asker: Requester<O>,
-        request: Request,
-        deadline: Option<Micros>,
-    ) {
-        self.asks
-            .push(OpenRequest::new(now, asker, request, deadline));
     }
 
     /// The owner wants no answer any more. What was sent may still be carried out.
@@ -331,7 +321,8 @@ impl<O: PartialEq> Conversation<O> {
         }
         if passed(self.probe_at()) {
             let known = self.map;
-            self.push(now, Requester::Probe, Request::Map { known }, None);
+            let ask = OpenRequest::new(now, Requester::Probe, Request::Map { known }, None);
+            self.asks.push(ask);
         }
         let trouble = self.peers.trouble().map(str::to_owned);
         for ask in self.remove(|ask| passed(ask.deadline)) {

@@ -20,8 +20,6 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{Asking, Sequencing, Unanswered, is_slow};
 
-/// How long a call goes on trying, so that an election is bridged.
-pub const CALL_PATIENCE: Duration = Duration::from_secs(1);
 /// The extra time for a request that [`is_slow`].
 const SLOW_PATIENCE: Duration = Duration::from_secs(10);
 /// Any room will do: the conversation is the only user of its wiring.
@@ -78,14 +76,6 @@ impl Coordinators {
             moved: Notify::new(),
         });
         Self { shared }
-    }
-
-    /// Asks the leader, for at most [`CALL_PATIENCE`].
-    ///
-    /// # Errors
-    /// If none answers as leader; says what each of them said.
-    pub async fn call(&self, request: &Request) -> Result<Response, Unreachable> {
-        self.call_within(request, CALL_PATIENCE).await
     }
 
     /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more. The

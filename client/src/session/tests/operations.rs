@@ -43,6 +43,7 @@ fn each_operation_understands_its_answers() {
         value: -5,
         version: Version(9),
     };
+    let put = write(&key, b"v");
     let cases = [
         (
             read(&key),
@@ -70,23 +71,11 @@ fn each_operation_understands_its_answers() {
         ),
         (increment, Status::Overflow, 9, b"", Err(Error::Overflow)),
         (increment, Status::Crowded, 0, b"", Err(Error::Crowded)),
+        (put, Status::Rejected, 2, b"", rejected(Some(Version(2)))),
+        (put, Status::Rejected, 0, b"", rejected(None)),
+        (put, Status::OutOfMemory, 0, b"", Err(Error::OutOfMemory)),
         (
-            write(&key, b"v"),
-            Status::Rejected,
-            2,
-            b"",
-            rejected(Some(Version(2))),
-        ),
-        (write(&key, b"v"), Status::Rejected, 0, b"", rejected(None)),
-        (
-            write(&key, b"v"),
-            Status::OutOfMemory,
-            0,
-            b"",
-            Err(Error::OutOfMemory),
-        ),
-        (
-            write(&key, b"v"),
+            put,
             Status::NotEnoughBackups,
             0,
             b"",
