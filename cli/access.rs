@@ -12,7 +12,6 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 
 /// Arguments of `grant` and `revoke`.
 #[derive(Clone, Debug, Args)]
@@ -91,7 +90,7 @@ struct BlockArgs {
 }
 
 impl BlockArgs {
-    fn run(&self, blocked: bool, output: Printer) -> Result<(), Failure> {
+    async fn run(&self, blocked: bool, output: Printer) -> Result<(), Failure> {
         let holder = if self.server {
             Holder::Server
         } else {
@@ -110,38 +109,36 @@ impl BlockArgs {
         };
         let request = Request::Block { who, blocked };
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        runtime::current_thread()?.block_on(coordinators.ask(&request))?;
+        coordinators.ask(&request).await?;
         Ok(output.line(text, &json)?)
     }
 }
 
 impl ChangeArgs {
     /// Grants or revokes the rights, and prints the resulting rights.
-    pub(crate) fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
         let (who, place) = (self.who.user.as_deref(), self.place.table.as_deref());
-        let (rights, others) = runtime::current_thread()?.block_on(async {
-            let client = self.connect.client().await?;
-            let failed = |error| self.connect.failure(place.unwrap_or_default(), &error);
-            let table = match place {
-                Some(name) => Some(client.table(name).await.map_err(failed)?.id()),
-                None => None,
-            };
-            let user = who.map(str::to_owned);
-            let change = AccessChange {
-                scope: Scope { user, table },
-                rights: self.rights,
-                granted,
-            };
-            let rights = client.change_access(change).await.map_err(failed)?;
-            let others = match who {
-                Some(_) => Vec::new(),
-                None => others_with_rights(
-                    &access(&CoordinatorClient::of(&self.connect)?).await?,
-                    table,
-                ),
-            };
-            Ok::<_, Failure>((rights, others))
-        })?;
+
+        let client = self.connect.client().await?;
+        let failed = |error| self.connect.failure(place.unwrap_or_default(), &error);
+        let table = match place {
+            Some(name) => Some(client.table(name).await.map_err(failed)?.id()),
+            None => None,
+        };
+        let user = who.map(str::to_owned);
+        let change = AccessChange {
+            scope: Scope { user, table },
+            rights: self.rights,
+            granted,
+        };
+        let rights = client.change_access(change).await.map_err(failed)?;
+        let others = match who {
+            Some(_) => Vec::new(),
+            None => others_with_rights(
+                &access(&CoordinatorClient::of(&self.connect)?).await?,
+                table,
+            ),
+        };
         let mut text = format!(
             "{} may now do this with {}: {rights}",
             who.map_or("every client".to_owned(), |user| format!("client {user}")),
@@ -159,19 +156,17 @@ impl ChangeArgs {
 
 impl UserArgs {
     /// Shows the rights, or blocks or unblocks a name.
-    pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         match &self.blocking {
-            None => self.show(output),
-            Some(Blocking::Block(named)) => named.run(true, output),
-            Some(Blocking::Unblock(named)) => named.run(false, output),
+            None => self.show(output).await,
+            Some(Blocking::Block(named)) => named.run(true, output).await,
+            Some(Blocking::Unblock(named)) => named.run(false, output).await,
         }
     }
 
-    fn show(&self, output: Printer) -> Result<(), Failure> {
-        let (tables, access) = runtime::current_thread()?.block_on(async {
-            let coordinators = CoordinatorClient::of(&self.connect)?;
-            Ok::<_, Failure>((tables(&coordinators).await?, access(&coordinators).await?))
-        })?;
+    async fn show(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let (tables, access) = (tables(&coordinators).await?, access(&coordinators).await?);
         let is_meant = |who: &&Holder| self.name.as_deref().is_none_or(|name| name == who.name());
         let blocked: Vec<_> = access.blocked().iter().filter(is_meant).cloned().collect();
         let access = match &self.name {
@@ -232,7 +227,7 @@ async fn tables(coordinators: &CoordinatorClient) -> Result<Vec<MappedTable>, Fa
     let known = MapVersion(0);
     match coordinators.ask(&Request::Map { known }).await?.answer {
         Answer::Map(Some(map)) => Ok(map.tables),
-        other => Err(Failure::new(format_args!("expected a map, got {other:?}"))),
+        other => Err(Failure::unexpected(&other)),
     }
 }
 
@@ -240,8 +235,6 @@ async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
     let known = ListVersion(0);
     match coordinators.ask(&Request::Servers { known }).await?.answer {
         Answer::Servers(Some(list)) => Ok(list.access),
-        other => Err(Failure::new(format_args!(
-            "expected a server list, got {other:?}"
-        ))),
+        other => Err(Failure::unexpected(&other)),
     }
 }

@@ -20,7 +20,8 @@ use crate::failure::Failure;
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
-use crate::{runtime, units};
+use crate::runtime::block_on;
+use crate::units;
 
 /// `coordinator`: run one, or replace one.
 #[derive(Clone, Debug, Args)]
@@ -154,8 +155,8 @@ fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
 /// Runs a coordinator until a signal, replaces one, or rescues a group.
 pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure> {
     match (&args.action, &args.run) {
-        (Some(CoordinatorSubcommand::Replace(replace)), _) => replace.run(output),
-        (Some(CoordinatorSubcommand::Rescue(rescue)), _) => rescue.run(output),
+        (Some(CoordinatorSubcommand::Replace(replace)), _) => block_on(replace.run(output)),
+        (Some(CoordinatorSubcommand::Rescue(rescue)), _) => block_on(rescue.run(output)),
         (None, Some(run)) => run.run(&args.credentials, output),
         (None, None) => Err(Failure::usage(
             "coordinator: --listen and --data are needed",
@@ -185,7 +186,7 @@ impl RunArgs {
             settings: self.settings()?,
             new_cluster: self.new_cluster,
         };
-        runtime::current_thread()?.block_on(async {
+        block_on(async {
             let mut signals = StopSignals::listen()?;
             let running = Running::start(&config).map_err(Failure::new)?;
             let announcement = Announcement {
@@ -223,9 +224,9 @@ const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
 const REPLACE_RETRY: Duration = Duration::from_millis(200);
 
 impl ReplaceArgs {
-    fn run(&self, output: Printer) -> Result<(), Failure> {
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        runtime::current_thread()?.block_on(self.replace(&coordinators))?;
+        self.replace(&coordinators).await?;
         let (lost, by) = (self.lost, self.by);
         output.line(
             format!("coordinator {by} is in the place of coordinator {lost}"),
@@ -249,7 +250,7 @@ impl ReplaceArgs {
                     tokio::time::sleep(REPLACE_RETRY).await;
                 }
                 Answer::Refused(why) => return Err(refusal(&why)),
-                _ => return Err(Failure::new("the coordinator's answer makes no sense")),
+                other => return Err(Failure::unexpected(&other)),
             }
         }
     }

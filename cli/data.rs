@@ -13,7 +13,6 @@ use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
 use crate::failure::Failure;
 use crate::output::{Printer, object_json, put_bytes};
-use crate::runtime;
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
@@ -40,10 +39,12 @@ impl ObjectArgs {
         ))
     }
 
-    fn json(&self) -> Map<String, Value> {
+    /// The key and one more field.
+    fn json(&self, name: &str, value: impl Into<Value>) -> Value {
         let mut object = Map::new();
         put_bytes(&mut object, "key", self.key());
-        object
+        object.insert(name.to_owned(), value.into());
+        object.into()
     }
 }
 
@@ -105,7 +106,7 @@ pub(crate) struct IncrArgs {
 }
 
 /// Sets a value and shows the new version.
-pub(crate) fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     let value = value(&args.value)?;
     let reject = match (args.if_version, args.if_absent, args.if_exists) {
         (Some(version), ..) => Reject::unless_version(Version(version)),
@@ -114,29 +115,22 @@ pub(crate) fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
         (None, false, false) => Reject::never(),
     };
     let ObjectArgs { table, .. } = &args.place;
-    let version = runtime::current_thread()?.block_on(async {
-        let opened = args.connect.table(table).await?;
-        match opened.write_with(args.place.key(), &value, reject).await {
-            Ok(version) => Ok(version),
-            Err(error) => Err(write_failed(&args.connect, table, &error).await),
-        }
-    })?;
-    let mut json = args.place.json();
-    json.insert("version".to_owned(), version.0.into());
-    Ok(output.line(format_args!("version {version}"), &Value::Object(json))?)
+    let opened = args.connect.table(table).await?;
+    let version = match opened.write_with(args.place.key(), &value, reject).await {
+        Ok(version) => version,
+        Err(error) => return Err(write_failed(&args.connect, table, &error).await),
+    };
+    let json = args.place.json("version", version.0);
+    Ok(output.line(format_args!("version {version}"), &json)?)
 }
 
 /// Prints a value, followed by a newline.
-pub(crate) fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
-    let found = runtime::current_thread()?.block_on(async {
-        let opened = args.connect.table(table).await?;
-        let read = opened.read(args.place.key()).await;
-        read.map_err(|error| operation_failed(table, &error))
-    })?;
-    let Some(object) = found else {
-        return Err(args.place.absent());
-    };
+    let opened = args.connect.table(table).await?;
+    let read = opened.read(args.place.key()).await;
+    let found = read.map_err(|error| operation_failed(table, &error))?;
+    let object = found.ok_or_else(|| args.place.absent())?;
     if output.is_json() {
         let json = object_json(args.place.key(), &object.value, object.version.0);
         Ok(output.line("", &json)?)
@@ -146,42 +140,31 @@ pub(crate) fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
 }
 
 /// Removes an object and shows the version that it had.
-pub(crate) fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
     let reject = match (args.if_version, args.if_exists) {
         (Some(version), _) => Reject::unless_version(Version(version)),
         (None, true) => Reject::absent(),
         (None, false) => Reject::never(),
     };
     let ObjectArgs { table, .. } = &args.place;
-    let removed = runtime::current_thread()?.block_on(async {
-        let opened = args.connect.table(table).await?;
-        let removed = opened.remove_with(args.place.key(), reject).await;
-        removed.map_err(|error| operation_failed(table, &error))
-    })?;
-    let Some(version) = removed else {
-        return Err(args.place.absent());
-    };
-    let mut json = args.place.json();
-    json.insert("version".to_owned(), version.0.into());
-    Ok(output.line(
-        format_args!("removed version {version}"),
-        &Value::Object(json),
-    )?)
+    let opened = args.connect.table(table).await?;
+    let removed = opened.remove_with(args.place.key(), reject).await;
+    let removed = removed.map_err(|error| operation_failed(table, &error))?;
+    let version = removed.ok_or_else(|| args.place.absent())?;
+    let json = args.place.json("version", version.0);
+    Ok(output.line(format_args!("removed version {version}"), &json)?)
 }
 
 /// Adds to a counter and shows its new value.
-pub(crate) fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
-    let value = runtime::current_thread()?.block_on(async {
-        let opened = args.connect.table(table).await?;
-        match opened.increment(args.place.key(), args.n).await {
-            Ok(value) => Ok(value),
-            Err(error) => Err(write_failed(&args.connect, table, &error).await),
-        }
-    })?;
-    let mut json = args.place.json();
-    json.insert("value".to_owned(), value.into());
-    Ok(output.line(value, &Value::Object(json))?)
+    let opened = args.connect.table(table).await?;
+    let value = match opened.increment(args.place.key(), args.n).await {
+        Ok(value) => value,
+        Err(error) => return Err(write_failed(&args.connect, table, &error).await),
+    };
+    let json = args.place.json("value", value);
+    Ok(output.line(value, &json)?)
 }
 
 fn value(argument: &OsString) -> Result<Vec<u8>, Failure> {

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
+use ramkeep_wire::coordinator::Answer;
 use serde_json::{Value, json};
 
 use crate::output::{Printer, printable};
@@ -32,6 +33,11 @@ impl Failure {
     /// Wrong usage that the argument parser could not see.
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::Usage(message.to_string())
+    }
+
+    /// The coordinator's answer is of the wrong kind for the request.
+    pub(crate) fn unexpected(answer: &Answer) -> Self {
+        Self::new(format!("unexpected answer of the coordinator: {answer:?}"))
     }
 
     /// Puts context before the message.

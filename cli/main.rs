@@ -39,6 +39,7 @@ use std::process::ExitCode;
 use crate::args::{Cli, CliCommand};
 use crate::failure::Failure;
 use crate::output::Printer;
+use crate::runtime::block_on;
 
 fn main() -> ExitCode {
     process::take_name();
@@ -67,18 +68,18 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Coordinator(args) => coordinator::run(&args, output),
         CliCommand::Server(args) => server::run(&args, output),
         CliCommand::Cert(args) => cert::run(&args, output),
-        CliCommand::Status(args) => status::run(&args, output),
-        CliCommand::Recovery(args) => recovery::run(&args, output),
-        CliCommand::Table(args) => table::run(&args, output),
-        CliCommand::Grant(args) => args.run(true, output),
-        CliCommand::Revoke(args) => args.run(false, output),
-        CliCommand::User(args) => args.run(output),
-        CliCommand::Put(args) => data::put(&args, output),
-        CliCommand::Get(args) => data::get(&args, output),
-        CliCommand::Rm(args) => data::rm(&args, output),
-        CliCommand::Incr(args) => data::incr(&args, output),
-        CliCommand::Scan(args) => scan::scan(&args, output),
-        CliCommand::Load(args) => args.run(output),
+        CliCommand::Status(args) => block_on(status::run(&args, output)),
+        CliCommand::Recovery(args) => block_on(recovery::run(&args, output)),
+        CliCommand::Table(args) => block_on(table::run(&args, output)),
+        CliCommand::Grant(args) => block_on(args.run(true, output)),
+        CliCommand::Revoke(args) => block_on(args.run(false, output)),
+        CliCommand::User(args) => block_on(args.run(output)),
+        CliCommand::Put(args) => block_on(data::put(&args, output)),
+        CliCommand::Get(args) => block_on(data::get(&args, output)),
+        CliCommand::Rm(args) => block_on(data::rm(&args, output)),
+        CliCommand::Incr(args) => block_on(data::incr(&args, output)),
+        CliCommand::Scan(args) => block_on(scan::scan(&args, output)),
+        CliCommand::Load(args) => block_on(args.run(output)),
         CliCommand::Bench(args) => args.run(&cli.global),
         CliCommand::Drill(args) => drill::run(&args, &cli.global.of_drill()),
     }

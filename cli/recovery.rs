@@ -13,14 +13,13 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 use crate::status::recoveries::{accepted_json, describe, losses, notes, recoveries, recovery};
 
 /// What to do with recoveries.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum RecoveryArgs {
     /// Show the recoveries under way, and the losses that were accepted
-    List(RecoveryListArgs),
+    List(ConnectArgs),
     /// Give up what is missing of a crashed server's log, so that the rest is served
     ///
     /// The data is then lost permanently. `recovery list` and `status` show what is missing, and
@@ -29,13 +28,6 @@ pub(crate) enum RecoveryArgs {
     /// and that their frames cannot be restored. A server that still runs could keep acknowledging
     /// writes that are then lost.
     AcceptLoss(AcceptLoss),
-}
-
-/// Arguments of `recovery list`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RecoveryListArgs {
-    #[command(flatten)]
-    connect: ConnectArgs,
 }
 
 /// Arguments of `recovery accept-loss`.
@@ -57,35 +49,33 @@ pub(crate) struct AcceptLoss {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
     match args {
-        RecoveryArgs::List(list) => list.run(output),
-        RecoveryArgs::AcceptLoss(accept) => accept.run(output),
+        RecoveryArgs::List(connect) => list(connect, output).await,
+        RecoveryArgs::AcceptLoss(accept) => accept.run(output).await,
     }
 }
 
-impl RecoveryListArgs {
-    fn run(&self, output: Printer) -> Result<(), Failure> {
-        let coordinators = CoordinatorClient::of(&self.connect)?;
-        let asked = runtime::current_thread()?.block_on(coordinators.ask(&Request::Status))?;
-        let Answer::Status(status) = asked.answer else {
-            return Err(Failure::new("the coordinator's answer makes no sense"));
-        };
-        let json = json!({
-            "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
-            "losses": losses(&status),
-        });
-        let mut text = match status.recoveries.len() {
-            0 => "no recoveries under way\n".to_owned(),
-            _ => recoveries(&status).to_string(),
-        };
-        text += &notes(&status);
-        Ok(output.line(text.trim_end(), &json)?)
-    }
+async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    let asked = coordinators.ask(&Request::Status).await?;
+    let Answer::Status(status) = asked.answer else {
+        return Err(Failure::unexpected(&asked.answer));
+    };
+    let json = json!({
+        "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
+        "losses": losses(&status),
+    });
+    let mut text = match status.recoveries.len() {
+        0 => "no recoveries under way\n".to_owned(),
+        _ => recoveries(&status).to_string(),
+    };
+    text += &notes(&status);
+    Ok(output.line(text.trim_end(), &json)?)
 }
 
 impl AcceptLoss {
-    fn run(&self, output: Printer) -> Result<(), Failure> {
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
         let mut loss = Loss {
             dead: self.dead.iter().copied().map(ServerId).collect(),
             segments: self.segments.iter().copied().map(SegmentId).collect(),
@@ -99,9 +89,9 @@ impl AcceptLoss {
         };
         let coordinators = CoordinatorClient::of(&self.connect)?;
         let request = Request::AcceptLoss(accepted.clone());
-        let asked = runtime::current_thread()?.block_on(coordinators.ask(&request))?;
+        let asked = coordinators.ask(&request).await?;
         if asked.answer != Answer::Noted {
-            return Err(Failure::new("the coordinator's answer makes no sense"));
+            return Err(Failure::unexpected(&asked.answer));
         }
         let what = describe(&accepted.loss);
         let text = format!("{what} of server {}'s log is given up", self.server);

@@ -13,7 +13,6 @@ use serde_json::json;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 
 /// Flags of `coordinator rescue`.
 #[derive(Clone, Debug, Args)]
@@ -55,10 +54,10 @@ fn new_member(text: &str) -> Result<NewMember, String> {
 }
 
 impl RescueArgs {
-    pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let listen = self.listen.as_ref().map(Address::to_string);
         let prepared = prepare(&self.data, listen, &self.with).map_err(Failure::new)?;
-        self.check_lost(&prepared)?;
+        self.check_lost(&prepared).await?;
         let cluster = prepared.rescue.cluster;
         let confirmed = self.confirm.as_deref() == Some(&cluster.to_string());
         let (text, report) = (text(&prepared, confirmed), report(&prepared, confirmed));
@@ -76,18 +75,15 @@ impl RescueArgs {
     }
 
     /// Refuses the rescue if enough coordinators answer to form a majority.
-    fn check_lost(&self, prepared: &Prepared) -> Result<(), Failure> {
+    async fn check_lost(&self, prepared: &Prepared) -> Result<(), Failure> {
         let identity = self.credentials.identity()?;
         let was = &prepared.rescue.was;
-        let there = runtime::current_thread()?.block_on(async {
-            let mut there = Vec::new();
-            for (peer, address) in lost(was, prepared.survivor) {
-                if answers(&identity, prepared.rescue.cluster, peer, &address).await {
-                    there.push(format!("coordinator {} at {address}", peer.0));
-                }
+        let mut there = Vec::new();
+        for (peer, address) in lost(was, prepared.survivor) {
+            if answers(&identity, prepared.rescue.cluster, peer, &address).await {
+                there.push(format!("coordinator {} at {address}", peer.0));
             }
-            Ok::<_, Failure>(there)
-        })?;
+        }
         // A group of one may use a rescue to add members.
         if was.members.len() > 1 && 1 + there.len() >= was.majority() {
             return Err(Failure::new(format_args!(

@@ -9,3 +9,8 @@ pub(crate) fn current_thread() -> Result<tokio::runtime::Runtime, Failure> {
         .build()
         .map_err(|error| Failure::new(format_args!("cannot start: {error}")))
 }
+
+/// Runs a command to its end on the calling thread.
+pub(crate) fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    current_thread()?.block_on(command)
+}

@@ -7,7 +7,6 @@ use clap::Args;
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
 use crate::output::{Printer, object_json, shown};
-use crate::runtime;
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -19,26 +18,24 @@ pub(crate) struct ScanArgs {
 }
 
 /// Prints every object: `key<TAB>value` a line, or as JSON.
-pub(crate) fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure> {
-    runtime::current_thread()?.block_on(async {
-        let table = args.connect.table(&args.table).await?;
-        let mut out = BufWriter::new(io::stdout().lock());
-        let mut objects = table.scan();
-        while let Some(next) = objects.next().await {
-            let (key, object) = next.map_err(|error| operation_failed(&args.table, &error))?;
-            if output.is_json() {
-                writeln!(
-                    out,
-                    "{}",
-                    object_json(&key, &object.value, object.version.0)
-                )?;
-            } else {
-                out.write_all(&shown(&key))?;
-                out.write_all(b"\t")?;
-                out.write_all(&shown(&object.value))?;
-                out.write_all(b"\n")?;
-            }
+pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure> {
+    let table = args.connect.table(&args.table).await?;
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut objects = table.scan();
+    while let Some(next) = objects.next().await {
+        let (key, object) = next.map_err(|error| operation_failed(&args.table, &error))?;
+        if output.is_json() {
+            writeln!(
+                out,
+                "{}",
+                object_json(&key, &object.value, object.version.0)
+            )?;
+        } else {
+            out.write_all(&shown(&key))?;
+            out.write_all(b"\t")?;
+            out.write_all(&shown(&object.value))?;
+            out.write_all(b"\n")?;
         }
-        Ok(out.flush()?)
-    })
+    }
+    Ok(out.flush()?)
 }

@@ -9,7 +9,6 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::with_shortage;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 
 /// What to do with tables.
 #[derive(Clone, Debug, Subcommand)]
@@ -19,7 +18,7 @@ pub(crate) enum TableArgs {
     /// Drop a table and all its objects
     Drop(TableNameArgs),
     /// Show all tables
-    List(TableListArgs),
+    List(ConnectArgs),
 }
 
 /// Arguments that name a table.
@@ -31,31 +30,21 @@ pub(crate) struct TableNameArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `table list`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct TableListArgs {
-    #[command(flatten)]
-    connect: ConnectArgs,
-}
-
 /// Runs the subcommand.
-pub(crate) fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
-        TableArgs::Create(named) => create(named, output),
-        TableArgs::Drop(named) => drop_table(named, output),
-        TableArgs::List(list) => show(list, output),
+        TableArgs::Create(named) => create(named, output).await,
+        TableArgs::Drop(named) => drop_table(named, output).await,
+        TableArgs::List(connect) => show(connect, output).await,
     }
 }
 
-fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
-    let table = runtime::current_thread()?.block_on(async {
-        let client = connect.client().await?;
-        match client.create_table(name).await {
-            Ok(table) => Ok(table),
-            Err(error) => Err(explained(connect, name, &error).await),
-        }
-    })?;
+    let table = match connect.client().await?.create_table(name).await {
+        Ok(table) => table,
+        Err(error) => return Err(explained(connect, name, &error).await),
+    };
     let text = format!("table {name} is there");
     Ok(output.line(text, &json!({ "id": table.id().0, "name": name }))?)
 }
@@ -69,27 +58,18 @@ async fn explained(connect: &ConnectArgs, name: &str, error: &Error) -> Failure 
     }
 }
 
-fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
-    runtime::current_thread()?.block_on(async {
-        let client = connect.client().await?;
-        match client.drop_table(name).await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(explained(connect, name, &error).await),
-        }
-    })?;
+    if let Err(error) = connect.client().await?.drop_table(name).await {
+        return Err(explained(connect, name, &error).await);
+    }
     let text = format!("table {name} is dropped");
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }
 
-fn show(list: &TableListArgs, output: Printer) -> Result<(), Failure> {
-    let tables = runtime::current_thread()?.block_on(async {
-        let client = list.connect.client().await?;
-        client
-            .tables()
-            .await
-            .map_err(|error| list.connect.failure("", &error))
-    })?;
+async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let tables = connect.client().await?.tables().await;
+    let tables = tables.map_err(|error| connect.failure("", &error))?;
     let mut columns = Columns::new([">id", "name", ">tablets"]);
     for TableInfo { id, name, tablets } in &tables {
         columns.row([id.to_string(), name.clone(), tablets.to_string()]);

@@ -62,11 +62,12 @@ impl KeyChooser {
     /// Over `items` keys. Takes time in proportion to `items` for all but uniform.
     pub(super) fn new(distribution: Distribution, items: u64) -> Self {
         let items = items.max(1);
+        let zeta_of_two = zeta(2);
         let zeta = match distribution {
             Distribution::Uniform => 1.0,
             Distribution::Zipfian | Distribution::Latest => zeta(items),
         };
-        let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two() / zeta);
+        let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two / zeta);
         let (alpha, half_power) = (1.0 / (1.0 - THETA), 1.0 + 0.5f64.powf(THETA));
         Self {
             distribution,
@@ -104,10 +105,6 @@ impl KeyChooser {
 
 fn zeta(items: u64) -> f64 {
     (1..=items).map(|i| (i as f64).powf(-THETA)).sum()
-}
-
-fn zeta_of_two() -> f64 {
-    zeta(2)
 }
 
 /// Spreads hot keys over the key space.

@@ -57,11 +57,7 @@ pub(crate) async fn fill(
     let mut first = 0;
     while first < plan.keys {
         let last = (first + FILL_BATCH).min(plan.keys);
-        let keys: Vec<_> = (first..last).map(key_text).collect();
-        let items: Vec<(&[u8], &[u8])> = keys
-            .iter()
-            .map(|key| (key.as_slice(), value.as_slice()))
-            .collect();
+        let items: Vec<_> = (first..last).map(|key| (key_text(key), &value)).collect();
         for result in table.multi_write(&items).await {
             result?;
         }

@@ -2,7 +2,9 @@
 
 mod rows;
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -49,31 +51,30 @@ struct Loaded {
 
 impl LoadArgs {
     /// Loads the file.
-    pub(crate) fn run(self, output: Printer) -> Result<(), Failure> {
+    pub(crate) async fn run(self, output: Printer) -> Result<(), Failure> {
         let format = self.format.unwrap_or_else(|| Format::of(&self.file));
-        let rows = Rows::open(&self.file, format, self.key.as_deref())?;
-        let bar = progress(rows.total_bytes());
-        crate::runtime::current_thread()?.block_on(async {
-            let client = self.connect.client().await?;
-            let table = client
-                .create_table(&self.table)
-                .await
-                .map_err(Failure::new)?;
-            let start = Instant::now();
-            let loaded = load(&table, rows, &bar).await;
-            bar.finish_and_clear();
-            report(output, &self.table, &loaded?, start.elapsed())
-        })
+        let (input, bar) = open(&self.file)?;
+        let rows = rows::read(bar.wrap_read(input), format, self.key.as_deref())?;
+        let client = self.connect.client().await?;
+        let table = client.create_table(&self.table).await?;
+        let start = Instant::now();
+        let loaded = load(&table, rows, &bar).await;
+        bar.finish_and_clear();
+        report(output, &self.table, &loaded?, start.elapsed())
     }
 }
 
-fn progress(total: Option<u64>) -> ProgressBar {
-    let bar = match total {
-        Some(bytes) => ProgressBar::new(bytes),
-        None => ProgressBar::new_spinner(),
-    };
+/// Opens a file (`-` is standard input), and makes a progress bar of its length.
+fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
     let style = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {msg} {eta}");
-    bar.with_style(style.expect("a constant template"))
+    let bar = ProgressBar::no_length().with_style(style.expect("a constant template"));
+    if path.as_os_str() == "-" {
+        return Ok((Box::new(io::stdin()), bar));
+    }
+    let cannot = |error| Failure::new(format_args!("cannot read {}: {error}", path.display()));
+    let file = File::open(path).map_err(cannot)?;
+    bar.set_length(file.metadata().map_err(cannot)?.len());
+    Ok((Box::new(file), bar))
 }
 
 async fn load(table: &Table, mut rows: Rows, bar: &ProgressBar) -> Result<Loaded, Failure> {
@@ -83,7 +84,9 @@ async fn load(table: &Table, mut rows: Rows, bar: &ProgressBar) -> Result<Loaded
         batch.clear();
         let mut bytes = 0;
         while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
-            let Some(row) = rows.next_row()? else { break };
+            let Some(row) = rows.next().transpose()? else {
+                break;
+            };
             bytes += row.key.len() + row.value.len();
             batch.push(row);
         }
@@ -93,16 +96,12 @@ async fn load(table: &Table, mut rows: Rows, bar: &ProgressBar) -> Result<Loaded
         write(table, &batch).await?;
         loaded.rows += batch.len() as u64;
         loaded.bytes += bytes as u64;
-        bar.set_position(rows.position());
         bar.set_message(format!("{} rows", loaded.rows));
     }
 }
 
 async fn write(table: &Table, batch: &[Row]) -> Result<(), Failure> {
-    let items: Vec<(&[u8], &[u8])> = batch
-        .iter()
-        .map(|row| (row.key.as_slice(), row.value.as_slice()))
-        .collect();
+    let items: Vec<_> = batch.iter().map(|row| (&row.key, &row.value)).collect();
     let results = table.multi_write(&items).await;
     for (row, result) in batch.iter().zip(results) {
         result.map_err(|error| {

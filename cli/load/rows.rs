@@ -1,10 +1,7 @@
 //! The rows of a file, one after another, with the line each began on.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::ValueEnum;
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
@@ -41,177 +38,62 @@ pub(super) struct Row {
     pub(super) line: u64,
 }
 
-/// Reads rows.
-pub(super) struct Rows {
-    source: RowSource,
-    read: Arc<AtomicU64>,
-    total: Option<u64>,
-}
-
-enum RowSource {
-    Csv {
-        reader: csv::Reader<Counted>,
-        header: csv::StringRecord,
-        key: usize,
-    },
-    Lines {
-        reader: BufReader<Counted>,
-        line: u64,
-        field: Option<String>,
-    },
-}
-
-/// Counts the bytes read, for progress.
-struct Counted {
-    inner: Box<dyn Read>,
-    read: Arc<AtomicU64>,
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        self.read.fetch_add(n as u64, Ordering::Relaxed);
-        Ok(n)
-    }
-}
-
-impl Rows {
-    /// Opens a file; `-` is standard input.
-    pub(super) fn open(path: &Path, format: Format, key: Option<&str>) -> Result<Self, Failure> {
-        let cannot = |error| Failure::new(format_args!("cannot read {}: {error}", path.display()));
-        if path.as_os_str() == "-" {
-            return Self::new(Box::new(io::stdin()), None, format, key);
-        }
-        let file = File::open(path).map_err(cannot)?;
-        let total = file.metadata().map_err(cannot)?.len();
-        Self::new(Box::new(file), Some(total), format, key)
-    }
-
-    fn new(
-        inner: Box<dyn Read>,
-        total: Option<u64>,
-        format: Format,
-        key: Option<&str>,
-    ) -> Result<Self, Failure> {
-        let read = Arc::new(AtomicU64::new(0));
-        let counted = Counted {
-            inner,
-            read: read.clone(),
-        };
-        let source = match format {
-            Format::Csv => RowSource::csv(counted, key)?,
-            Format::Jsonl => RowSource::lines(counted, key),
-            Format::Lines if key.is_some() => {
-                return Err(Failure::usage(
-                    "plain lines have no columns: leave out --key",
-                ));
-            }
-            Format::Lines => RowSource::lines(counted, None),
-        };
-        Ok(Self {
-            source,
-            read,
-            total,
-        })
-    }
-
-    /// Bytes of the file, if known.
-    pub(super) fn total_bytes(&self) -> Option<u64> {
-        self.total
-    }
-
-    /// Bytes read so far.
-    pub(super) fn position(&self) -> u64 {
-        self.read.load(Ordering::Relaxed)
-    }
-
-    /// The next row, `None` at the end. A row that can't be stored is an error that names its line.
-    pub(super) fn next_row(&mut self) -> Result<Option<Row>, Failure> {
-        let Some(row) = self.source.next_row()? else {
-            return Ok(None);
-        };
-        if row.key.is_empty() || row.key.len() > MAX_KEY || row.value.len() > MAX_VALUE {
+impl Row {
+    /// Fails, naming the line, if the row cannot be stored.
+    fn new(key: Vec<u8>, value: Vec<u8>, line: u64) -> Result<Self, Failure> {
+        if key.is_empty() || key.len() > MAX_KEY || value.len() > MAX_VALUE {
             return Err(Failure::new(format_args!(
-                "line {}: a key has 1 to {MAX_KEY} bytes and a value at most {MAX_VALUE}",
-                row.line
+                "line {line}: a key has 1 to {MAX_KEY} bytes and a value at most {MAX_VALUE}"
             )));
         }
-        Ok(Some(row))
+        Ok(Self { key, value, line })
     }
 }
 
-impl RowSource {
-    fn csv(counted: Counted, key: Option<&str>) -> Result<Self, Failure> {
-        let mut reader = csv::Reader::from_reader(counted);
-        let header = reader
-            .headers()
-            .map_err(|error| csv_failure(&error))?
-            .clone();
-        let index = match key {
-            None => 0,
-            Some(name) => header
-                .iter()
-                .position(|column| column == name)
-                .ok_or_else(|| {
-                    let columns = header.iter().collect::<Vec<_>>().join(", ");
-                    Failure::new(format_args!("no column `{name}`; the file has {columns}"))
-                })?,
-        };
-        Ok(Self::Csv {
-            reader,
-            header,
-            key: index,
-        })
-    }
+/// The rows of an input, in order.
+pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, Failure>>>;
 
-    fn lines(counted: Counted, field: Option<&str>) -> Self {
-        Self::Lines {
-            reader: BufReader::new(counted),
-            line: 0,
-            field: field.map(str::to_owned),
-        }
-    }
-
-    fn next_row(&mut self) -> Result<Option<Row>, Failure> {
-        match self {
-            Self::Csv {
-                reader,
-                header,
-                key,
-            } => next_csv(reader, header, *key),
-            Self::Lines {
-                reader,
-                line,
-                field,
-            } => next_line(reader, line, field.as_deref()),
+/// Reads rows from `input`. `key` names the column or field that is the key.
+pub(super) fn read(
+    input: impl Read + 'static,
+    format: Format,
+    key: Option<&str>,
+) -> Result<Rows, Failure> {
+    match format {
+        Format::Csv => csv_rows(input, key),
+        Format::Lines if key.is_some() => Err(Failure::usage(
+            "plain lines have no columns: leave out --key",
+        )),
+        Format::Lines | Format::Jsonl => {
+            let (mut reader, mut line) = (BufReader::new(input), 0);
+            let field = key.map(str::to_owned);
+            let next = move || next_line(&mut reader, &mut line, field.as_deref()).transpose();
+            Ok(Box::new(std::iter::from_fn(next)))
         }
     }
 }
 
-fn next_csv(
-    reader: &mut csv::Reader<Counted>,
-    header: &csv::StringRecord,
-    key: usize,
-) -> Result<Option<Row>, Failure> {
-    let mut record = csv::StringRecord::new();
-    if !reader
-        .read_record(&mut record)
-        .map_err(|error| csv_failure(&error))?
-    {
-        return Ok(None);
-    }
-    let line = record.position().map_or(0, csv::Position::line);
-    let columns: Map<String, Value> = header
-        .iter()
-        .zip(&record)
-        .map(|(name, text)| (name.to_owned(), text.into()))
-        .collect();
-    let key = record.get(key).unwrap_or_default().as_bytes().to_vec();
-    Ok(Some(Row {
-        key,
-        value: Value::Object(columns).to_string().into_bytes(),
-        line,
-    }))
+fn csv_rows(input: impl Read + 'static, key: Option<&str>) -> Result<Rows, Failure> {
+    let unreadable = |error| Failure::new(format_args!("not a readable CSV file: {error}"));
+    let mut reader = csv::Reader::from_reader(input);
+    let header = reader.headers().map_err(unreadable)?.clone();
+    let index = match key {
+        None => 0,
+        Some(name) => header
+            .iter()
+            .position(|column| column == name)
+            .ok_or_else(|| {
+                let columns = header.iter().collect::<Vec<_>>().join(", ");
+                Failure::new(format_args!("no column `{name}`; the file has {columns}"))
+            })?,
+    };
+    Ok(Box::new(reader.into_records().map(move |record| {
+        let record = record.map_err(unreadable)?;
+        let line = record.position().map_or(0, csv::Position::line);
+        let columns: Value = header.iter().zip(&record).collect();
+        let key = record.get(index).unwrap_or_default();
+        Row::new(key.into(), columns.to_string().into_bytes(), line)
+    })))
 }
 
 fn next_line(
@@ -244,11 +126,7 @@ fn next_line(
         None => line.to_string().into_bytes(),
         Some(field) => json_key(&value, field, *line)?,
     };
-    Ok(Some(Row {
-        key,
-        value,
-        line: *line,
-    }))
+    Row::new(key, value, *line).map(Some)
 }
 
 fn json_key(value: &[u8], field: &str, line: u64) -> Result<Vec<u8>, Failure> {
@@ -263,21 +141,12 @@ fn json_key(value: &[u8], field: &str, line: u64) -> Result<Vec<u8>, Failure> {
     }
 }
 
-fn csv_failure(error: &csv::Error) -> Failure {
-    Failure::new(format_args!("not a readable CSV file: {error}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn rows(text: &'static str, format: Format, key: Option<&str>) -> Result<Vec<Row>, Failure> {
-        let mut rows = Rows::new(Box::new(text.as_bytes()), None, format, key)?;
-        let mut all = Vec::new();
-        while let Some(row) = rows.next_row()? {
-            all.push(row);
-        }
-        Ok(all)
+        read(text.as_bytes(), format, key)?.collect()
     }
 
     #[test]

@@ -15,15 +15,20 @@ pub(super) fn write_cost(stats: &CleaningStats) -> f64 {
 
 /// The frames needed to replicate all memory of all masters. Use exceeds this only briefly.
 pub(crate) fn frames_bound(status: &ClusterStatus) -> u64 {
-    let masters = status.servers.iter();
-    let masters = masters.filter_map(|one| one.heartbeat.as_ref()?.master);
-    let segments = masters.map(|one| one.memory / u64::from(status.settings.segment_size));
+    let segment_size = u64::from(status.settings.segment_size);
+    let segments = masters(status).map(|one| one.memory / segment_size);
     segments.sum::<u64>() * u64::from(status.settings.replicas)
 }
 
 /// The sum over all masters.
 pub(super) fn total(all: impl Iterator<Item = MasterStats>) -> MasterStats {
     all.fold(MasterStats::default(), MasterStats::and)
+}
+
+/// The latest statistics of each master that has reported.
+pub(super) fn masters(status: &ClusterStatus) -> impl Iterator<Item = MasterStats> {
+    let servers = status.servers.iter();
+    servers.filter_map(|one| one.heartbeat.as_ref()?.master)
 }
 
 #[cfg(test)]

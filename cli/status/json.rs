@@ -7,15 +7,11 @@ use ramkeep_wire::coordinator::{
 };
 use serde_json::{Value, json};
 
-use super::figures::{frames_bound, overhead_per_object, total, write_cost};
+use super::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
 use super::recoveries::{losses, recovery};
 
 /// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
-    let masters = status
-        .servers
-        .iter()
-        .filter_map(|report| report.heartbeat.as_ref()?.master);
     json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
@@ -32,7 +28,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
         })).collect::<Vec<_>>(),
         "servers": status.servers.iter()
             .map(|report| server(report, &status.damaged)).collect::<Vec<_>>(),
-        "memory": memory(&total(masters)),
+        "memory": memory(&total(masters(status))),
         "frames_bound": frames_bound(status),
         "tables": status.tables.iter().map(table).collect::<Vec<_>>(),
         "tablets": status.tables.iter()

@@ -18,7 +18,6 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]
@@ -38,7 +37,7 @@ const INSECURE: &str =
     "INSECURE: whoever reaches its processes may read, change and remove everything\n";
 
 /// Asks the coordinator, or one server, and prints the answer.
-pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     if args.prometheus && output.is_json() {
         return Err(Failure::usage(
             "--prometheus is a format of its own: leave --json out",
@@ -53,16 +52,13 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     };
     if let Some(address) = &args.server {
         let identity = args.connect.credentials.identity()?;
-        let asked = server::ask(address, &identity, args.connect.deadline);
-        let status = runtime::current_thread()?.block_on(asked)?;
+        let status = server::ask(address, &identity, args.connect.deadline).await?;
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;
-    let response = runtime::current_thread()?.block_on(coordinators.ask(&Request::Status))?;
+    let response = coordinators.ask(&Request::Status).await?;
     let Answer::Status(status) = &response.answer else {
-        return Err(Failure::new(
-            "the coordinator's answer to a status request makes no sense",
-        ));
+        return Err(Failure::unexpected(&response.answer));
     };
     if args.prometheus {
         let text = prometheus::status(status, response.ballot).map_err(Failure::new)?;

@@ -32,141 +32,15 @@ const TABLET_STATES: [TabletState; 5] = [
 ];
 
 type Labels = Vec<(&'static str, String)>;
-type Values = Family<Labels, Gauge<f64, AtomicU64>>;
-
-/// A figure of each master: name, what it is, unit, where it is found.
-type OfMaster = (
-    &'static str,
-    &'static str,
-    Option<Unit>,
-    fn(&MasterStats) -> f64,
-);
-/// A figure of each backup.
-type OfBackup = (&'static str, &'static str, fn(&BackupStats) -> u32);
-
-const OF_MASTERS: [OfMaster; 20] = [
-    (
-        "memory_limit",
-        "Memory that the master may use",
-        Some(Unit::Bytes),
-        |one| one.memory as f64,
-    ),
-    (
-        "memory_used",
-        "Segments and index in use",
-        Some(Unit::Bytes),
-        |one| one.used as f64,
-    ),
-    ("memory_live", "Live entries", Some(Unit::Bytes), |one| {
-        one.live as f64
-    }),
-    ("memory_free", "Unused memory", Some(Unit::Bytes), |one| {
-        one.free() as f64
-    }),
-    (
-        "memory_reclaimable",
-        "What cleaning could give back",
-        Some(Unit::Bytes),
-        |one| one.reclaimable() as f64,
-    ),
-    ("tombstones", "Live tombstones", Some(Unit::Bytes), |one| {
-        one.tombstones as f64
-    }),
-    (
-        "results",
-        "Results that clients may still ask for",
-        Some(Unit::Bytes),
-        |one| one.results as f64,
-    ),
-    (
-        "memory_reserved",
-        "Kept free for tombstones",
-        Some(Unit::Bytes),
-        |one| one.reserved as f64,
-    ),
-    (
-        "memory_room",
-        "What a recovery could add to the master's memory",
-        Some(Unit::Bytes),
-        |one| one.room as f64,
-    ),
-    ("index", "Memory of the index", Some(Unit::Bytes), |one| {
-        one.index as f64
-    }),
-    (
-        "payload",
-        "Keys and values of the objects alive",
-        Some(Unit::Bytes),
-        |one| one.payload as f64,
-    ),
-    ("objects", "Objects alive", None, |one| one.objects as f64),
-    ("segments", "Segments of the log", None, |one| {
-        f64::from(one.segments)
-    }),
-    (
-        "segments_under_replicated",
-        "Segments that lack a replica",
-        None,
-        |one| f64::from(one.under_replicated),
-    ),
-    (
-        "log_written",
-        "Appended by clients and recoveries since the master began",
-        Some(Unit::Bytes),
-        |one| one.cleaning.written as f64,
-    ),
-    (
-        "log_relocated",
-        "Copied by the cleaner since the master began",
-        Some(Unit::Bytes),
-        |one| one.cleaning.relocated as f64,
-    ),
-    (
-        "log_emptied",
-        "Segments that the cleaner emptied since the master began",
-        Some(Unit::Bytes),
-        |one| one.cleaning.emptied as f64,
-    ),
-    (
-        "cleaner_waits",
-        "Times that a mutation was told to wait for the cleaner",
-        None,
-        |one| one.cleaning.waits as f64,
-    ),
-    (
-        "cleaner_waited",
-        "Time that mutations waited for the cleaner",
-        Some(Unit::Seconds),
-        |one| seconds(one.cleaning.waited_us),
-    ),
-    (
-        "segments_rotten",
-        "Segments whose memory is not what was written",
-        None,
-        |one| f64::from(one.rotten),
-    ),
-];
-
-const OF_BACKUPS: [OfBackup; 4] = [
-    ("frames", "Frames that the backup has", |one| one.frames),
-    ("frames_used", "Frames that hold a replica", |one| one.used),
-    (
-        "frames_inherited",
-        "Frames with a replica from before a restart",
-        |one| one.inherited,
-    ),
-    (
-        "frames_damaged",
-        "Frames found torn or damaged when they were opened",
-        |one| one.damaged,
-    ),
-];
 
 /// All metrics of the cluster.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
     metrics.servers(status);
+    metrics.masters(status);
+    metrics.backups(status);
+    metrics.health(status);
     metrics.tablets(status);
     metrics.recoveries(status);
     let mut text = String::new();
@@ -174,149 +48,208 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Result<String, f
     Ok(text)
 }
 
+/// A registered metric with labels.
+struct LabelledGauge {
+    family: Family<Labels, Gauge<f64, AtomicU64>>,
+    /// Converts a reported value into the metric's unit.
+    divisor: f64,
+}
+
+impl LabelledGauge {
+    fn set(self, values: impl IntoIterator<Item = (Labels, u64)>) {
+        for (labels, value) in values {
+            let gauge = self.family.get_or_create(&labels);
+            gauge.set(value as f64 / self.divisor);
+        }
+    }
+}
+
 struct Metrics(Registry);
 
 impl Metrics {
-    fn put(
-        &mut self,
-        (name, help, unit): (&str, &str, Option<Unit>),
-        values: impl IntoIterator<Item = (Labels, f64)>,
-    ) {
-        let family = Values::default();
-        for (labels, value) in values {
-            family.get_or_create(&labels).set(value);
-        }
+    fn gauge(&mut self, name: &str, help: &str, unit: Option<Unit>, divisor: f64) -> LabelledGauge {
+        let family = Family::default();
         match unit {
-            Some(unit) => self.0.register_with_unit(name, help, unit, family),
-            None => self.0.register(name, help, family),
+            Some(unit) => self.0.register_with_unit(name, help, unit, family.clone()),
+            None => self.0.register(name, help, family.clone()),
         }
+        LabelledGauge { family, divisor }
     }
 
-    fn put_one(&mut self, name: &str, help: &str, value: f64) {
+    fn count(&mut self, name: &str, help: &str) -> LabelledGauge {
+        self.gauge(name, help, None, 1.0)
+    }
+
+    fn bytes(&mut self, name: &str, help: &str) -> LabelledGauge {
+        self.gauge(name, help, Some(Unit::Bytes), 1.0)
+    }
+
+    /// A duration. Its values are set in microseconds.
+    fn seconds(&mut self, name: &str, help: &str) -> LabelledGauge {
+        self.gauge(name, help, Some(Unit::Seconds), 1e6)
+    }
+
+    /// A metric without labels.
+    fn single(&mut self, name: &str, help: &str, value: u64) {
         let gauge = Gauge::<f64, AtomicU64>::default();
-        gauge.set(value);
+        gauge.set(value as f64);
         self.0.register(name, help, gauge);
     }
 
     fn coordinators(&mut self, status: &ClusterStatus, ballot: Ballot) {
         let each = || status.coordinators.iter();
-        let label = |peer: u32| vec![("coordinator", peer.to_string())];
-        self.put(
-            (
-                "coordinator_leads",
-                "1 for the coordinator that leads",
-                None,
-            ),
-            each().map(|one| (label(one.peer.0), flag(one.peer == status.leader))),
-        );
-        self.put(
-            ("coordinator_member", "1 for a coordinator that votes", None),
-            each().map(|one| (label(one.peer.0), flag(one.member))),
-        );
-        let silent = "Time since the leader heard from the coordinator";
-        self.put(
-            ("coordinator_silent", silent, Some(Unit::Seconds)),
-            each().filter_map(|one| Some((label(one.peer.0), seconds(one.silent_us?)))),
-        );
-        self.put_one(
-            "ballot_round",
-            "Grows with each new leader",
-            ballot.round as f64,
-        );
-        self.put_one(
-            "decided_slot",
-            "Last slot that is decided",
-            status.decided as f64,
-        );
+        let of = |peer: u32| label("coordinator", &peer);
+        self.count("coordinator_leads", "1 for the coordinator that leads")
+            .set(each().map(|one| (of(one.peer.0), (one.peer == status.leader).into())));
+        self.count("coordinator_member", "1 for a coordinator that votes")
+            .set(each().map(|one| (of(one.peer.0), one.member.into())));
+        let help = "Time since the leader heard from the coordinator";
+        self.seconds("coordinator_silent", help)
+            .set(each().filter_map(|one| Some((of(one.peer.0), one.silent_us?))));
+        self.single("ballot_round", "Grows with each new leader", ballot.round);
+        self.single("decided_slot", "Last slot that is decided", status.decided);
     }
 
     fn servers(&mut self, status: &ClusterStatus) {
-        let each = || status.servers.iter();
-        self.put(
-            ("servers", "Servers by state", None),
-            SERVER_STATES.map(|state| {
-                let count = each().filter(|one| one.entry.state == state).count();
-                (
-                    vec![("state", server_state(state).to_owned())],
-                    count as f64,
-                )
-            }),
-        );
-        let living = || each().filter(|one| one.entry.state != ServerState::Crashed);
-        self.put(
-            (
-                "server_up",
-                "1 for a server that is in service, 0 for one that joins",
-                None,
-            ),
-            living().map(|one| (label(one), flag(one.entry.state == ServerState::Up))),
-        );
-        for (name, help, unit, figure) in OF_MASTERS {
-            let master = |one: &ServerReport| one.heartbeat.as_ref()?.master;
-            self.put(
-                (name, help, unit),
-                living().filter_map(|one| Some((label(one), figure(&master(one)?)))),
-            );
-        }
-        for (name, help, figure) in OF_BACKUPS {
-            let backup = |one: &ServerReport| one.heartbeat.as_ref()?.backup;
-            self.put(
-                (name, help, None),
-                living().filter_map(|one| Some((label(one), f64::from(figure(&backup(one)?))))),
-            );
-        }
-        self.put_one(
-            "frames_bound",
-            "Frames needed to replicate all memory of all masters",
-            frames_bound(status) as f64,
-        );
-        self.put(
-            (
-                "resident",
-                "Resident memory of the process",
-                Some(Unit::Bytes),
-            ),
-            living().filter_map(|one| Some((label(one), one.heartbeat.as_ref()?.resident as f64))),
-        );
-        let help = "Replicas on this server that were found damaged since their finders and this leader began, replaced or not";
-        self.put(
-            ("damaged_replicas", help, None),
-            each().filter_map(|one| {
-                let own = |replica: &&_| is_on(replica, one);
-                let count = status.damaged.iter().filter(own).count();
-                let shown = one.entry.state != ServerState::Crashed || count > 0;
-                shown.then(|| (label(one), count as f64))
-            }),
-        );
+        let by_state = SERVER_STATES.map(|state| {
+            let servers = status.servers.iter().filter(|one| one.entry.state == state);
+            (label("state", &server_state(state)), servers.count() as u64)
+        });
+        self.count("servers", "Servers by state").set(by_state);
+        let help = "1 for a server that is in service, 0 for one that joins";
+        let is_up = |one: &ServerReport| Some((one.entry.state == ServerState::Up).into());
+        self.count("server_up", help).set(living(status, is_up));
+    }
+
+    fn masters(&mut self, status: &ClusterStatus) {
+        let each = |figure: fn(MasterStats) -> u64| {
+            living(status, move |one| {
+                one.heartbeat.as_ref()?.master.map(figure)
+            })
+        };
+        self.bytes("memory_limit", "Memory that the master may use")
+            .set(each(|one| one.memory));
+        self.bytes("memory_used", "Segments and index in use")
+            .set(each(|one| one.used));
+        self.bytes("memory_live", "Live entries")
+            .set(each(|one| one.live));
+        self.bytes("memory_free", "Unused memory")
+            .set(each(|one| one.free()));
+        self.bytes("memory_reclaimable", "What cleaning could give back")
+            .set(each(|one| one.reclaimable()));
+        self.bytes("tombstones", "Live tombstones")
+            .set(each(|one| one.tombstones));
+        self.bytes("results", "Results that clients may still ask for")
+            .set(each(|one| one.results));
+        self.bytes("memory_reserved", "Kept free for tombstones")
+            .set(each(|one| one.reserved));
+        self.bytes(
+            "memory_room",
+            "What a recovery could add to the master's memory",
+        )
+        .set(each(|one| one.room));
+        self.bytes("index", "Memory of the index")
+            .set(each(|one| one.index));
+        self.bytes("payload", "Keys and values of the objects alive")
+            .set(each(|one| one.payload));
+        self.count("objects", "Objects alive")
+            .set(each(|one| one.objects));
+        self.count("segments", "Segments of the log")
+            .set(each(|one| one.segments.into()));
+        self.count("segments_under_replicated", "Segments that lack a replica")
+            .set(each(|one| one.under_replicated.into()));
+        self.bytes(
+            "log_written",
+            "Appended by clients and recoveries since the master began",
+        )
+        .set(each(|one| one.cleaning.written));
+        self.bytes(
+            "log_relocated",
+            "Copied by the cleaner since the master began",
+        )
+        .set(each(|one| one.cleaning.relocated));
+        self.bytes(
+            "log_emptied",
+            "Segments that the cleaner emptied since the master began",
+        )
+        .set(each(|one| one.cleaning.emptied));
+        self.count(
+            "cleaner_waits",
+            "Times that a mutation was told to wait for the cleaner",
+        )
+        .set(each(|one| one.cleaning.waits));
+        self.seconds(
+            "cleaner_waited",
+            "Time that mutations waited for the cleaner",
+        )
+        .set(each(|one| one.cleaning.waited_us));
+        self.count(
+            "segments_rotten",
+            "Segments whose memory is not what was written",
+        )
+        .set(each(|one| one.rotten.into()));
+    }
+
+    fn backups(&mut self, status: &ClusterStatus) {
+        let each = |figure: fn(BackupStats) -> u32| {
+            living(status, move |one| {
+                Some(figure(one.heartbeat.as_ref()?.backup?).into())
+            })
+        };
+        self.count("frames", "Frames that the backup has")
+            .set(each(|one| one.frames));
+        self.count("frames_used", "Frames that hold a replica")
+            .set(each(|one| one.used));
+        self.count(
+            "frames_inherited",
+            "Frames with a replica from before a restart",
+        )
+        .set(each(|one| one.inherited));
+        self.count(
+            "frames_damaged",
+            "Frames found torn or damaged when they were opened",
+        )
+        .set(each(|one| one.damaged));
+        let help = "Frames needed to replicate all memory of all masters";
+        self.single("frames_bound", help, frames_bound(status));
+    }
+
+    fn health(&mut self, status: &ClusterStatus) {
+        self.bytes("resident", "Resident memory of the process")
+            .set(living(status, |one| Some(one.heartbeat.as_ref()?.resident)));
+        let damaged = status.servers.iter().filter_map(|one| {
+            let server = one.entry.server;
+            let own = status.damaged.iter().filter(|found| found.backup == server);
+            let count = own.count() as u64;
+            let shown = one.entry.state != ServerState::Crashed || count > 0;
+            shown.then(|| (label("server", &server), count))
+        });
+        let help = "Damaged replicas on this server reported to this leader, replaced or not";
+        self.count("damaged_replicas", help).set(damaged);
     }
 
     fn tablets(&mut self, status: &ClusterStatus) {
-        self.put_one("tables", "Tables", status.tables.len() as f64);
+        self.single("tables", "Tables", status.tables.len() as u64);
         let all = || status.tables.iter().flat_map(|table| &table.tablets);
-        self.put(
-            ("tablets", "Tablets by state", None),
-            TABLET_STATES.map(|state| {
-                let count = all().filter(|one| one.state == state).count();
-                (
-                    vec![("state", tablet_state(state).to_owned())],
-                    count as f64,
-                )
-            }),
-        );
+        let by_state = TABLET_STATES.map(|state| {
+            let count = all().filter(|one| one.state == state).count();
+            (label("state", &tablet_state(state)), count as u64)
+        });
+        self.count("tablets", "Tablets by state").set(by_state);
     }
 
     fn recoveries(&mut self, status: &ClusterStatus) {
         let under_way = || status.recoveries.iter();
-        let of = |master: u64| vec![("master", master.to_string())];
-        self.put_one(
+        let of = |master: u64| label("master", &master);
+        self.single(
             "recoveries",
             "Recoveries under way",
-            under_way().count() as f64,
+            under_way().count() as u64,
         );
-        self.put_one(
+        self.single(
             "recoveries_stuck",
             "Recoveries that can't go on without something that is missing",
-            under_way().filter(|one| one.stuck).count() as f64,
+            under_way().filter(|one| one.stuck).count() as u64,
         );
         let help = "What is lacking (when=\"now\"), or would be should a server die, by kind";
         let short = status.shortages.iter().map(|short| {
@@ -326,43 +259,35 @@ impl Metrics {
                 ("server", short.server.to_string()),
                 ("when", when.to_owned()),
             ];
-            (labels, 1.0)
+            (labels, 1)
         });
-        self.put(("shortage", help, None), short);
-        self.put(
-            (
-                "recovery_under_way",
-                "Age of the recovery",
-                Some(Unit::Seconds),
-            ),
-            under_way().map(|one| (of(one.master.0), seconds(one.since_us))),
-        );
+        self.count("shortage", help).set(short);
+        self.seconds("recovery_under_way", "Age of the recovery")
+            .set(under_way().map(|one| (of(one.master.0), one.since_us)));
         let help = "From the decision that the master crashed to its last tablet's new owner";
-        self.put(
-            ("recovery_took", help, Some(Unit::Seconds)),
-            (status.recovered.iter())
-                .filter_map(|one| Some((of(one.master.0), seconds(one.moments.committed_us?)))),
-        );
-        self.put_one(
+        let recovered = status.recovered.iter();
+        self.seconds("recovery_took", help)
+            .set(recovered.filter_map(|one| Some((of(one.master.0), one.moments.committed_us?))));
+        self.single(
             "losses_accepted",
             "Losses that operators have accepted",
-            status.losses.len() as f64,
+            status.losses.len() as u64,
         );
     }
 }
 
-fn is_on(replica: &ramkeep_wire::coordinator::DamagedReplica, server: &ServerReport) -> bool {
-    replica.backup == server.entry.server
+/// A figure of each server that has not crashed and has reported it.
+fn living(
+    status: &ClusterStatus,
+    figure: impl Fn(&ServerReport) -> Option<u64>,
+) -> impl Iterator<Item = (Labels, u64)> {
+    status
+        .servers
+        .iter()
+        .filter(|one| one.entry.state != ServerState::Crashed)
+        .filter_map(move |one| Some((label("server", &one.entry.server), figure(one)?)))
 }
 
-fn label(server: &ServerReport) -> Labels {
-    vec![("server", server.entry.server.to_string())]
-}
-
-fn flag(set: bool) -> f64 {
-    if set { 1.0 } else { 0.0 }
-}
-
-fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
+fn label(name: &'static str, value: &impl fmt::Display) -> Labels {
+    vec![(name, value.to_string())]
 }

@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::{Ballot, ServerId};
 
-use super::figures::{frames_bound, overhead_per_object, total, write_cost};
+use super::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
 use super::json::{reason, roles, server_state, tablet_state};
 use super::recoveries::{notes, recoveries};
 use crate::columns::Columns;
@@ -176,12 +176,7 @@ fn damaged(all: &[DamagedReplica]) -> Columns<3> {
 }
 
 fn summary(status: &ClusterStatus) -> String {
-    let sum = total(
-        status
-            .servers
-            .iter()
-            .filter_map(|report| report.heartbeat.as_ref()?.master),
-    );
+    let sum = total(masters(status));
     let mut text = format!(
         "{} objects, {} of keys and values; {} live of {} used of {}",
         sum.objects,
