@@ -1,4 +1,4 @@
-//! The runtime under commands that wait.
+//! The tokio runtime on which commands run.
 
 use crate::failure::Failure;
 
@@ -8,4 +8,9 @@ pub(crate) fn current_thread() -> Result<tokio::runtime::Runtime, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(format_args!("cannot start: {error}")))
+}
+
+/// Runs a command to its end on the calling thread.
+pub(crate) fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    current_thread()?.block_on(command)
 }

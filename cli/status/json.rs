@@ -7,15 +7,11 @@ use ramkeep_wire::coordinator::{
 };
 use serde_json::{Value, json};
 
-use super::{frames_bound, overhead_per_object, total, write_cost};
-use crate::recovery::{losses, recovery};
+use super::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
+use super::recoveries::{losses, recovery};
 
-/// The whole answer. `ballot` is the ballot's round; with `leader` beside it, it is the ballot.
+/// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
-    let masters = status
-        .servers
-        .iter()
-        .filter_map(|report| report.heartbeat.as_ref()?.master);
     json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
@@ -32,7 +28,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
         })).collect::<Vec<_>>(),
         "servers": status.servers.iter()
             .map(|report| server(report, &status.damaged)).collect::<Vec<_>>(),
-        "memory": memory(&total(masters)),
+        "memory": memory(&total(masters(status))),
         "frames_bound": frames_bound(status),
         "tables": status.tables.iter().map(table).collect::<Vec<_>>(),
         "tablets": status.tables.iter()
@@ -81,7 +77,7 @@ pub(super) fn tablet_state(state: TabletState) -> &'static str {
     }
 }
 
-/// Why a tablet is not served, if its owner crashed, and how its recovery is.
+/// If the tablet's owner crashed: says so, with the phase of the recovery.
 pub(super) fn reason(tablet: &Tablet, recoveries: &[RecoveryReport]) -> Option<String> {
     if !matches!(tablet.state, TabletState::Down | TabletState::Recovering) {
         return None;
@@ -158,7 +154,6 @@ fn frames(stats: &BackupStats) -> Value {
     json!({ "total": stats.frames, "used": stats.used, "inherited": stats.inherited, "damaged": stats.damaged, "kept": stats.kept })
 }
 
-/// Hashes are hexadecimal text: they go past what a JSON number holds exactly.
 fn shortage(shortage: &Shortage) -> Value {
     json!({
         "kind": shortage_kind(shortage.kind),
@@ -176,6 +171,7 @@ pub(super) fn shortage_kind(kind: ShortageKind) -> &'static str {
     }
 }
 
+/// Hashes are hexadecimal text, because a JSON number cannot hold 64 bits exactly.
 fn tablet(name: &str, tablet: &Tablet, recoveries: &[RecoveryReport]) -> Value {
     json!({
         "table": tablet.table.0,

@@ -1,22 +1,23 @@
-//! `ramkeep status`: how the cluster is.
+//! `ramkeep status`: the state of the cluster.
 
+mod figures;
 mod json;
 mod prometheus;
+pub(crate) mod recoveries;
 mod server;
 mod text;
 
-pub(crate) use text::recoveries;
+pub(crate) use figures::frames_bound;
 
 use clap::Args;
 use ramkeep_rpc::Address;
-use ramkeep_wire::coordinator::{Answer, CleaningStats, ClusterStatus, MasterStats, Request};
+use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::Value;
 
 use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::runtime;
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]
@@ -31,18 +32,18 @@ pub(crate) struct StatusArgs {
     pub(crate) connect: ConnectArgs,
 }
 
-/// What a person is told of a cluster that answers who is insecure.
+/// The warning for a cluster that runs with `--insecure`.
 const INSECURE: &str =
     "INSECURE: whoever reaches its processes may read, change and remove everything\n";
 
 /// Asks the coordinator, or one server, and prints the answer.
-pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
+pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     if args.prometheus && output.is_json() {
         return Err(Failure::usage(
             "--prometheus is a format of its own: leave --json out",
         ));
     }
-    // Who answers is as insecure as who asks.
+    // Only an insecure cluster answers an insecure client.
     let insecure = args.connect.credentials.insecure;
     let warning = if insecure { INSECURE } else { "" };
     let line = |text: &str, mut json: Value| {
@@ -51,16 +52,13 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     };
     if let Some(address) = &args.server {
         let identity = args.connect.credentials.identity()?;
-        let asked = server::ask(address, &identity, args.connect.deadline);
-        let status = runtime::current_thread()?.block_on(asked)?;
+        let status = server::ask(address, &identity, args.connect.deadline).await?;
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;
-    let response = runtime::current_thread()?.block_on(coordinators.ask(&Request::Status))?;
+    let response = coordinators.ask(&Request::Status).await?;
     let Answer::Status(status) = &response.answer else {
-        return Err(Failure::new(
-            "the coordinator's answer to a status request makes no sense",
-        ));
+        return Err(Failure::unexpected(&response.answer));
     };
     if args.prometheus {
         let text = prometheus::status(status, response.ballot).map_err(Failure::new)?;
@@ -68,50 +66,4 @@ pub(crate) fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     }
     let text = text::status(status, response.ballot);
     Ok(line(&text, json::status(status, response.ballot))?)
-}
-
-/// Bytes per object above its key and value, the index included.
-fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
-    let above = (stats.live + stats.index).saturating_sub(stats.payload);
-    (stats.objects > 0).then(|| above as f64 / stats.objects as f64)
-}
-
-/// Bytes that the cleaner has copied for each that was written.
-fn write_cost(stats: &CleaningStats) -> f64 {
-    stats.relocated as f64 / stats.written.max(1) as f64
-}
-
-/// Frames that copies of all that masters have memory for take: there are never more in use for long.
-pub(crate) fn frames_bound(status: &ClusterStatus) -> u64 {
-    let masters = status.servers.iter();
-    let masters = masters.filter_map(|one| one.heartbeat.as_ref()?.master);
-    let segments = masters.map(|one| one.memory / u64::from(status.settings.segment_size));
-    segments.sum::<u64>() * u64::from(status.settings.replicas)
-}
-
-/// The sum over all masters.
-fn total(all: impl Iterator<Item = MasterStats>) -> MasterStats {
-    all.fold(MasterStats::default(), MasterStats::and)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn overhead_is_what_is_neither_key_nor_value() {
-        let one = MasterStats {
-            live: 1_500,
-            index: 100,
-            payload: 1_200,
-            objects: 10,
-            ..<_>::default()
-        };
-        assert_eq!(overhead_per_object(&one), Some(40.0));
-        assert_eq!(
-            overhead_per_object(&total([one, one].into_iter())),
-            Some(40.0)
-        );
-        assert_eq!(overhead_per_object(&MasterStats::default()), None);
-    }
 }

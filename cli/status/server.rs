@@ -1,4 +1,4 @@
-//! `status --server`: how one server is, asked of itself, for when no coordinator answers.
+//! `status --server`: asks one server for its state. Works when no coordinator answers.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Party, postcards};
 use serde_json::{Value, json};
 
+use super::figures::overhead_per_object;
 use super::json::cleaning;
-use super::overhead_per_object;
 use crate::connect::link_to_server;
 use crate::failure::Failure;
 use crate::units::Size;

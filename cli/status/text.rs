@@ -8,15 +8,15 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::{Ballot, ServerId};
 
+use super::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
 use super::json::{reason, roles, server_state, tablet_state};
-use super::{frames_bound, overhead_per_object, total, write_cost};
+use super::recoveries::{notes, recoveries};
 use crate::columns::Columns;
-use crate::recovery::notes;
 use crate::units::Size;
 
 const NOTHING: &str = "-";
 
-/// The whole answer.
+/// The status of the cluster.
 pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -160,22 +160,7 @@ fn tablets(status: &ClusterStatus) -> Columns<5> {
     columns
 }
 
-/// The recoveries under way.
-pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
-    let mut columns = Columns::new([">master", ">tablets", ">for", "", "phase"]);
-    for report in &status.recoveries {
-        columns.row([
-            report.master.to_string(),
-            report.tablets.to_string(),
-            format!("{} ms", report.since_us / 1_000),
-            if report.stuck { "STUCK" } else { "" }.to_owned(),
-            report.phase.clone(),
-        ]);
-    }
-    columns
-}
-
-/// Who holds replicas that are not what they should be. The last found comes last.
+/// For each backup: the number of damaged replicas, and the one found last.
 fn damaged(all: &[DamagedReplica]) -> Columns<3> {
     let mut by_backup: BTreeMap<ServerId, Vec<&DamagedReplica>> = BTreeMap::new();
     for replica in all {
@@ -191,12 +176,7 @@ fn damaged(all: &[DamagedReplica]) -> Columns<3> {
 }
 
 fn summary(status: &ClusterStatus) -> String {
-    let sum = total(
-        status
-            .servers
-            .iter()
-            .filter_map(|report| report.heartbeat.as_ref()?.master),
-    );
+    let sum = total(masters(status));
     let mut text = format!(
         "{} objects, {} of keys and values; {} live of {} used of {}",
         sum.objects,
@@ -234,7 +214,7 @@ fn summary(status: &ClusterStatus) -> String {
     text + "\n" + &cleaning(status, &sum)
 }
 
-/// What cleaning has given and could give, and what it costs.
+/// The memory that cleaning has freed and could free, and the cost of cleaning.
 fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     let stats = sum.cleaning;
     let share = |bytes: u64| bytes as f64 / sum.used.max(1) as f64 * 100.0;
@@ -256,7 +236,7 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     if sum.rotten > 0 {
         let _ = write!(
             text,
-            "; the memory of {} segments rots, and is mended from backups",
+            "; the memory of {} segments is corrupt, and is repaired from backups",
             sum.rotten
         );
     }

@@ -1,13 +1,13 @@
 //! The client's core: a state machine that routes operations to servers, batches them into
-//! envelopes and sees them through redirects, refusals and broken connections.
+//! envelopes and retries them after redirects, refusals and broken connections.
 //!
-//! Pure: time comes in as an argument. The order of calls: after any of `start`, `handle_*`, see to
-//! [`Core::pop_completed`], [`Core::pop_closing`], [`Core::next_ready`] with [`Core::fill`], then to
-//! [`Core::next_timeout`].
+//! Pure: time comes in as an argument. After `start` or any `handle_*`, the caller drains
+//! [`Core::pop_completed`], [`Core::pop_closing`] and [`Core::next_ready`] with [`Core::fill`],
+//! then reads [`Core::next_timeout`].
 //!
 //! # Invariants
-//! 1. A mutation is sent under a lease, and if it may have been applied it is sent again only as the same
-//!    call: under the same lease and rpc id, which masters run once.
+//! 1. A mutation is sent under a lease, and if it may have been applied it is sent again only as
+//!    the same call: under the same lease and rpc id, which masters run once.
 //! 2. Every operation begun gets one result, at its deadline at the latest.
 //! 3. `Timeout { maybe_applied: false }` and `Unavailable` mean that no server has, or will, apply
 //!    the operation.
@@ -32,35 +32,35 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId, TableId};
+use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId};
 
 use self::control::ClientControl;
 use self::lease::Lease;
 use self::links::ServerLink;
 use self::map::Routes;
 pub use self::slots::OpId;
-use self::slots::{Begin, OperationPhase, Slots};
+use self::slots::{OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
-use crate::position::ScanPosition;
-use crate::types::{Operation, Outcome};
+use crate::types::{Operation, Outcome, Reject};
 
-/// Whom something is sent to.
+/// The receiver of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// A server.
     Server(ServerId),
-    /// The coordinator of this place in the list given at first, or one learned of since.
+    /// A coordinator, by its index in the initial list. Coordinators learned later get the next
+    /// numbers.
     Coordinator(usize),
 }
 
 /// Why an operation did not begin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotStarted {
-    /// As many as may be are under way; try again when one is over.
+    /// Too many operations are under way. Try again when one has finished.
     #[error("too many operations are under way")]
     Full,
-    /// It can't succeed.
+    /// The operation cannot succeed.
     #[error(transparent)]
     Refused(#[from] Error),
 }
@@ -74,7 +74,7 @@ pub(crate) struct Core {
     routes: Routes,
     slots: Slots,
     servers: BTreeMap<ServerId, ServerLink>,
-    /// Servers that have something to be sent and may.
+    /// Servers whose links are ready to send.
     ready: VecDeque<ServerId>,
     control: ClientControl,
     lease: Lease,
@@ -123,69 +123,16 @@ impl Core {
         operation: Operation<'_>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        match operation {
-            Operation::Read { table, key } => {
-                let item = item(Op::Read, table, key, &[]);
-                self.start_item(now, item, deadline)
+        let mut buffer = [0; 8];
+        let mut item = item(operation, &mut buffer);
+        let (hash, scan) = match operation {
+            Operation::Scan { from, .. } => (from.hash(), Some(from)),
+            _ if item.key.len() < MIN_KEY => return Err(Error::EmptyKey.into()),
+            _ if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE => {
+                return Err(Error::TooLarge.into());
             }
-            Operation::Write {
-                table,
-                key,
-                value,
-                reject,
-            } => {
-                let rules = reject.0;
-                let item = Item {
-                    rules,
-                    ..item(Op::Write, table, key, value)
-                };
-                self.start_item(now, item, deadline)
-            }
-            Operation::Remove { table, key, reject } => {
-                let rules = reject.0;
-                let item = Item {
-                    rules,
-                    ..item(Op::Remove, table, key, &[])
-                };
-                self.start_item(now, item, deadline)
-            }
-            Operation::Increment { table, key, delta } => {
-                let item = item(Op::Increment, table, key, &[]);
-                let value = &delta.to_le_bytes();
-                self.start_item(now, Item { value, ..item }, deadline)
-            }
-            Operation::Scan { table, from } => {
-                // What is asked for is written when it is known of whom.
-                let item = item(Op::Scan, table, &[], &[]);
-                self.begin(now, item, from.hash(), deadline, Some(from))
-            }
-        }
-    }
-
-    fn start_item(
-        &mut self,
-        now: Micros,
-        item: Item<'_>,
-        deadline: Micros,
-    ) -> Result<OpId, NotStarted> {
-        if item.key.len() < MIN_KEY {
-            return Err(Error::EmptyKey.into());
-        }
-        if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE {
-            return Err(Error::TooLarge.into());
-        }
-        let hash = self.routes.hasher().hash(item.table, item.key);
-        self.begin(now, item, hash, deadline, None)
-    }
-
-    fn begin(
-        &mut self,
-        now: Micros,
-        mut item: Item<'_>,
-        hash: ramkeep_wire::KeyHash,
-        deadline: Micros,
-        scan: Option<&ScanPosition>,
-    ) -> Result<OpId, NotStarted> {
+            _ => (self.routes.hasher().hash(item.table, item.key), None),
+        };
         let callable = !item.op.mutates() || self.rpcs.has_room();
         if !callable || !self.has_room(data::item_len(&item)) {
             return Err(NotStarted::Full);
@@ -197,15 +144,7 @@ impl Core {
                 self.attention = true;
             }
         }
-        let op = self.slots.begin(&Begin {
-            op: item.op,
-            table: item.table,
-            hash,
-            rpc: item.rpc,
-            deadline,
-            item,
-            scan,
-        });
+        let op = self.slots.begin(&item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
         self.dispatch(now, op);
         Ok(op)
@@ -240,8 +179,8 @@ impl Core {
         self.control.refresh()
     }
 
-    /// Whether, since the last call, something began to wait for time or for a coordinator: look
-    /// at [`Core::next_ready`] and [`Core::next_timeout`]. Saves looking after each answer.
+    /// Whether [`Core::next_ready`] or [`Core::next_timeout`] needs checking, because something
+    /// began to wait for a timer or a coordinator. Resets the flag.
     pub(crate) fn take_attention(&mut self) -> bool {
         std::mem::take(&mut self.attention)
     }
@@ -263,18 +202,18 @@ impl Core {
         self.control.answered_refresh()
     }
 
-    /// To be said to a coordinator when the client ends, if there is something: it gives its lease
-    /// back. Nobody waits for the answer.
+    /// The request that returns the lease when the client ends. The client does not await the
+    /// answer.
     #[must_use]
     pub(crate) fn farewell(&self) -> Option<(Target, Request)> {
-        let to = Target::Coordinator(self.control.current());
+        let to = Target::Coordinator(self.control.conversation.current());
         self.lease.farewell().map(|request| (to, request))
     }
 
     /// Why the coordinators can't be reached, if they can't: what each of them said.
     #[must_use]
     pub(crate) fn trouble(&self) -> Option<&str> {
-        self.control.trouble()
+        self.control.conversation.trouble()
     }
 
     /// This client's id; 0 until it has a client lease.
@@ -291,13 +230,15 @@ impl Core {
                 .servers
                 .get(&server)
                 .map_or(&[], |link| &link.addresses),
-            Target::Coordinator(peer) => {
-                self.control.address(peer).map_or(&[], std::slice::from_ref)
-            }
+            Target::Coordinator(peer) => self
+                .control
+                .conversation
+                .address(peer)
+                .map_or(&[], std::slice::from_ref),
         }
     }
 
-    /// Nobody wants this operation's result. It may still be applied if it was sent.
+    /// Discards the operation's result. An operation that was sent may still be applied.
     pub(crate) fn cancel(&mut self, op: OpId) {
         if op.is_control() {
             self.control.cancel(op);
@@ -315,12 +256,12 @@ impl Core {
         if let Some(target) = self.closing.pop_front() {
             return Some(target);
         }
-        let silent = self.control.pop_closing()?;
-        self.control.link_closed(silent);
+        let silent = self.control.conversation.pop_closing()?;
+        self.control.conversation.link_closed(silent);
         Some(Target::Coordinator(silent))
     }
 
-    /// An operation that has its result. Each is named once.
+    /// The next finished operation. Each is returned once.
     #[inline]
     pub(crate) fn pop_completed(&mut self) -> Option<OpId> {
         self.completed.pop_front()
@@ -341,7 +282,7 @@ impl Core {
     pub(crate) fn expects(&self, target: Target) -> bool {
         match target {
             Target::Server(server) => (self.servers.get(&server)).is_some_and(|l| l.in_flight > 0),
-            Target::Coordinator(peer) => self.control.expects(peer),
+            Target::Coordinator(peer) => self.control.conversation.expects(peer),
         }
     }
 
@@ -366,13 +307,32 @@ impl Core {
     }
 }
 
-fn item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
+/// The wire item of an operation, still without ids. `buffer` holds the value of an increment.
+#[inline]
+fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
+    let never = Reject::never();
+    let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
+        Operation::Read { table, key } => (Op::Read, table, key, &[], never),
+        Operation::Write {
+            table,
+            key,
+            value,
+            reject,
+        } => (Op::Write, table, key, value, reject),
+        Operation::Remove { table, key, reject } => (Op::Remove, table, key, &[], reject),
+        Operation::Increment { table, key, delta } => {
+            *buffer = delta.to_le_bytes();
+            (Op::Increment, table, key, &buffer[..], never)
+        }
+        // The cursor is encoded later, when the server is known.
+        Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
+    };
     Item {
         op,
         id: 0,
         table,
         rpc: RpcId(0),
-        rules: data::RejectRules::default(),
+        rules: reject.0,
         key,
         value,
     }

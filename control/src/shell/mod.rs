@@ -1,7 +1,7 @@
-//! Asking over sockets, for whoever runs on tokio: the command line, drills, benchmarks, tests.
+//! Requests over sockets, for tokio programs: the command line, drills, benchmarks and tests.
 
 mod coordinators;
 mod direct;
 
-pub use coordinators::{CALL_PATIENCE, Coordinators, Unreachable};
+pub use coordinators::{Coordinators, Unreachable};
 pub use direct::{Direct, NoAnswer};
