@@ -1,9 +1,10 @@
-//! What a backup answers to an envelope: replication, and what is asked beside it.
+//! The backup's replies to envelopes: replication messages and other requests.
 //!
 //! # Invariants
-//! 1. Only what is meant for this server is looked at; until it knows who it is, nothing is (SAFETY 6).
-//! 2. What is left of an earlier connection of a master changes nothing. This process numbers the connections that it
-//!    accepts: nobody can say that an old one is new.
+//! 1. The backup handles only envelopes that are addressed to this server, and none before the
+//!    server has an id (SAFETY 6).
+//! 2. Late messages from an earlier connection of a master change nothing. This process numbers the
+//!    connections that it accepts, so a sender cannot pass an old one off as new.
 
 use std::fmt::Display;
 
@@ -21,8 +22,8 @@ use crate::store::FrameStore;
 pub const KINDS: &[Kind] = &[Kind::Replicate, Kind::BackupRequest];
 
 impl<S: FrameStore> Backup<S> {
-    /// Answers an envelope of [`KINDS`] that came at `now` over the connection number `link`: appends the reply to
-    /// `out`.
+    /// Answers an envelope of [`KINDS`] that came at `now` over the connection number `link`:
+    /// appends the reply to `out`.
     ///
     /// # Errors
     /// A refusal closes the connection.
@@ -55,9 +56,9 @@ impl<S: FrameStore> Backup<S> {
     ) -> Result<(), Refusal> {
         let header = &envelope.header;
         let Some(master) = header.from.as_server() else {
-            return Err(malformed(&"replication from one that is no server"));
+            return Err(malformed(&"only a server may send replication"));
         };
-        self.hear(now, master, header, link)?;
+        self.check_link(now, master, header, link)?;
         let message = Replicate::read(envelope.payload).map_err(|error| malformed(&error))?;
         let ack = self.handle_replicate(now, master, &message);
         envelope::append(out, header.reply(Kind::ReplicateAck), &ack.to_bytes());
@@ -75,7 +76,7 @@ impl<S: FrameStore> Backup<S> {
         let request: BackupRequest =
             postcards::decode(envelope.payload).map_err(|error| malformed(&error))?;
         if let BackupRequest::Free { master, .. } | BackupRequest::Keep { master, .. } = request {
-            self.hear(now, master, header, link)?;
+            self.check_link(now, master, header, link)?;
         }
         let answer = self.handle_request(now, header.from, request);
         let start = envelope::begin(out, header.reply(Kind::BackupResponse));
@@ -85,8 +86,8 @@ impl<S: FrameStore> Backup<S> {
         Ok(())
     }
 
-    /// Refuses what is left of an earlier connection of the master.
-    fn hear(
+    /// Refuses a message if its master has used a newer connection since.
+    fn check_link(
         &mut self,
         now: Micros,
         master: ServerId,
@@ -94,9 +95,7 @@ impl<S: FrameStore> Backup<S> {
         link: u64,
     ) -> Result<(), Refusal> {
         if header.from == Party::server(master) && !self.hears(now, master, link) {
-            return Err(malformed(
-                &"it came over a connection that another has replaced",
-            ));
+            return Err(malformed(&"the master has a newer connection"));
         }
         Ok(())
     }

@@ -1,15 +1,17 @@
 //! The backup: replicas of other masters' segments, and the leases that go with them. Pure.
 //!
 //! # Invariants
-//! 1. What is acknowledged as complete is in its frame, under its certificate, before the
-//!    acknowledgement exists; a kill at any moment leaves the last complete state (SAFETY 15).
-//! 2. A copy under way is invisible: only a complete state is in an inventory or fetched (SAFETY 3).
+//! 1. A state that is acknowledged as complete is in its frame, under its certificate, before the
+//!    acknowledgement exists. A kill at any moment leaves the last complete state (SAFETY 15).
+//! 2. A copy under way is invisible: only a complete state is in an inventory or fetched (SAFETY
+//!    3).
 //! 3. A fenced master changes nothing here, and frees nothing (DESIGN, invariant 6).
 //! 4. Recovery is answered only once the master can hold no lease granted here (SAFETY 5).
 //! 5. A replica from before a restart stays as it is until its master has completed a new copy here
 //!    or has freed it.
-//! 6. One of so many frames is kept for recovery: it is taken only while replicas of a fenced master are
-//!    here (SAFETY 24), and half of them for the cleaner, which gives back more.
+//! 6. A share of the frames is reserved for recovery. These frames are used only while replicas of
+//!    a fenced master are here (SAFETY 24). The cleaner may use half of them, because it frees more
+//!    than it takes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -30,15 +32,15 @@ use crate::store::{Area, FrameStore};
 const KNOWN_FLAGS: u8 =
     flags::OPEN | flags::CLOSED | flags::COMPLETE | flags::LEASE | flags::CLEANS;
 
-/// Beside the frames that are kept few are free if they are no more than one in so many of those.
+/// Frames are scarce when the free ones exceed the reserve by at most `reserve / FEW_OF_KEPT`.
 const FEW_OF_KEPT: usize = 4;
-/// How often it is looked whether a file system that was full has room again.
-const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
+/// How often the backup checks whether a full file system has space again.
+const ROOM_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Names a replica.
 pub(crate) type ReplicaName = (ServerId, SegmentId);
 
-/// A replica from before this process.
+/// A replica that an earlier process wrote.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inherited {
     pub(crate) frame: FrameId,
@@ -55,15 +57,15 @@ pub struct Backup<S> {
     server: Option<ServerId>,
     former: ServerId,
     damaged: u32,
-    /// When it is looked for room, if there was none.
-    next_look: Micros,
+    /// When the file system is next checked for space.
+    next_room_check: Micros,
 }
 
 impl<S: FrameStore> Backup<S> {
     /// Takes over a formatted store at `now`. Nothing is granted until [`assign`](Self::assign).
     ///
     /// # Errors
-    /// [`FramesError`] if the store is not ours to use.
+    /// [`FramesError`] if the superblock is invalid or does not match the store's geometry.
     pub fn open(store: S, boot: BootId, now: Micros) -> Result<Self, FramesError> {
         let (mut frames, found) = Frames::open(store, boot)?;
         let mut inherited = BTreeMap::new();
@@ -86,7 +88,7 @@ impl<S: FrameStore> Backup<S> {
             server: None,
             former: found.superblock.server,
             damaged: found.damaged,
-            next_look: now,
+            next_room_check: now,
         })
     }
 
@@ -110,7 +112,7 @@ impl<S: FrameStore> Backup<S> {
         (cluster != ClusterId::default()).then_some(cluster)
     }
 
-    /// How long the segments are that fill a frame.
+    /// The size of the segment that one frame holds, in bytes.
     #[must_use]
     pub fn segment_size(&self) -> u32 {
         self.frames.geometry().segment_size()
@@ -128,7 +130,7 @@ impl<S: FrameStore> Backup<S> {
         self.damaged
     }
 
-    /// Enlistment is done: the frames are this server's, and leases are this long.
+    /// Records the result of enlistment: the owner of the frames, and the length of leases.
     ///
     /// # Errors
     /// [`FramesError`] if the frames hold another cluster's replicas, or the disk fails.
@@ -144,14 +146,14 @@ impl<S: FrameStore> Backup<S> {
         Ok(())
     }
 
-    /// Whether a message of `master` may be heard that came over this process' connection number `link`: not once
-    /// there was one over a later connection. The master takes what was on its way over the
-    /// earlier one as lost, and a late freeing would take away what it has sent since.
+    /// Whether to accept a message of `master` from connection number `link`: false once the master
+    /// has used a later connection. The master treats messages on the earlier one as lost, and a
+    /// late `Free` would remove what it has sent since.
     pub fn hears(&mut self, now: Micros, master: ServerId, link: u64) -> bool {
         self.masters.is_newest(now, master, link)
     }
 
-    /// The master was decided crashed: it changes nothing here any more.
+    /// Fences a master that was decided crashed: it can no longer change its replicas.
     pub fn fence(&mut self, master: ServerId) {
         self.masters.fence(master);
     }
@@ -167,7 +169,7 @@ impl<S: FrameStore> Backup<S> {
         self.free_of(master, |_| true);
     }
 
-    /// Frees those of a master's replicas that are not wanted.
+    /// Frees the replicas of `master` that `is_free` selects.
     pub(crate) fn free_of(&mut self, master: ServerId, is_free: impl Fn(&ReplicaName) -> bool) {
         let whole = (master, SegmentId(0))..=(master, SegmentId(u64::MAX));
         let mut names: Vec<ReplicaName> = Vec::new();
@@ -192,7 +194,7 @@ impl<S: FrameStore> Backup<S> {
         }
     }
 
-    /// What is reported to the coordinator.
+    /// The frame counts that are reported to the coordinator.
     #[must_use]
     pub fn stats(&self) -> BackupStats {
         BackupStats {
@@ -210,8 +212,8 @@ impl<S: FrameStore> Backup<S> {
         self.frames.free_count()
     }
 
-    /// Frames that are not given out now: those kept for recovery, unless something is left here that
-    /// a recovery needs (SAFETY 24).
+    /// The number of frames now reserved for recovery. It is 0 while replicas of a fenced master
+    /// are here (SAFETY 24).
     fn kept_frames(&self) -> usize {
         let mut held = self.masters_held().into_iter();
         if held.any(|master| self.masters.is_fenced(master)) {
@@ -239,20 +241,21 @@ impl<S: FrameStore> Backup<S> {
         }
     }
 
-    /// Whether masters had better clean than take more: few are left beside those kept for recovery.
+    /// Whether few frames are free beyond the reserve. Masters should then clean instead of
+    /// growing.
     #[must_use]
     pub fn has_few_frames(&self) -> bool {
         let kept = self.frames_for_recovery();
         kept > 0 && self.frames.free_count() <= kept + kept.div_ceil(FEW_OF_KEPT)
     }
 
-    /// Where the bytes are.
+    /// The store that holds the frames.
     #[must_use]
     pub fn store(&self) -> &S {
         self.frames.store()
     }
 
-    /// Where the bytes are, to damage or limit them in a test.
+    /// The store, so that a test can damage or limit it.
     pub fn store_mut(&mut self) -> &mut S {
         self.frames.store_mut()
     }
@@ -272,7 +275,7 @@ impl<S: FrameStore> Backup<S> {
         self.frames.into_store()
     }
 
-    /// Makes a replica what `master` wants it to be, received at `now`.
+    /// Applies a replication message of `master`, received at `now`.
     pub fn handle_replicate(
         &mut self,
         now: Micros,
@@ -296,9 +299,9 @@ impl<S: FrameStore> Backup<S> {
         } else if let Some(replica) = self.replicas.get(&name) {
             describe(replica, &mut ack);
         }
-        if self.next_look <= now {
-            self.next_look = now + LOOK_FOR_ROOM;
-            self.frames.look_ahead();
+        if self.next_room_check <= now {
+            self.next_room_check = now + ROOM_CHECK_EVERY;
+            self.frames.allocate_ahead();
         }
         if self.has_few_frames() {
             ack.flags |= flags::FEW_FRAMES;
@@ -309,7 +312,7 @@ impl<S: FrameStore> Backup<S> {
         ack
     }
 
-    /// Whether a message makes sense by itself.
+    /// Whether a message is valid, regardless of the replica's state.
     fn well_formed(&self, master: ServerId, message: &Replicate<'_>) -> bool {
         let end = (message.offset as usize).checked_add(message.bytes.len());
         let complete = message.has(flags::COMPLETE);
@@ -322,22 +325,22 @@ impl<S: FrameStore> Backup<S> {
             && (complete || !message.has(flags::CLOSED))
     }
 
-    /// Frames that are not given out for a new replica.
+    /// The number of free frames that this new replica must leave to others.
     fn kept_from(&mut self, name: ReplicaName, message: &Replicate<'_>) -> usize {
-        self.frames.look_ahead();
+        self.frames.allocate_ahead();
         let kept = self.kept_frames();
-        // A copy of what was here before a restart gives that frame back.
+        // A new copy of an inherited replica frees the inherited frame.
         let gives_back = self.inherited.contains_key(&name);
         if !message.has(flags::CLEANS) && !gives_back {
             return kept;
         }
-        // When the file system is full there are no more of those that are kept than had their room then.
+        // On a full file system, the reserve is only the frames that were allocated in advance.
         let most = match self.frames.is_full() {
             true => self.frames.ahead(),
             false => usize::MAX,
         };
-        // What was copied leaves the log with a head that is durable: there must be frames for that, also
-        // while recoveries take the others.
+        // Cleaned segments leave the log only with a durable head. So some frames must remain for
+        // heads, even while recoveries use the reserve.
         match message.kind {
             SegmentKind::Survivor => {
                 let for_heads = self.frames_for_recovery().min(most) / 4;
@@ -347,7 +350,7 @@ impl<S: FrameStore> Backup<S> {
         }
     }
 
-    /// Carries out a well-formed message, and has `ack` say how the replica is then.
+    /// Applies a well-formed message, and writes the replica's new state into `ack`.
     fn replicate(
         &mut self,
         name: ReplicaName,
@@ -396,14 +399,14 @@ impl<S: FrameStore> Backup<S> {
     }
 }
 
-/// Has an acknowledgement say how the replica is.
+/// Writes the replica's state into an acknowledgement.
 fn describe(replica: &StoredReplica, ack: &mut ReplicateAck) {
     ack.epoch = replica.epoch;
     ack.length = replica.held;
     ack.flags = replica.flags();
 }
 
-/// Bytes first, then the certificate; what returns from here may be acknowledged.
+/// Writes the bytes, then the certificate. After that the message may be acknowledged.
 #[inline]
 fn apply<S: FrameStore>(
     frames: &mut Frames<S>,
@@ -423,13 +426,13 @@ fn apply<S: FrameStore>(
     replica.epoch = message.epoch;
     if let Some(certified) = certify {
         frames.certify(replica.frame, &replica.identity, &certified);
-        // Bytes past a new certificate were a copy that the master has thought better of.
+        // Bytes past a new certificate belong to a copy that the master abandoned.
         replica.held = certified.length;
         replica.certified = Some(certified);
     }
 }
 
-/// Of two states of one replica the better one: a closed one can't be outdated.
+/// Orders the states of one replica; higher is better. A closed state is never outdated.
 fn rank(slot: &CertificateSlot) -> (bool, ReplicationEpoch, u32, u64) {
     (slot.closed, slot.epoch, slot.length, slot.sequence)
 }

@@ -1,13 +1,13 @@
 //! Frames: taking, filling, certifying and freeing them, and finding them again.
 //!
 //! # Invariants
-//! 1. Bytes first, then the inactive certificate slot, then its sequence number; whoever
-//!    acknowledges does so after [`Frames::certify`] has returned (SAFETY 15).
+//! 1. Bytes are written first, then the inactive certificate slot, then its sequence number. The
+//!    backup acknowledges only after [`Frames::certify`] has returned (SAFETY 15).
 //! 2. Bytes under the newest certificate are never written again while it holds.
-//! 3. A free frame has no slot that counts. Freeing clears the older slot first, so that a kill in
+//! 3. A free frame has no valid slot. Freeing clears the older slot first, so that a kill in
 //!    between can't bring back an older state of the replica.
-//! 4. As long as there is room for them, some free frames have theirs before they are needed. So it is known that the file
-//!    system is full while cleaning can still be given some.
+//! 4. Some free frames are allocated in the file system before they are needed. So the backup
+//!    notices a full file system while it still has frames for cleaning.
 
 use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
@@ -20,30 +20,30 @@ use crate::layout::{
 use crate::mutants;
 use crate::store::{Area, FrameStore};
 
-/// One frame in so many is free and has its room before it is needed: at least, and at most, so many. Of few frames a
-/// quarter.
+/// One frame in `AHEAD_PART` is allocated in advance, within the two bounds below, and never more
+/// than a quarter of all frames.
 const AHEAD_PART: usize = 16;
 const LEAST_AHEAD: usize = 16;
 const MOST_AHEAD: usize = 64;
 
-/// So many frames are asked for their room at a time, when the file system is full.
+/// The most allocation attempts in one call, when the file system is full.
 const TRIES: usize = 16;
 
 /// Why frames can't be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FramesError {
-    /// The superblock is not one, or is damaged.
+    /// The superblock is missing or damaged.
     #[error("superblock: {0}")]
     Superblock(#[from] LayoutError),
-    /// Frames of another size, or more of them than are wanted now.
+    /// The file has frames of another size, or more frames than requested.
     #[error(
-        "it has {} frames of {} bytes, wanted are {} of {}: only more frames can be had",
+        "found {} frames of {} bytes, expected {} of {}: frames can be added, not removed or resized",
         found.frames(), found.segment_size(), wanted.frames(), wanted.segment_size()
     )]
     Geometry {
-        /// What the superblock says.
+        /// The geometry in the superblock.
         found: Geometry,
-        /// What was asked for.
+        /// The requested geometry.
         wanted: Geometry,
     },
     /// The cluster's segments have another size than the frames.
@@ -52,20 +52,20 @@ pub enum FramesError {
          directory, with --segment-size {wanted}"
     )]
     SegmentSize {
-        /// What the superblock says.
+        /// The segment size in the superblock.
         found: u32,
-        /// What the cluster was made with.
+        /// The cluster's segment size.
         wanted: u32,
     },
     /// The frames hold replicas of another cluster.
     #[error("the frames belong to cluster {found}, not to {wanted}")]
     OtherCluster {
-        /// What the superblock says.
+        /// The cluster in the superblock.
         found: ClusterId,
-        /// What was asked for.
+        /// The cluster that the server is joining.
         wanted: ClusterId,
     },
-    /// The disk did not take the superblock; whose frames these are after a reboot is unknown.
+    /// Syncing the superblock failed, so the owner of the frames after a reboot is unknown.
     #[error("the superblock could not be written to disk: {0}")]
     Sync(std::io::ErrorKind),
 }
@@ -74,27 +74,27 @@ pub enum FramesError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FrameId(pub(crate) u32);
 
-/// What a certificate slot is to say.
+/// The state of a replica, as written to a certificate slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Certified {
     /// The replica's epoch.
     pub epoch: ReplicationEpoch,
     /// Bytes under the certificate.
     pub length: u32,
-    /// Nothing follows.
+    /// Whether the segment is closed.
     pub closed: bool,
-    /// Proof of them.
+    /// The certificate of the first `length` bytes.
     pub certificate: Certificate,
 }
 
 /// A replica's name and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaIdentity {
-    /// Whose segment.
+    /// The master that owns the segment.
     pub master: ServerId,
-    /// Which.
+    /// The segment's id.
     pub segment: SegmentId,
-    /// What it is for.
+    /// The segment's kind.
     pub kind: SegmentKind,
 }
 
@@ -120,13 +120,13 @@ pub struct Frames<S> {
     sequence: u64,
     /// Per frame, the slot that holds its state.
     active: Vec<u8>,
-    /// The last freed is taken first: its memory is there already.
+    /// A stack of free frames. The last one freed is taken first, because its memory is resident.
     pub(crate) free: Vec<u32>,
-    /// So many of them, the ones that are taken first, have their room.
+    /// How many frames at the top of `free` are allocated in the file system.
     pub(crate) ready: usize,
-    /// There was no room for the next one: the file system is full.
+    /// The last allocation failed: the file system is full.
     is_full: bool,
-    /// Frames that there is no room for, as far as is known. Others may use the file system, too.
+    /// How many frames do not fit the file system. An estimate: other programs may use it too.
     lacking: usize,
 }
 
@@ -157,7 +157,7 @@ impl<S: FrameStore> Frames<S> {
     /// more frames than its superblock says has grown.
     ///
     /// # Errors
-    /// [`FramesError`] if it is not ours to use.
+    /// [`FramesError`] if the superblock is invalid or does not match the store's geometry.
     pub fn open(store: S, boot: BootId) -> Result<(Self, InheritedFrames), FramesError> {
         let (superblock, superblock_slot) = Superblock::choose(store.bytes(Area::Superblock))?;
         let wanted = store.geometry();
@@ -175,7 +175,7 @@ impl<S: FrameStore> Frames<S> {
             lacking: 0,
         };
         let found = frames.find();
-        frames.look_for_room();
+        frames.measure_room();
         if wanted != superblock.geometry {
             frames.rewrite(Superblock {
                 geometry: wanted,
@@ -204,14 +204,14 @@ impl<S: FrameStore> Frames<S> {
             } else {
                 self.free.push(index);
             }
-            // A slot that does not count may have a number that must not be used again.
+            // An invalid slot may hold a sequence number that must not be used again.
             self.sequence = self.sequence.max(self.torn_sequence(index));
         }
         found.replicas.reverse();
         found
     }
 
-    /// The highest number in a frame's slots that may once have counted.
+    /// The highest sequence number in a frame's slots that may once have been valid.
     fn torn_sequence(&self, index: u32) -> u64 {
         let numbers = [0, 1].map(|slot| self.slot_sequence(index, slot));
         let possible = numbers.into_iter().filter(|number| *number < MAX_SEQUENCE);
@@ -238,32 +238,32 @@ impl<S: FrameStore> Frames<S> {
         self.boot
     }
 
-    /// Whose frames these are.
+    /// The current superblock, which names the owner of the frames.
     #[must_use]
     pub fn superblock(&self) -> &Superblock {
         &self.superblock
     }
 
-    /// Frames that hold nothing, and can.
+    /// The number of free frames that fit the file system.
     #[must_use]
     pub fn free_count(&self) -> usize {
         let with_room = self.free.len().saturating_sub(self.lacking);
         with_room.max(self.ready)
     }
 
-    /// Frames that there is room for.
+    /// The number of frames, free or used, that fit the file system.
     #[must_use]
     pub fn count(&self) -> usize {
         self.geometry().frames() as usize - self.lacking
     }
 
-    /// Looks how many frames there is room for.
-    fn look_for_room(&mut self) {
+    /// Updates the estimate of how many frames do not fit the file system.
+    fn measure_room(&mut self) {
         let all = self.geometry().frames() as usize;
         self.lacking = all - self.store.most_frames();
     }
 
-    /// Free frames that have their room before they are needed, if there is any.
+    /// How many free frames should be allocated in advance.
     #[must_use]
     pub fn ahead(&self) -> usize {
         let frames = self.count();
@@ -271,7 +271,7 @@ impl<S: FrameStore> Frames<S> {
         part.min(frames.div_ceil(4))
     }
 
-    /// Whether the file system has no room for more than have theirs.
+    /// Whether the file system has no space for another frame.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full
@@ -294,7 +294,7 @@ impl<S: FrameStore> Frames<S> {
         self.store
     }
 
-    /// States whose frames these are from now on, and waits until a disk has it.
+    /// Records the new owner of the frames, and syncs the superblock.
     ///
     /// # Errors
     /// [`FramesError::OtherCluster`] if they hold another cluster's replicas, [`FramesError::Sync`]
@@ -333,9 +333,9 @@ impl<S: FrameStore> Frames<S> {
         write_superblock(&mut self.store, self.superblock_slot, &self.superblock);
     }
 
-    /// Sees to the room of the next frames, a few at a time.
-    pub fn look_ahead(&mut self) {
-        // That of the one that is taken now, and of one more.
+    /// Allocates file system space for the next free frames, a few in each call.
+    pub fn allocate_ahead(&mut self) {
+        // The frame that is about to be taken, and one more.
         let mut wanted = 2;
         for _ in 0..TRIES {
             let next = self.free.len().checked_sub(self.ready + 1);
@@ -346,7 +346,7 @@ impl<S: FrameStore> Frames<S> {
             let reserved = self.store.reserve(Area::Frame(self.free[next]));
             self.is_full = reserved.is_err();
             if self.is_full {
-                // One that was in use before a restart may have its room.
+                // Try another frame: one that was in use before a restart may be allocated already.
                 let without = self.free.remove(next);
                 self.free.insert(0, without);
             } else {
@@ -354,15 +354,16 @@ impl<S: FrameStore> Frames<S> {
                 wanted -= 1;
             }
         }
-        self.look_for_room();
+        self.measure_room();
     }
 
-    /// Takes a free frame; `None` if there is none, or [`Frames::look_ahead`] found no room for one.
+    /// Takes a free frame; `None` if there is none, or [`Frames::allocate_ahead`] found no room for
+    /// one.
     pub fn take(&mut self) -> Option<FrameId> {
         let index = *self.free.last().filter(|_| self.ready > 0)?;
         self.ready -= 1;
         self.free.pop();
-        // Left by a kill or by damage; a new replica must not meet it.
+        // A kill or damage may have left a slot behind; the new replica must not inherit it.
         self.clear(index);
         Some(FrameId(index))
     }
@@ -407,7 +408,7 @@ impl<S: FrameStore> Frames<S> {
             .store_release(area, at + SLOT_SEQUENCE, self.sequence);
     }
 
-    /// A frame's contents, as long as a segment; what of them counts is its replica's business.
+    /// A frame's contents, as long as a segment. The replica knows how many bytes are valid.
     #[inline]
     #[must_use]
     pub fn contents(&self, frame: FrameId) -> &[u8] {
@@ -418,7 +419,7 @@ impl<S: FrameStore> Frames<S> {
     pub fn free(&mut self, frame: FrameId) {
         self.clear(frame.0);
         debug_assert!(!self.free.contains(&frame.0), "a frame was freed twice");
-        // It has its room, unless it is from before a restart and somebody has cut the file.
+        // The frame is allocated, unless it is inherited and the file was truncated.
         if self.store.reserve(Area::Frame(frame.0)).is_ok() {
             self.free.push(frame.0);
             self.ready += 1;
@@ -427,7 +428,7 @@ impl<S: FrameStore> Frames<S> {
         }
     }
 
-    /// No slot counts any more; the newest goes last (invariant 3).
+    /// Invalidates both slots, the newer one last (invariant 3).
     fn clear(&mut self, index: u32) {
         let active = usize::from(self.active[index as usize]);
         for slot in [1 - active, active] {

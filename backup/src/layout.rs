@@ -20,12 +20,13 @@
 //! Checksums are CRC-32C over everything before them in their slot, the sequence number included.
 //!
 //! # Invariants
-//! 1. A slot counts only if its checksum fits its sequence number; of two that count, the higher
-//!    sequence number is the state. So a slot can be rewritten while the other one holds (SAFETY 15).
-//! 2. A certificate slot names its replica itself: a frame that is used again can't lend an old
-//!    certificate to a new replica, and there is no identity apart that could disagree.
-//! 3. Sequence numbers are never used twice in one file. 0 means that nothing is there; one of
-//!    [`MAX_SEQUENCE`] or more is not believed, so that counting on never overflows.
+//! 1. A slot is valid only if its checksum, which covers the sequence number, matches. Of two valid
+//!    slots, the one with the higher number is the state. So one slot can be rewritten while the
+//!    other holds the state (SAFETY 15).
+//! 2. A certificate slot names its own replica. So a reused frame cannot attach an old certificate
+//!    to a new replica.
+//! 3. Sequence numbers are never used twice in one file. 0 means an empty slot. Numbers from
+//!    [`MAX_SEQUENCE`] on are rejected, so that incrementing never overflows.
 
 use ramkeep_wire::bytes::{FieldWriter, Reader, Short};
 use ramkeep_wire::limits::SEGMENT_SIZE;
@@ -39,7 +40,7 @@ pub const FRAME_FILE: &str = ramkeep_wire::directory::FRAMES;
 pub const MAGIC: [u8; 8] = *b"RKFRAMES";
 /// The layout drawn above. Changed with every change of it.
 pub const FORMAT: u32 = 1;
-/// Sequence numbers lie below: no file lives long enough to count so far.
+/// The upper bound of sequence numbers. No file lives long enough to reach it.
 pub const MAX_SEQUENCE: u64 = 1 << 62;
 /// Unit of everything in the file.
 pub const PAGE: usize = 4096;
@@ -58,7 +59,7 @@ const CRC_LEN: usize = 4;
 /// Where a superblock slot has its sequence number.
 pub const SUPERBLOCK_SEQUENCE: usize = MAGIC.len() + 4 + 4;
 const SUPERBLOCK_CRC: usize = SUPERBLOCK_SEQUENCE + 8 + 16 + 8 + 16 + 4 + 4 + 4;
-/// Bytes of a superblock slot that mean something.
+/// The used bytes of a superblock slot.
 pub const SUPERBLOCK_LEN: usize = SUPERBLOCK_CRC + CRC_LEN;
 
 /// Where a certificate slot has its sequence number.
@@ -131,7 +132,7 @@ impl Geometry {
     }
 }
 
-/// Why bytes are not what they should be.
+/// Why a slot cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// Nothing was ever written there.
@@ -146,7 +147,7 @@ pub enum LayoutError {
     /// A checksum does not fit.
     #[error("checksum does not fit: bytes are torn or damaged")]
     Checksum,
-    /// The checksum fits but no Ramkeep wrote this.
+    /// The checksum matches, but a field has a value that Ramkeep never writes.
     #[error("impossible value: {0}")]
     Impossible(&'static str),
     /// Fewer bytes than the slot has.
@@ -154,7 +155,7 @@ pub enum LayoutError {
     Short(#[from] Short),
 }
 
-/// Whose frames these are.
+/// The owner and the geometry of a frame file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superblock {
     /// Grows with every rewrite.
@@ -165,7 +166,8 @@ pub struct Superblock {
     pub server: ServerId,
     /// The boot of the machine it ran on.
     pub boot: BootId,
-    /// The lease length it granted by, microseconds (SAFETY 7); 0 before the first enlistment.
+    /// The length of the leases that this server granted, in microseconds (SAFETY 7); 0 before the
+    /// first enlistment.
     pub lease_us: u32,
     /// The frames that follow.
     pub geometry: Geometry,
@@ -232,8 +234,8 @@ impl Superblock {
     /// The superblock of the file that begins with `area`, and the slot (0 or 1) that holds it.
     ///
     /// # Errors
-    /// When neither slot counts: what the slot that got furthest says, so that a torn superblock is
-    /// told from a foreign file.
+    /// If neither slot is valid: the error of the slot that parsed further. This distinguishes a
+    /// torn superblock from a foreign file.
     pub fn choose(area: &[u8]) -> Result<(Self, usize), LayoutError> {
         let second = area.get(SUPERBLOCK_SLOT..).ok_or(Short)?;
         match (Self::read(area), Self::read(second)) {
@@ -262,9 +264,9 @@ fn rank(error: LayoutError) -> u8 {
 pub struct CertificateSlot {
     /// Grows with every certificate written to the file.
     pub sequence: u64,
-    /// Whose segment.
+    /// The master that owns the segment.
     pub master: ServerId,
-    /// Which.
+    /// The segment's id.
     pub segment: SegmentId,
     /// The replica's epoch.
     pub epoch: ReplicationEpoch,
@@ -274,9 +276,9 @@ pub struct CertificateSlot {
     pub boot: BootId,
     /// What the segment is for.
     pub kind: SegmentKind,
-    /// Nothing follows these bytes.
+    /// Whether the segment is closed.
     pub closed: bool,
-    /// Proof of them.
+    /// The certificate of the first `length` bytes.
     pub certificate: Certificate,
 }
 
@@ -353,7 +355,7 @@ impl CertificateSlot {
 pub struct FrameHeader {
     /// The state, and which slot (0 or 1) holds it.
     pub state: Option<(CertificateSlot, usize)>,
-    /// A slot holds something that does not count: torn by a kill, or damaged.
+    /// A slot is neither empty nor valid: it was torn by a kill, or is damaged.
     pub damaged: bool,
 }
 

@@ -1,8 +1,8 @@
-//! What a backup draws from a server list: whose replicas it takes, whom it fences, and whose replicas it frees.
+//! How a backup applies a server list: which masters it accepts, fences and frees.
 //!
 //! # Invariants
-//! 1. Replicas of a master that was decided crashed are freed only once the list says that nothing of
-//!    it is needed any more: it says `recovered`, or has forgotten the master, which comes after.
+//! 1. Replicas of a crashed master are freed only when the list marks the master `recovered`, or no
+//!    longer names it, which happens later.
 //! 2. An old list frees nothing that a newer one would not: ids are issued in order and never
 //!    reused, so one below the highest listed that is not listed was forgotten.
 
@@ -16,8 +16,9 @@ use crate::mutants;
 use crate::store::FrameStore;
 
 impl<S: FrameStore> Backup<S> {
-    /// Takes replicas of the masters in it only, fences who was decided crashed, and frees all replicas, also inherited
-    /// ones, of masters that were recovered or forgotten. Repeating it changes nothing.
+    /// Accepts replicas only from the listed masters, and fences the servers that were decided
+    /// crashed. Frees all replicas, also inherited ones, of recovered or forgotten masters.
+    /// Idempotent.
     pub fn take_list(&mut self, list: &ServerList) {
         let masters = list.servers.iter().filter(|entry| entry.roles.master);
         let masters = masters.map(|entry| entry.server).collect();

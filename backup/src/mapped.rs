@@ -1,7 +1,7 @@
 //! Frames in a locked, mapped file: in tmpfs they outlive the process, on disk also the machine.
 //!
 //! # Invariants
-//! 1. Only a free frame is lent out to be prepared, and only a frame that is here is taken.
+//! 1. Only a free frame is lent out to be prepared. A frame that is lent out is never taken.
 
 use std::io;
 
@@ -34,17 +34,17 @@ pub struct Spare {
     prepared: bool,
 }
 
-/// Bytes that are prepared at a time, between which others may run.
+/// Bytes that are prepared in one step. Other threads may run between steps.
 const PREPARE_STEP: usize = 256 << 10;
 
 impl Spare {
-    /// Has the system give the frame its memory, calling `pause` now and then. A frame that there
-    /// is no memory for stays as it is.
+    /// Makes the frame's memory resident, and calls `pause` between steps. If the system has no
+    /// memory, the frame stays unprepared.
     pub fn prepare(&mut self, pause: impl Fn()) {
         self.prepared = prepare(&mut self.region, pause).is_ok();
     }
 
-    /// Whether its memory is there.
+    /// Whether the frame's memory is resident.
     #[must_use]
     pub fn is_prepared(&self) -> bool {
         self.prepared
@@ -96,7 +96,7 @@ impl MappedStore {
         }
     }
 
-    /// Whether the file system has given a frame its room, as far as is known.
+    /// Whether the frame is known to be allocated in the file system.
     pub(crate) fn has_room(&self, index: u32) -> bool {
         self.frames[index as usize].has_room
     }

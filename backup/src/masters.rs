@@ -4,10 +4,10 @@
 //! 1. A fenced master is fenced until this process ends, and is granted nothing any more.
 //! 2. A grant counts from when its request was received, and is remembered until it has run out by
 //!    the master's clock, whose rate may differ by one part in [`CLOCK_RATE_PARTS`].
-//! 3. Once a connection of a master was heard, earlier ones of it are not heard any more.
-//! 4. A process that has just started has forgotten its grants: it takes every master to hold one
-//!    from just before the start.
-//! 5. Nothing is taken from one that the newest server list does not call a master.
+//! 3. After a message on one connection of a master, its earlier connections are refused.
+//! 4. A new process does not know the grants of its predecessor. It assumes that every master got
+//!    one just before the start.
+//! 5. The backup accepts replicas only from masters in the newest server list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,11 +33,11 @@ pub(crate) struct Masters {
     /// The longest lease that a former process with these frames, or this one, granted.
     longest_us: u32,
     known: BTreeMap<ServerId, KnownMaster>,
-    /// As the server list names them; none before there is one.
+    /// The masters in the server list; `None` before the first list.
     listed: Option<BTreeSet<ServerId>>,
 }
 
-/// A lease as its grantor must wait for it.
+/// How long the grantor must wait for a lease to end, with the margin for clock rates.
 fn waited_out(lease_us: u32) -> Duration {
     let lease = u64::from(lease_us);
     if mutants::NO_CLOCK_MARGIN.is_planted() {
@@ -62,12 +62,12 @@ impl Masters {
         self.longest_us = self.longest_us.max(lease_us);
     }
 
-    /// These are the cluster's masters.
+    /// Sets the cluster's masters.
     pub(crate) fn list(&mut self, masters: BTreeSet<ServerId>) {
         self.listed = Some(masters);
     }
 
-    /// Whether that may be one of the cluster's masters.
+    /// Whether the list names `master`. True before the first list.
     pub(crate) fn is_listed(&self, master: ServerId) -> bool {
         let listed = self.listed.as_ref();
         listed.is_none_or(|listed| listed.contains(&master))
@@ -90,7 +90,7 @@ impl Masters {
         self.lease_us
     }
 
-    /// Whether nothing was heard of the master on a later connection than `link`.
+    /// Notes a message on `link`, and returns whether that is the master's newest connection.
     pub(crate) fn is_newest(&mut self, now: Micros, master: ServerId, link: u64) -> bool {
         let known = self.remember(now, master);
         known.link = known.link.max(link);

@@ -11,13 +11,14 @@ planted::mutants! {
     SHOW_INCOMPLETE = "show-incomplete",
     /// Backup: waits out a grant without the margin for another's clock.
     NO_CLOCK_MARGIN = "no-clock-margin",
-    /// Backup: answers recovery after a restart without waiting out what it may have granted before.
+    /// Backup: answers recovery after a restart without waiting out what it may have granted
+    /// before.
     FORGET_GRANTS = "forget-grants",
     /// Backup: answers recovery at once when the master is fenced, not when its grant is over.
     INVENTORY_BEFORE_WAITING = "inventory-before-waiting",
     /// Backup: goes on taking bytes from a master that it has fenced.
     HEAR_FENCED = "hear-fenced",
-    /// Connections: neither side minds for which process something is meant.
+    /// Connections: neither side checks which server a message is addressed to.
     IGNORE_SERVER_ID = "ignore-server-id",
     /// Backup: frees the replicas of a crashed master at once.
     FREE_THE_CRASHED = "free-the-crashed",

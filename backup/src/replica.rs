@@ -1,4 +1,4 @@
-//! One replica: what a message would make of it. Decides only; the core carries it out.
+//! One replica: decides how a message changes it. The core makes the change.
 //!
 //! # Invariants
 //! 1. The epoch never goes back, and neither does the length under the certificate.
@@ -16,7 +16,7 @@ use crate::mutants;
 pub(crate) struct StoredReplica {
     pub(crate) frame: FrameId,
     pub(crate) identity: ReplicaIdentity,
-    /// Messages of a lower one are refused.
+    /// Messages with a lower epoch are refused.
     pub(crate) epoch: ReplicationEpoch,
     /// Bytes in the frame.
     pub(crate) held: u32,
@@ -24,7 +24,7 @@ pub(crate) struct StoredReplica {
     pub(crate) certified: Option<Certified>,
 }
 
-/// What to do.
+/// What the core must do with a replication message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteVerdict {
     /// Refuse the message; nothing changes.
@@ -64,7 +64,7 @@ impl StoredReplica {
         }
     }
 
-    /// What `message`, well-formed and of this replica, makes of it. `contents` are the frame's.
+    /// Decides how a well-formed `message` changes this replica. `contents` are the frame's bytes.
     pub(crate) fn judge(&self, message: &Replicate<'_>, contents: &[u8]) -> WriteVerdict {
         use ReplicateStatus::{Refused, StaleEpoch};
         if message.kind != self.identity.kind {
@@ -91,7 +91,7 @@ impl StoredReplica {
         }
     }
 
-    /// Only an identical repeat is acknowledged; one with a higher epoch carries it over.
+    /// A closed replica accepts only an identical repeat, which may raise its epoch.
     fn judge_closed(
         &self,
         state: &Certified,

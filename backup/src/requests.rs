@@ -1,4 +1,4 @@
-//! What is asked of a backup beside replication: inventory, bytes, freeing.
+//! Requests other than replication: listing, fetching and freeing replicas.
 
 use std::ops::Bound;
 
@@ -15,9 +15,9 @@ use crate::store::FrameStore;
 /// A response and the bytes that follow it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BackupAnswer<'a> {
-    /// What goes into the payload first.
+    /// The first part of the payload.
     pub response: BackupResponse,
-    /// What follows it; empty unless the response is `Bytes`.
+    /// The rest of the payload; empty unless the response is `Bytes`.
     pub bytes: &'a [u8],
 }
 
@@ -67,7 +67,7 @@ impl<S: FrameStore> Backup<S> {
         }
     }
 
-    /// Only a living master frees its segments: a fenced one's are what its recovery needs.
+    /// Only a living master may free its replicas. Recovery needs those of a fenced master.
     fn change_own(
         &mut self,
         from: Party,
@@ -145,7 +145,7 @@ impl<S: FrameStore> Backup<S> {
         BackupAnswer { response, bytes }
     }
 
-    /// The complete replica of that name: the new one, or the inherited one until there is a new.
+    /// The complete replica with this name: the new one if there is one, else the inherited one.
     fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
         let fresh = self
             .replicas

@@ -1,20 +1,21 @@
-//! Spare frames: free ones whose memory is there before they are taken, so that opening a replica
-//! costs microseconds. Getting 8 MiB from the system costs milliseconds; that is done elsewhere,
-//! on a frame lent out for it.
+//! Spare frames: free frames whose memory is already resident, so that opening a replica costs
+//! microseconds. Getting 8 MiB from the system costs milliseconds, so another thread borrows the
+//! frame and does it.
 
 use crate::core::Backup;
 use crate::frames::Frames;
 use crate::mapped::{MappedStore, Spare};
 
-/// Frames kept prepared at any price. Masters open heads one at a time each, seldom together.
+/// Frames that are always kept prepared. Each master opens one head at a time, seldom together with
+/// others.
 pub(crate) const SPARES: usize = 2;
-/// One in so many frames is kept prepared as far as the machine has nothing better to do: when a
-/// server dies, others replay what it had and copy what it held for them, and the memory for that is
-/// best there already.
+/// One frame in this many is prepared while the machine is idle. When a server dies, recovery and
+/// re-replication need many frames at once.
 const STOCK_SHARE: usize = 8;
 
 impl Frames<MappedStore> {
-    /// Lends out a free frame to prepare, if there are fewer than `wanted`. The last free frame stays.
+    /// Lends out a free frame to prepare, if there are fewer than `wanted`. The last free frame
+    /// stays.
     fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
         let prepared = |index: &u32| self.store().is_prepared(*index);
         // Frames that are prepared lie on top: they were given back, or freed, last.
@@ -35,7 +36,7 @@ impl Frames<MappedStore> {
             self.ready += 1;
             self.free.push(index);
         } else {
-            // Beneath those that can be taken.
+            // Put it below the frames that are ready.
             self.free.insert(0, index);
         }
     }
@@ -54,7 +55,7 @@ impl Backup<MappedStore> {
         (frames / STOCK_SHARE).max(SPARES)
     }
 
-    /// Takes back what was lent out; it is the next to be taken if there was memory for it.
+    /// Takes back a lent frame. If it is prepared, it is the next one to be taken.
     pub fn give_back(&mut self, spare: Spare) {
         self.frames.give_back(spare);
     }

@@ -1,4 +1,4 @@
-//! What frames are kept in: a few areas of bytes that outlive the process.
+//! Storage for frames: areas of bytes that outlive the process.
 //!
 //! # Invariants
 //! 1. After a kill the areas hold what was stored before it, in the order of the calls: a
@@ -35,21 +35,21 @@ pub trait FrameStore {
     /// Makes sure that there is room for an area, so that no write to it can fail.
     ///
     /// # Errors
-    /// The system's, such as no space left.
+    /// An IO error, such as no space left.
     fn reserve(&mut self, area: Area) -> io::Result<()>;
 
-    /// How many of the frames have their room, or could be given it.
+    /// How many frames are allocated or could be allocated.
     fn most_frames(&self) -> usize;
 
     /// Waits until an area is on the disk below, if there is one.
     ///
     /// # Errors
-    /// The system's.
+    /// An IO error.
     fn sync(&mut self, area: Area) -> io::Result<()>;
 }
 
-/// Frames in the process's own memory, for the simulator and for tests: whoever kills the backup
-/// keeps the store and opens it again.
+/// Frames on the heap, for the simulator and for tests. To simulate a kill, keep the store and open
+/// it again.
 #[derive(Clone, Debug)]
 pub struct MemoryStore {
     geometry: Geometry,

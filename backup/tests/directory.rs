@@ -91,7 +91,7 @@ fn a_coordinators_directory_is_refused_and_left_as_it_is() {
             .contains("the directory of a coordinator")
     );
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
-    // One that both had before goes on.
+    // A directory that already has frames and a journal is accepted.
     fs::remove_file(&journal).unwrap();
     drop(open(folder.path()).unwrap());
     fs::write(&journal, b"journal").unwrap();
@@ -165,7 +165,7 @@ fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
     let folder = tempfile::tempdir().unwrap();
     let backup = BackupService::open(folder.path(), geometry(9), Micros(0)).unwrap();
     backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
-    // But for those that are kept for recovery.
+    // All frames except the reserve for recovery.
     let usable = 9 - 9 / KEPT_OF_FRAMES as u32;
     for id in 1..=u64::from(usable) {
         let mut segment = Segment::new(MASTER, id);

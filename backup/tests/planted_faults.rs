@@ -1,4 +1,4 @@
-//! The checks bite: with a fault planted, what the other files assert does not hold.
+//! Each planted fault breaks a property that the other test files assert.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod common;
@@ -9,7 +9,7 @@ use ramkeep_backup::mutants;
 use ramkeep_wire::replicate::ReplicateStatus;
 use ramkeep_wire::*;
 
-/// What `story` says with `mutant` planted, and without.
+/// The results of `story` with and without `mutant`.
 fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
     let without = story();
     let with = planted::with(mutant, story);

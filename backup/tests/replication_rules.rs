@@ -1,4 +1,4 @@
-//! What a backup makes of each replication message.
+//! How a backup handles each replication message.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod common;
@@ -98,7 +98,7 @@ fn masters_are_told_when_few_frames_are_left_and_may_still_clean() {
         (ack.status, ack.flags & flags::FEW_FRAMES != 0)
     };
     let (head, survivor, cleans) = (SegmentKind::Head, SegmentKind::Survivor, flags::CLEANS);
-    // Four are kept, and one more is few.
+    // Four frames are reserved, and one more still counts as few.
     let told = (1..=12).map(|id| open(id, head, 0));
     let told: Vec<_> = told.map(|(status, few)| (status == Done, few)).collect();
     assert!(
@@ -109,7 +109,7 @@ fn masters_are_told_when_few_frames_are_left_and_may_still_clean() {
     assert_eq!(open(13, head, 0), (NoFrame, true));
     assert_eq!(open(13, survivor, cleans), (Done, true));
     assert_eq!(open(14, survivor, cleans), (NoFrame, true));
-    // With a head that is durable sources leave.
+    // Cleaned segments leave the log once the head is durable.
     assert_eq!(open(14, head, cleans), (Done, true));
     assert_eq!(open(15, head, cleans), (NoFrame, true));
 }
@@ -149,7 +149,7 @@ fn when_the_file_system_is_full_there_are_frames_left_to_clean_with() {
             "{kind:?}"
         );
     }
-    // What was cleaned leaves.
+    // The cleaned segments are freed.
     let segments = (1..=15).map(SegmentId).collect();
     let free = BackupRequest::Free {
         master: MASTER,

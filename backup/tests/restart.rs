@@ -1,4 +1,4 @@
-//! Replicas outlive the process, and what a new process makes of them.
+//! Replicas outlive the process, and the next process inherits them.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod common;

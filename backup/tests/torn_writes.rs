@@ -1,5 +1,5 @@
-//! The process is killed after every single byte that it stores: what was acknowledged is there,
-//! proved, and nothing else is (SAFETY 15).
+//! Kills the process after each byte that it stores. Acknowledged data must survive, and only
+//! certified data may be visible (SAFETY 15).
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod common;
@@ -14,11 +14,11 @@ const ENOUGH: usize = 4096;
 
 type Step<'a> = (&'a str, &'a dyn Fn(&mut Memory));
 
-/// What a step answers is of no matter here.
+/// The step's result is ignored.
 fn ignore<T>(_: T) {}
 
-/// Kills a copy of `before` after each number of bytes that `step` stores, and hands what a new
-/// process finds to `check`, with whether the step was through.
+/// Kills a copy of `before` after each byte that `step` stores. Calls `check` with the restarted
+/// backup, and with whether the step had finished.
 fn kill_everywhere(before: &Memory, step: Step<'_>, check: &dyn Fn(&str, Memory, bool)) {
     let through = |store: MemoryStore| {
         let mut backup = reopen_as_running(before, store);

@@ -1,7 +1,7 @@
 //! A reservation of atomic words that costs memory only where it was touched.
 //!
-//! Used through cache lines of eight words. Under `--cfg loom` the same API stands on loom's atomics,
-//! so that what is built on it can be modelled.
+//! Used through cache lines of eight words. Under `--cfg loom` the same API stands on loom's
+//! atomics, so that what is built on it can be modelled.
 //!
 //! # Invariants
 //! 1. Every word is zero until it is stored to, and after it was released.
@@ -59,7 +59,7 @@ impl AtomicArray {
     /// Reserves `lines` cache lines.
     ///
     /// # Errors
-    /// The system's, if it refuses the address space.
+    /// If the size is too large, or the system refuses the address space.
     pub fn new(lines: usize) -> io::Result<Self> {
         let bytes = lines
             .checked_mul(size_of::<CacheLine>())
@@ -106,8 +106,8 @@ impl AtomicArray {
         );
     }
 
-    /// Makes the lines of `range` resident ahead of their use, as far as they exist. Only a hint;
-    /// it may take milliseconds, which whoever touches them first is spared.
+    /// Makes the lines of `range` resident before they are used; ignores lines past the end. Only a
+    /// hint. It may take milliseconds, which the first access then saves.
     pub fn populate(&self, range: Range<usize>) {
         let (start, end) = (range.start.min(self.lines), range.end.min(self.lines));
         self.mapping
@@ -128,7 +128,7 @@ impl AtomicArray {
         let line = size_of::<CacheLine>();
         // SAFETY: only references to atomics into this mapping exist (see `line`).
         let released = unsafe { self.mapping.release(range.start * line..range.end * line) };
-        // What is not in whole pages, or was not taken by the system.
+        // Zero the lines that the system did not take back, such as those in partial pages.
         self.zero(range.start..released.start / line);
         self.zero(released.end / line..range.end);
     }

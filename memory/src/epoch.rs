@@ -1,4 +1,4 @@
-//! Which threads may still read what was there before.
+//! Epoch-based reclamation: tracks which threads may still read freed memory.
 //!
 //! Each memory has its own epoch collector, so that what one memory frees, and when, depends on its
 //! own readers only (a simulated cluster in one process stays deterministic), and threads keep

@@ -1,5 +1,5 @@
-//! What an epoch collector promises, for loom: a deferred function runs as soon as no thread is pinned that was when
-//! it was deferred. A real one may take longer.
+//! A model of an epoch collector, for loom. A deferred function runs as soon as all pins that
+//! existed when it was deferred are gone. A real collector may take longer.
 
 use std::cell::Cell;
 use std::sync::{Arc, PoisonError};
@@ -12,12 +12,12 @@ thread_local! {
     static WAITS_FOR_NOBODY: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Plants a fault in the models of this thread: memory is reused whoever reads it.
+/// Plants a fault in this thread's models: memory is reused without waiting for readers.
 pub fn reuse_under_readers() {
     WAITS_FOR_NOBODY.set(true);
 }
 
-/// Keeps what is deferred.
+/// Holds the pins and the deferred functions.
 #[derive(Clone, Default)]
 pub(crate) struct Collector(Arc<Mutex<Pins>>);
 
@@ -25,7 +25,7 @@ pub(crate) struct Collector(Arc<Mutex<Pins>>);
 struct Pins {
     next: u64,
     pinned: Vec<u64>,
-    /// Each with the first pin that does not hold it back.
+    /// Each function, with the number of the first pin that does not delay it.
     deferred: Vec<(u64, DeferredFree)>,
 }
 
@@ -80,7 +80,7 @@ impl Pinned {
             .with(|pins| pins.deferred.push((pins.next + 1, Box::new(run))));
     }
 
-    /// Nothing: what is deferred waits for pins alone.
+    /// Does nothing: deferred functions wait only for pins.
     pub(crate) fn flush(&self) {}
 
     pub(crate) fn collector(&self) -> Option<&Collector> {

@@ -1,4 +1,4 @@
-//! The allocator that everything else uses.
+//! Settings of the system's heap allocator.
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;
@@ -7,8 +7,8 @@ use std::ffi::c_int;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const LARGE: c_int = 256 << 10;
 
-/// Has large buffers go back to the system when they are freed. Otherwise glibc takes the first one that is freed
-/// for a reason to keep all that follow, and a process stays as large as it ever was.
+/// Makes the allocator return large buffers to the system when they are freed. By default glibc
+/// raises its threshold after the first such buffer, and the process stays at its peak size.
 pub fn give_back_large_buffers() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -16,8 +16,8 @@ pub fn give_back_large_buffers() {
         unsafe extern "C" {
             fn mallopt(parameter: c_int, value: c_int) -> c_int;
         }
-        // SAFETY: glibc allows it at any time and from any thread; it changes where later allocations come from, and
-        // nothing about those that there are.
+        // SAFETY: glibc allows this call at any time and from any thread. It affects only later
+        // allocations.
         let is_set = unsafe { mallopt(M_MMAP_THRESHOLD, LARGE) };
         debug_assert_eq!(is_set, 1);
     }

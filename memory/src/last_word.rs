@@ -1,9 +1,9 @@
-//! The last word of a process that loses bytes of a mapped file. Somebody cuts the file short, or its disk fails: then
-//! the system ends the process by SIGBUS when it touches them, without a word.
+//! Prints a message when the process dies of SIGBUS. The system sends this signal when the process
+//! touches a mapped file that was truncated, or whose disk fails.
 //!
 //! # Invariants
-//! 1. The handler does what signal-safety(7) allows and nothing else, and reads nothing that can be lost itself.
-//! 2. The signal still ends the process, so that no code goes on without its bytes.
+//! 1. The handler does only what signal-safety(7) allows, and does not read the mapped file.
+//! 2. The signal still ends the process, so no code continues with lost data.
 
 #![allow(unsafe_code)]
 
@@ -12,10 +12,10 @@ use std::sync::Once;
 
 const WORD: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
 
-/// From now on the process says why it ends.
+/// Installs the signal handler, once.
 pub(crate) fn prepare() {
     static PREPARED: Once = Once::new();
-    // Elsewhere the standard library needs the signal, to tell of stacks that are full.
+    // On other systems the standard library needs this signal to report stack overflows.
     if cfg!(target_os = "linux") {
         PREPARED.call_once(handle);
     }
@@ -23,9 +23,10 @@ pub(crate) fn prepare() {
 
 fn handle() {
     let handler: extern "C" fn(c_int) = say;
-    // SAFETY: all zero is a valid `sigaction`: no flags, and no signals blocked. `say` may run at any time and on any
-    // thread (invariant 1), on the signal stack that the standard library gives each thread. It is reset before it
-    // runs (`SA_RESETHAND`), so that the signal it raises ends the process when it returns.
+    // SAFETY: all zero is a valid `sigaction`: no flags, and no signals blocked. `say` may run at
+    // any time and on any thread (invariant 1), on the signal stack that the standard library gives
+    // each thread. It is reset before it runs (`SA_RESETHAND`), so that the signal it raises ends
+    // the process when it returns.
     let refused = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as libc::sighandler_t;

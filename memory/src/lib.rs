@@ -4,7 +4,8 @@
 //! - [`SegmentMemory`]: equal slots that are appended to by one owner and read by anyone who holds
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.
 //! - [`AtomicArray`]: a reservation of atomic words that costs memory only where it is touched.
-//! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never overlap.
+//! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never
+//!   overlap.
 //!
 //! # Invariants
 //! 1. A byte that a `&[u8]` can see is not written while that slice lives.

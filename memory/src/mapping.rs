@@ -1,7 +1,8 @@
 //! One anonymous private mapping: where its bytes are, and how its pages go back to the system.
 //!
 //! # Invariants
-//! 1. The base is page aligned; `base .. base + len` stays mapped, readable and writable until drop.
+//! 1. The base is page aligned; `base .. base + len` stays mapped, readable and writable until
+//!    drop.
 //! 2. Every byte is initialised from the start: the system hands out zeroed pages.
 
 #![allow(unsafe_code)]
@@ -46,13 +47,14 @@ impl Mapping {
         self.len
     }
 
-    /// The first byte. Reading or writing through it is the caller's unsafe business.
+    /// A pointer to the first byte. The caller must justify each access through it.
     pub(crate) fn base(&self) -> *mut u8 {
         self.raw.as_mut_ptr()
     }
 
     /// Makes the pages of `range` resident, as far as the system can; contents stay. What was not
-    /// populated costs a fault at its first touch: milliseconds for a huge page in a virtual machine.
+    /// populated costs a fault at its first touch: milliseconds for a huge page in a virtual
+    /// machine.
     pub(crate) fn populate(&self, range: Range<usize>) {
         debug_assert!(range.end <= self.len, "populate past the end of a mapping");
         #[cfg(target_os = "linux")]

@@ -1,9 +1,9 @@
 //! Segment memory: one mapping cut into equal slots, each appended to by one owner.
 //!
 //! # Invariants
-//! 1. A slot is on the free list, or exactly one [`Appender`] or [`ClosedSlot`] for it exists, or it is
-//!    retired (freed, waiting for guards), or its pages are just being given back, or its token was
-//!    dropped (it stays as it is for good).
+//! 1. A slot is on the free list, or exactly one [`Appender`] or [`ClosedSlot`] for it exists, or
+//!    it is retired (freed, waiting for guards), or its pages are just being given back, or its
+//!    token was dropped (it stays as it is for good).
 //! 2. Bytes below a slot's `written` do not change until the slot is back on the free list.
 //! 3. A retired slot returns to the free list only when no guard made before it was retired lives;
 //!    guards made after that are refused its bytes.
@@ -89,8 +89,7 @@ impl SegmentMemory {
     /// Reserves `slots` slots of `slot_size` bytes. They take up memory as they are written to.
     ///
     /// # Errors
-    /// The system's, if it refuses the address space; invalid input if a slot would be empty or of
-    /// 4 GiB or more.
+    /// If the system refuses the address space, or `slot_size` is 0 or at least 4 GiB.
     pub fn new(slots: u32, slot_size: usize) -> io::Result<Self> {
         let total = slot_size.checked_mul(slots as usize);
         let (Some(total), true) = (total, slot_size > 0 && u32::try_from(slot_size).is_ok()) else {
@@ -140,7 +139,7 @@ impl SegmentMemory {
         freed + self.slots() - free.fresh as usize
     }
 
-    /// Slots that were claimed since their pages were given back, if ever: a bound on what is resident.
+    /// The number of slots whose pages may be resident.
     #[must_use]
     pub fn touched_slots(&self) -> usize {
         self.inner.lock_free().touched()
@@ -181,23 +180,22 @@ impl SegmentMemory {
         closed.memory.retire(closed.slot);
     }
 
-    /// Has freed slots come back that no guard holds back any more. [`claim`](Self::claim) does the same when it
-    /// finds none; but whoever claims may have a guard of its own.
+    /// Reclaims freed slots that no guard holds back. [`claim`](Self::claim) also does this when it
+    /// finds no slot, but its caller may itself hold a guard.
     pub fn reclaim(&self) {
         if self.inner.lock_free().held_back > 0 {
             epoch::pin(&self.inner.collector).flush();
         }
     }
 
-    /// Makes the next slot that was never claimed resident, and says whether there is one. It may
-    /// take tens of milliseconds, which the slot's appender is spared; calls for one slot are cheap
-    /// after the first. For a thread that nobody waits for.
+    /// Makes the next never-claimed slot resident, and returns whether there is one. The first call
+    /// for a slot may take tens of milliseconds, so use a background thread.
     pub fn populate_next(&self) -> bool {
         let fresh = self.inner.lock_free().fresh as usize;
         let start = fresh * self.inner.slot_size;
         let exists = fresh < self.slots();
         if exists {
-            // Claimed meanwhile, the slot is none the worse for it: contents stay.
+            // Harmless if the slot was claimed meanwhile: its contents do not change.
             self.inner
                 .mapping
                 .populate(start..start + self.inner.slot_size);
@@ -215,8 +213,8 @@ impl SegmentMemory {
         }
     }
 
-    /// Gives the pages of a free slot back to the system if more than `most` slots have any, and says whether it did.
-    /// For a thread that nobody waits for.
+    /// Returns the pages of one free slot to the system if more than `most` slots are resident.
+    /// Returns whether it did. Use a background thread.
     pub fn release_beyond(&self, most: usize) -> bool {
         let slot = {
             let mut free = self.inner.lock_free();
@@ -227,8 +225,8 @@ impl SegmentMemory {
             free.reusable.swap_remove(0)
         };
         let start = slot as usize * self.inner.slot_size;
-        // SAFETY: a slot that was on the free list has no appender and no reader (invariants 1 and 3), and there can
-        // be none before it is there again.
+        // SAFETY: a slot taken from the free list has no appender and no reader (invariants 1 and
+        // 3), and gets none until it is back on the list.
         unsafe {
             self.inner
                 .mapping
@@ -252,8 +250,8 @@ impl SegmentMemory {
 
     /// The bytes `range` of a slot, if they are all written.
     ///
-    /// `None` also when the slot does not exist or was freed before the guard was made: whoever
-    /// took a reference to the slot before then looks it up again.
+    /// `None` also if the slot does not exist or was freed before the guard was made. The caller
+    /// must then look its reference up again.
     ///
     /// # Panics
     /// If the guard is another memory's.
@@ -343,7 +341,7 @@ impl SlotTable {
     #[inline]
     fn readable(&self, guard: &Guard, slot: Slot) -> Option<usize> {
         let state = self.slots.get(slot.0 as usize)?;
-        // In this order: who sees the end of a retirement also sees the length reset before it.
+        // The order matters: a reader that sees the end of a retirement also sees the reset length.
         if state.retired.load(Ordering::Acquire) <= guard.retirements() {
             return None;
         }

@@ -1,14 +1,15 @@
-//! A file in tmpfs or on disk, mapped and shared, so that what is written outlives a killed process.
+//! A file in tmpfs or on disk, mapped and shared, so that what is written outlives a killed
+//! process.
 //!
 //! # Invariants
-//! 1. Whoever has the file mapped holds its exclusive lock, from before mapping to after unmapping,
-//!    and the file is never shorter than the mapping meanwhile.
+//! 1. The process that maps the file holds its exclusive lock, from before mapping to after
+//!    unmapping. Meanwhile the file is never shorter than the mapping.
 //! 2. Regions do not overlap: each byte belongs to at most one [`Region`], and is written only
 //!    through `&mut` of it.
 //!
-//! The lock is advisory: a program that writes to the file or cuts it off without asking for the
-//! lock breaks invariant 1 from outside, as one that writes to `/proc/PID/mem` would. The file's
-//! folder is for its owner only. What is cut off ends the process when it is touched (`last_word`).
+//! The lock is advisory. A program that writes or truncates the file without the lock breaks
+//! invariant 1 from outside, as a write to `/proc/PID/mem` would. Only the owner can access the
+//! file's folder. Touching truncated bytes ends the process (see `sigbus`).
 
 #![allow(unsafe_code)]
 
@@ -25,7 +26,7 @@ use memmap2::{MmapOptions, MmapRaw};
 
 use crate::last_word;
 
-/// What is in the file is for its owner alone.
+/// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
 
 /// Why a file could not be mapped.
@@ -74,12 +75,12 @@ pub struct SharedFile {
 impl SharedFile {
     /// Opens or creates the file, locks it, extends it with zeros to `len` and maps it.
     ///
-    /// Extending reserves no room; see [`Region::reserve`]. Only its owner may read it. A link
-    /// that somebody has put there is not followed.
+    /// Extending allocates no space; see [`Region::reserve`]. Only the owner may read the file. A
+    /// symbolic link at `path` is not followed.
     ///
     /// # Errors
-    /// [`SharedFileError::InUse`] if somebody holds its lock, [`SharedFileError::TooLong`] if it is
-    /// longer than `len`, or the system's.
+    /// [`SharedFileError::InUse`] if the file is locked, [`SharedFileError::TooLong`] if it is
+    /// longer than `len`, or an IO error.
     pub fn open(path: &Path, len: usize) -> Result<Self, SharedFileError> {
         let file = OpenOptions::new()
             .read(true)
@@ -181,12 +182,12 @@ impl Region {
         self.word(offset).store(value.to_le(), Ordering::Release);
     }
 
-    /// Makes sure the file system has room for all of the region, so that no write to it can fail
-    /// (a write to a full tmpfs would kill the process). Contents stay, and so does the length: what somebody has cut
-    /// off does not come back as zeros.
+    /// Allocates file system space for the whole region, so that no write to it can fail (a write
+    /// to a full tmpfs would kill the process). The contents and the file's length do not change,
+    /// so truncated bytes do not come back as zeros.
     ///
     /// # Errors
-    /// The system's, such as no space left.
+    /// An IO error, such as no space left.
     pub fn reserve(&self) -> io::Result<()> {
         let (start, len) = (self.start as u64, self.len as u64);
         rustix::fs::fallocate(
@@ -198,10 +199,11 @@ impl Region {
         Ok(())
     }
 
-    /// Bytes that the file has room for: those that it takes of its file system, and those that are free there.
+    /// The most bytes that the file can hold: its allocated bytes plus the file system's free
+    /// bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// An IO error.
     pub fn room(&self) -> io::Result<u64> {
         const BLOCK: u64 = 512;
         let taken = self.file.file.metadata()?.blocks() * BLOCK;
@@ -232,7 +234,7 @@ impl Region {
     /// Waits until the region's bytes are on the disk under the file, if there is one.
     ///
     /// # Errors
-    /// The system's; then what the disk holds is unknown.
+    /// An IO error. The contents of the disk are then unknown.
     pub fn sync(&self) -> io::Result<()> {
         self.file.map.flush_range(self.start, self.len)
     }

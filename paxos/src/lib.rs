@@ -11,13 +11,12 @@
 //! in Lamport, Malkhi and Zhou, "Reconfiguring a State Machine" (2010), with a window of one.
 //!
 //! # Invariants
-//! 1. Two members never apply different entries in one slot. Entries are applied in order of
-//!    slots, without gaps, each once in a life.
-//! 2. What a message promises is on the disk before the message leaves; a leader's own vote counts
-//!    only then too.
+//! 1. Two members never apply different entries in one slot. Entries are applied in slot order,
+//!    without gaps, and once in each life (one run of a peer's process).
+//! 2. A promise or vote is on disk before it is sent. A leader's own vote also counts only then.
 //! 3. While a leader holds its lease no other ballot gets a quorum of promises.
-//! 4. A member is known by its id and the incarnation of its disk: one that lost its disk is
-//!    another member, and votes only once the group has taken it in.
+//! 4. A member is identified by its id and the incarnation of its disk. A peer that lost its disk
+//!    is a different member, and votes only after the group has admitted it.
 //! 5. Slots above one that changes the group are proposed only once that one is decided.
 //!
 //! What a group guarantees: any minority of its members may stop, lose their disks, be cut off or

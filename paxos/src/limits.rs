@@ -24,20 +24,20 @@ pub const MAX_AHEAD: u64 = 256;
 pub const PAGE_BYTES: usize = 512 << 10;
 /// Decided entries kept below the last snapshot, in bytes, for members that are a little behind.
 pub const KEPT_BYTES: usize = 2 << 20;
-/// Processes that learn without being members, as far as they are remembered.
+/// The most non-members that a peer remembers.
 pub const MAX_LEARNERS: usize = 16;
-/// A learner this close to the leader can be taken into the group.
+/// A learner at most this many slots behind the leader can join the group.
 pub const CAUGHT_UP: u64 = 64;
-/// One who sees another this far ahead catches up before it asks to lead.
+/// A candidate more than this many slots behind another peer catches up first.
 pub const CATCH_UP_FIRST: u64 = 16;
-/// How far a ballot's round, or a group's, is above all that this peer knows, at most: what is further was never
-/// reached. Each change of the members takes 2^32 rounds and each election one: a peer could miss 65,535 changes, or
-/// four elections a second for two million years.
+/// How far a round may exceed the highest one that this peer knows. A higher round cannot be real.
+/// A membership change adds 2^32 rounds and an election adds one, so a peer could miss 65,535
+/// changes, or four elections a second for two million years.
 pub const MAX_JUMP: u64 = 1 << 48;
 /// Results kept for one client of a session table, beyond which it must acknowledge first.
 pub const MAX_RESULTS: usize = 64;
-/// Rates of two members' clocks differ by less than one part in this many. Who waits for another's
-/// lease to run out waits that much longer than the lease.
+/// The clock rates of two members differ by less than one part in this many. A peer that waits for
+/// a lease to expire adds this margin.
 pub const CLOCK_RATE_PARTS: u64 = 100;
 
 /// The times of a group. All members use the same.
@@ -45,11 +45,11 @@ pub const CLOCK_RATE_PARTS: u64 = 100;
 pub struct Timing {
     /// Between two heartbeats of a leader.
     pub heartbeat: Duration,
-    /// A leader's lease, counted from when it sent what was granted.
+    /// The length of a leader lease, counted from when the leader sent the request.
     pub lease: Duration,
-    /// Silence of the leader after which a member asks to lead: between once and twice this.
+    /// The election timeout. A member starts an election after one to two times this much silence.
     pub election: Duration,
-    /// After which what was not answered is sent again.
+    /// The time after which an unanswered message is sent again.
     pub retry: Duration,
 }
 
@@ -71,7 +71,7 @@ impl Timing {
         }
     }
 
-    /// How long one who granted a lease keeps to it, on its own clock.
+    /// How long a peer honours a lease that it granted, by its own clock.
     #[must_use]
     pub fn grant(&self) -> Duration {
         let margin = self.lease.as_micros() as u64 / CLOCK_RATE_PARTS + 1;
@@ -83,8 +83,8 @@ impl Timing {
 const _: () = assert!(MAX_BATCH_BYTES <= PAGE_BYTES && MAX_COMMAND <= PAGE_BYTES);
 const _: () = assert!(MAX_IN_FLIGHT as u64 * 4 <= MAX_AHEAD);
 
-/// Sizes of what is sent and kept at once. A run that is to see pages, trimming and members that
-/// are far behind takes smaller ones than [`Sizes::default`]; all members may differ in them.
+/// Limits on how much is sent and kept. Tests use smaller ones than [`Sizes::default`] to reach
+/// paging, trimming and catch-up. Members may use different sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Sizes {
     /// See [`PAGE_BYTES`].

@@ -1,22 +1,22 @@
-//! What peers say to each other. Any of it may be lost, repeated, delayed or reordered.
+//! Messages between peers. Any message may be lost, repeated, delayed or reordered.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{Ballot, Entry, Group, GroupId, Incarnation, PeerId, Slot, Time};
 
-/// A message with who says it to whom.
+/// A message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Envelope {
     /// The sender's group, if it has one.
     pub group: Option<GroupId>,
     /// The sender.
     pub from: PeerId,
-    /// Of the sender's disk.
+    /// The incarnation of the sender's disk.
     pub incarnation: Incarnation,
     /// The receiver.
     pub to: PeerId,
-    /// What it says.
+    /// The message.
     pub body: Body,
 }
 
@@ -27,12 +27,12 @@ pub struct Reported {
     pub slot: Slot,
     /// Under which ballot it was accepted.
     pub ballot: Ballot,
-    /// What.
+    /// The entry.
     pub entry: Entry,
 }
 
 impl Body {
-    /// The round above which its receiver asks to lead from then on.
+    /// The round that the receiver's future ballots must exceed because of this message.
     pub(crate) fn raises_to(&self) -> Option<u64> {
         match self {
             Self::Grouped { group } => Some(group.first_round()),
@@ -50,38 +50,38 @@ impl Body {
 /// A message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Body {
-    /// One without a group asks whether there is one.
+    /// A peer asks for the receiver's group.
     Ask {
-        /// Where it is reached: who joins is in nobody's list.
+        /// The sender's address. The receiver may not know it yet.
         address: String,
     },
     /// To `Ask`: the sender has no group either.
     Fresh {
-        /// The disk of the one who asked: answers to an earlier life don't count.
+        /// The incarnation that asked. Answers to an earlier incarnation are ignored.
         asker: Incarnation,
     },
-    /// To `Ask`, or to one who is not a member: the group.
+    /// The sender's group: an answer to `Ask`, or news for a peer with an outdated group.
     Grouped {
         /// As far as the sender knows.
         group: Group,
     },
-    /// One who is not a member learns, and wants to become one.
+    /// A learner asks to become a member.
     Join {
-        /// Where it is reached.
+        /// The sender's address.
         address: String,
         /// Its last decided slot.
         decided: Slot,
     },
-    /// Would you promise this ballot? Binds nobody.
+    /// Asks whether the receiver would promise this ballot. The answer is not binding.
     PreVote {
         /// The ballot that the sender would use.
         ballot: Ballot,
     },
     /// To `PreVote`.
     PreVoted {
-        /// The one asked about.
+        /// The ballot of the `PreVote`.
         ballot: Ballot,
-        /// Whether it would.
+        /// Whether the sender would promise the ballot.
         yes: bool,
         /// The sender's last decided slot.
         decided: Slot,
@@ -108,9 +108,9 @@ pub enum Body {
     },
     /// A ballot is refused.
     Nack {
-        /// The one refused.
+        /// The refused ballot.
         ballot: Ballot,
-        /// The one promised.
+        /// The ballot that the sender has promised.
         promised: Ballot,
     },
     /// Accept these entries.
@@ -119,7 +119,7 @@ pub enum Body {
         ballot: Ballot,
         /// Slot of the first entry; the others follow.
         first: Slot,
-        /// What.
+        /// The entries.
         entries: Vec<Entry>,
         /// All slots up to here are decided.
         commit: Slot,
@@ -139,7 +139,7 @@ pub enum Body {
         /// The sender's last decided slot.
         decided: Slot,
     },
-    /// The leader is there.
+    /// The leader is alive.
     Heartbeat {
         /// The leader's ballot.
         ballot: Ballot,
@@ -157,11 +157,11 @@ pub enum Body {
         /// The sender's last decided slot.
         decided: Slot,
     },
-    /// Send what is decided.
+    /// Asks for decided entries.
     Learn {
         /// From this slot on.
         from: Slot,
-        /// Bytes of the snapshot that the sender has of the receiver's, if one was begun.
+        /// If a snapshot transfer has begun: its slot, and the bytes received so far.
         snapshot: Option<(Slot, u64)>,
     },
     /// To `Learn`: decided entries.
@@ -173,11 +173,11 @@ pub enum Body {
         /// The sender's last decided slot.
         decided: Slot,
     },
-    /// To `Learn` when entries so old are gone: a part of a snapshot.
+    /// To `Learn`, if the entries were trimmed: a part of a snapshot.
     SnapshotPage {
         /// The last slot in it.
         slot: Slot,
-        /// Who the members are after that slot.
+        /// The group after that slot.
         group: Group,
         /// Bytes of the whole.
         total: u64,
@@ -190,16 +190,16 @@ pub enum Body {
         /// The sender's last decided slot.
         decided: Slot,
     },
-    /// A member is not where the group has it.
+    /// The sender's address differs from the one recorded in the group.
     Moved {
-        /// Where it is reached.
+        /// The new address.
         address: String,
     },
-    /// To the leader: a member has `Moved`, and the sender's configuration has it there, too.
+    /// To the leader: the sender's configuration confirms the address of a member that `Moved`.
     Called {
-        /// Which.
+        /// The member that moved.
         member: PeerId,
-        /// Where.
+        /// The new address.
         address: String,
     },
 }

@@ -29,7 +29,7 @@ planted::mutants! {
     PROMISE_IN_GRANT = "paxos-promise-in-grant",
     /// Half of the members decide.
     HALF_IS_ENOUGH = "paxos-half-is-enough",
-    /// A follower takes whatever it accepted for decided, whatever ballot it is of.
+    /// A follower treats an accepted entry as decided, regardless of its ballot.
     COMMIT_ANY_BALLOT = "paxos-commit-any-ballot",
     /// An acceptor takes part in lower ballots than it promised.
     ACCEPT_LOWER = "paxos-accept-lower",

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Ballot, Entry, Group, Slot};
 
-/// A record of the journal. Their order counts. Variants are only ever appended.
+/// A record of the journal. The order of records matters. Add new variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Record {
-    /// The group that this peer was founded with, or found.
+    /// The group that this peer founded or adopted.
     Group(Group),
-    /// No lower ballot is taken part in.
+    /// This peer refuses all lower ballots.
     Promised(Ballot),
     /// An entry was accepted.
     Accepted {
@@ -18,10 +18,10 @@ pub enum Record {
         slot: Slot,
         /// Under which ballot.
         ballot: Ballot,
-        /// What.
+        /// The entry.
         entry: Entry,
     },
-    /// All slots up to here are decided as accepted by the records before.
+    /// All slots up to this one are decided, with the entries of the earlier records.
     Decided(Slot),
 }
 
@@ -42,9 +42,9 @@ impl Record {
 pub struct Snapshot {
     /// The last slot in it.
     pub slot: Slot,
-    /// Who the members are after that slot.
+    /// The group after that slot.
     pub group: Group,
-    /// The state. Means nothing here.
+    /// The application's state; opaque to Paxos.
     pub state: Bytes,
 }
 

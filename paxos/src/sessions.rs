@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. A sequence number of a client that has a result never runs again.
-//! 2. Results go only when their client says that it has them, or is gone.
+//! 2. A result is dropped only when its client acknowledges it, or expires.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,7 @@ impl<K: Ord, R> Default for Sessions<K, R> {
 }
 
 impl<K: Ord, R: Clone> Sessions<K, R> {
-    /// Looks at a command before it runs. `acked`: the client has the results of all lower
-    /// numbers.
+    /// Decides whether a command may run. The client has the results of all numbers below `acked`.
     pub fn admit(&mut self, client: K, sequence: u64, acked: u64) -> Admission<R> {
         if mutants::DOUBLE_APPLY.is_planted() {
             return Admission::Run;

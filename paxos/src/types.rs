@@ -14,7 +14,7 @@ use crate::limits::{GROUP_SIZES, MAX_ADDRESS};
 )]
 pub struct PeerId(pub u32);
 
-/// A disk's life: random, chosen when it is first used. A wiped disk gets another.
+/// A disk's identity: random, chosen at first use. A wiped disk gets a new one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -33,7 +33,7 @@ pub struct GroupId(pub [u8; 16]);
 pub struct Ballot {
     /// Above every round seen; its upper half is the generation of the group.
     pub round: u64,
-    /// Whose.
+    /// The peer that owns the ballot.
     pub peer: PeerId,
 }
 
@@ -44,7 +44,7 @@ pub struct Ballot {
 pub struct Slot(pub u64);
 
 impl Slot {
-    /// The slot after this one. Nothing ever reaches the last, but somebody may name it.
+    /// The next slot. Saturates, because a message may name the highest slot.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -59,7 +59,7 @@ impl Slot {
 pub struct Time(pub u64);
 
 impl Time {
-    /// From `earlier` to this; nothing if that is not earlier.
+    /// The time since `earlier`; zero if `earlier` is later.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -95,11 +95,11 @@ impl fmt::Display for Slot {
 /// What one slot holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Entry {
-    /// Nothing: a new leader fills gaps and begins with it.
+    /// No effect. A new leader uses it to fill gaps and as its first entry.
     Noop,
-    /// Commands, applied in this order. Their bytes mean nothing here.
+    /// Commands, applied in this order; opaque to Paxos.
     Commands(Vec<Bytes>),
-    /// Who the members are from the next slot on.
+    /// The group from the next slot on.
     Reconfigure(Group),
 }
 
@@ -124,20 +124,20 @@ impl Entry {
 pub struct Member {
     /// Its number.
     pub id: PeerId,
-    /// Of its disk.
+    /// The incarnation of its disk.
     pub incarnation: Incarnation,
-    /// Where it is reached. Means nothing here.
+    /// Its address; opaque to Paxos.
     pub address: String,
 }
 
-/// Who decides together.
+/// The peers that decide together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// Which.
+    /// The group's id.
     pub id: GroupId,
     /// How often its members changed since it was founded.
     pub generation: u32,
-    /// By id.
+    /// The members, sorted by id.
     pub members: Vec<Member>,
 }
 
@@ -179,7 +179,7 @@ impl Group {
         }
     }
 
-    /// Whether it can be one: its size, numbers in order, addresses within their limit.
+    /// Whether the size is allowed, the ids are sorted and not 0, and no address is too long.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         GROUP_SIZES.contains(&self.members.len())

@@ -1,4 +1,4 @@
-//! Changes of the group, lost disks and founders that went wrong once.
+//! Regression tests for group changes, lost disks and founding.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
@@ -171,7 +171,7 @@ fn who_was_away_when_the_leader_came_in_is_told_where_that_is() {
     lab.elect(6);
     lab.propose(6, "x", 1);
     lab.run(|_| true);
-    // It hears the leader, and does not know where that is.
+    // The peer hears the leader, but does not know its address.
     lab.start(4);
     assert!(lab.node(4).addresses_of(PeerId(6)).is_empty());
     lab.pass(2_000, &[2, 3, 4, 6], |_| true);

@@ -1,4 +1,4 @@
-//! Lives of small groups, step by step.
+//! Scenarios of small groups, step by step.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
@@ -125,7 +125,7 @@ fn a_machine_that_stood_still_keeps_its_leader() {
     lab.pass(50, &[1, 2, 3], |_| true);
     let ballot = lab.node(1).leads();
     for _ in 0..5 {
-        // All of them slept; those who follow wake up first.
+        // All peers were paused; the followers resume first.
         lab.now += 10_000_000;
         for id in [2, 3, 1] {
             lab.input(id, |node, now| node.handle_timeout(now));
@@ -136,7 +136,7 @@ fn a_machine_that_stood_still_keeps_its_leader() {
         assert!(lab.holds_lease(1) && lab.node(1).leads() == ballot);
     }
     assert_eq!(lab.node(2).stats().elections, 0);
-    // One who slept and whose leader is gone waits no longer than that.
+    // If the leader is really gone, a resumed follower waits no longer than that.
     lab.kill(1);
     lab.now += 10_000_000;
     lab.pass(1_000, &[2, 3], |_| true);

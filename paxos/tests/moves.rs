@@ -41,7 +41,7 @@ fn once_one_other_was_told_the_moved_one_counts_and_the_group_has_its_address() 
     assert_eq!(lab.recorded(1, 3), NEW);
     assert_eq!(lab.node(1).group().unwrap().generation, 1);
     assert_eq!(lab.node(3).has_moved_to(), None);
-    // Who was away, and was told nothing, calls it there, too.
+    // A member that was down, and was not reconfigured, also uses the new address.
     lab.start(2);
     lab.pass(3_000, &[1, 2, 3], |_| true);
     assert_eq!(lab.recorded(2, 3), NEW);
@@ -112,7 +112,7 @@ fn a_leader_that_was_not_told_takes_it_from_one_who_was() {
     assert_eq!(lab.recorded(1, 3), NEW);
     lab.pass(200, &[1, 2, 3], |_| true);
     assert_eq!(lab.recorded(3, 3), NEW);
-    // What is late, or said by an earlier disk, moves it nowhere.
+    // A late announcement, or one from an earlier incarnation, changes no address.
     let called = |incarnation: u8, address: &str| Envelope {
         group: lab.node(1).group().map(|group| group.id),
         from: PeerId(2),

@@ -1,4 +1,4 @@
-//! Who is no member of the group, and says what members say.
+//! Non-members that send the messages of members.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -8,7 +8,7 @@ use lab::Lab;
 use paxos::limits::MAX_JUMP;
 use paxos::{Ballot, Body, Entry, Envelope, Incarnation, PeerId, ReplaceError, Slot, Time};
 
-/// Three peers that have decided "secret", and one with this number and disk that is none of them.
+/// Three members that have decided "secret", and a non-member with this id and disk.
 struct Stranger {
     lab: Lab,
     me: u32,
@@ -27,7 +27,7 @@ impl Stranger {
         Self { lab, me, disk }
     }
 
-    /// Says something to a peer. What that one answers.
+    /// Sends a message to a peer, and returns its answers.
     fn say(&mut self, to: u32, body: Body) -> Vec<Body> {
         let envelope = Envelope {
             group: self.lab.node(1).group().map(|group| group.id),
@@ -48,7 +48,7 @@ impl Stranger {
         self.say(to, Body::Join { address, decided })
     }
 
-    /// Whether a peer tells it what was decided.
+    /// Whether a peer reveals decided entries to the stranger.
     fn learns(&mut self, from: u32) -> bool {
         let begin = Body::Learn {
             from: Slot(1),
@@ -171,7 +171,7 @@ fn a_round_that_nobody_can_have_reached_is_not_promised() {
         member.say(2, beat(round));
         assert_eq!(member.lab.node(2).promised(), promised);
     }
-    // As far as one is that was away while all others were replaced, again and again.
+    // A jump that a peer could see after missing many replacements.
     let far = promised.round + MAX_JUMP;
     member.say(2, beat(far));
     assert_eq!(member.lab.node(2).promised(), ballot(far));

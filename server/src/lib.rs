@@ -1,8 +1,7 @@
-//! The Ramkeep server role: one process with a master, a backup, or both, and what it owes its
-//! cluster.
+//! The Ramkeep server role: one process in a cluster, with a master, a backup, or both.
 //!
-//! [`core`] decides and is pure; `shell` brings sockets, threads, files and the clock. The simulator
-//! runs the same core over its own network.
+//! [`core`] decides and is pure; `shell` brings sockets, threads, files and the clock. The
+//! simulator runs the same core over its own network.
 #![forbid(unsafe_code)]
 
 pub mod core;

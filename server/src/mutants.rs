@@ -3,9 +3,9 @@
 planted::mutants! {
     /// Server: an order under an old ballot is carried out.
     OBEY_OLD_BALLOTS = "obey-old-ballots",
-    /// Server: a link to a backup of an older life is kept as current.
+    /// Server: a replaced connection to a backup is kept as current.
     KEEP_OLD_LINK = "keep-old-link",
-    /// Server: a server list is told as known before the backup has fenced whom it names.
+    /// Server: confirms a server list before the backup has fenced its crashed servers.
     KNOW_BEFORE_FENCING = "know-before-fencing",
     /// Server: a recovery is not told that a fetch was lost.
     FORGET_LOST_FETCH = "forget-lost-fetch",

@@ -1,4 +1,5 @@
-//! The server's core, stepped: joining, orders, lists, reports, links, fetches, probes, and its end.
+//! The server's core, stepped: joining, orders, lists, reports, links, fetches, probes, and its
+//! end.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod stage;
@@ -329,12 +330,12 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
     let again = stage.take_connects(WirePurpose::Links).remove(0);
     stage.up(again.wire, again.to);
     assert!(again.wire.number > asked[1].wire.number);
-    // What is heard of the one before is not taken for the present one's.
+    // Events of the previous connection do not affect the current one.
     stage.down(asked[0].wire, &broken());
     stage.up(asked[0].wire, asked[0].to);
     let numbers: Vec<u64> = stage.links().iter().map(|link| link.number()).collect();
     assert_eq!(numbers, [asked[1].wire.number, again.wire.number]);
-    // The dead are let go.
+    // Connections to crashed servers are closed.
     stage.list = list(2, &[(ME.0, Up), (OTHER.0, Crashed), (4, Up)]);
     stage.run(SECOND);
     assert_eq!(stage.links().len(), 1);
@@ -488,7 +489,7 @@ fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
     stage.down(asked.wire, &WireEnd::Nobody);
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Refused]);
-    // What proves nothing is noticed by the time that passes.
+    // An inconclusive failure is noticed only by the timeout.
     let asked = probed(&mut stage);
     stage.down(asked.wire, &WireEnd::Unclear("slow".to_owned()));
     stage.run(TICK);
@@ -500,7 +501,7 @@ fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
     stage.down(asked.wire, &broken());
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
-    // Who answers is not told of, and probed again on the same connection.
+    // A server that answers is not reported, and is probed again on the same connection.
     let asked = probed(&mut stage);
     stage.sent.clear();
     stage.up(asked.wire, asked.to);

@@ -1,4 +1,4 @@
-//! The checks bite: with a fault planted, what the other files assert does not hold.
+//! Each planted fault breaks a property that the other test files assert.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod stage;
@@ -25,7 +25,7 @@ use ServerState::{Crashed, Up};
 const OTHER: ServerId = ServerId(2);
 const DEAD: ServerId = ServerId(3);
 
-/// What `story` says with `mutant` planted, and without.
+/// The results of `story` with and without `mutant`.
 fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
     let without = story();
     let with = planted::with(mutant, story);
@@ -75,7 +75,7 @@ fn a_list_is_known_before_the_backup_has_fenced() {
     assert_eq!(found, (true, false));
 }
 
-/// Whether a recovery asks nobody for so long after what it had asked was lost.
+/// Whether a recovery sends no further request after one was lost.
 fn waits(time: Duration) -> bool {
     let servers = [(OTHER.0, Up), (DEAD.0, Crashed)];
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));

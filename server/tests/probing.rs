@@ -1,4 +1,4 @@
-//! Probes over sockets: who answers, who has ended, who is another, and what is told of them.
+//! Probes over sockets: the symptoms reported for live, stopped and replaced servers.
 #![cfg(feature = "shell")]
 #![allow(
     clippy::unwrap_used,
@@ -26,7 +26,7 @@ const ME: ServerId = ServerId(1);
 const SEGMENT: u32 = 1 << 20;
 const MEMORY: u64 = 64 << 20;
 
-/// One who is probed.
+/// A probe's target.
 #[derive(Clone)]
 enum Part {
     /// A server that answers probes, and notes that it was probed.

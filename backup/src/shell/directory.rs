@@ -1,10 +1,10 @@
-//! The frame directory: found or made, locked for life, and refused when it isn't ours.
+//! Opens or creates the frame directory, locks it, and refuses foreign contents.
 //!
 //! # Invariants
 //! 1. The directory's lock is held from before its frame file is looked at until the process ends,
 //!    so that two processes never share frames (SAFETY 6).
 //! 2. A frame file has a whole superblock from the moment it has its name.
-//! 3. Nothing is written to a file that was not judged to be ours first.
+//! 3. An existing file is validated before anything is written to it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -28,12 +28,12 @@ const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 /// Why a frame directory can't be used. Says what to do where something can be done.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
         "{} is in use by another process: stop that one, or use another directory", .0.display()
     )]
     InUse(PathBuf),
-    /// It is a coordinator's.
+    /// The directory belongs to a coordinator.
     #[error(
         "{} is the directory of a coordinator: nothing in it was changed. Start `ramkeep coordinator` with it, \
          and this server with its own directory", .0.display()
@@ -60,7 +60,7 @@ pub enum OpenError {
         /// What is wrong with it.
         error: FramesError,
     },
-    /// It is longer than its superblock and the wanted number of frames say.
+    /// The file cannot be mapped, for example because it is longer than its frames need.
     #[error("{}: {error}", path.display())]
     File {
         /// The file.
@@ -77,9 +77,9 @@ pub enum OpenError {
     /// The system's error.
     #[error("{}: {error}", path.display())]
     Io {
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What.
+        /// The cause.
         error: io::Error,
     },
 }
@@ -117,7 +117,7 @@ fn not_ours(path: &Path) -> impl FnOnce(FramesError) -> OpenError + '_ {
 /// The boot of this machine.
 ///
 /// # Errors
-/// The system's, or if it has no such thing.
+/// If the system has no boot id, or it cannot be read.
 pub fn boot_id() -> io::Result<BootId> {
     let text = fs::read_to_string(BOOT_ID_FILE)?;
     parse_boot_id(&text)
@@ -172,7 +172,8 @@ pub(super) fn open(
     Ok((backup, lock))
 }
 
-/// No frames are made beside a coordinator's journal. A directory that has both already goes on.
+/// Refuses to create frames beside a coordinator's journal. A directory that already has both is
+/// accepted.
 fn check_role(directory: &Path, frames: &Path) -> Result<(), OpenError> {
     let journal = directory.join(JOURNAL);
     let both = frames.try_exists().map_err(at(frames))?;
@@ -192,7 +193,7 @@ fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
     }
 }
 
-/// Makes a frame file under another name, and gives it its own once it is whole.
+/// Creates a frame file under a temporary name, and renames it when it is complete.
 fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), OpenError> {
     let new = directory.join(NEW_FRAME_FILE);
     match fs::remove_file(&new) {
@@ -210,7 +211,7 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), Open
         .map_err(at(directory))
 }
 
-/// Refuses what is not ours before anything maps or extends it.
+/// Validates an existing file before it is mapped or extended.
 fn judge(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
     let mut file = File::open(path).map_err(at(path))?;
     let found = file.metadata().map_err(at(path))?.len();

@@ -1,5 +1,5 @@
-//! Threads that keep frames prepared, so that no worker waits for the system's memory: one sees to the
-//! few that are needed next, the other, with what time the machine has left, to a stock of them.
+//! Threads that make free frames resident, so that no worker waits for page faults. One thread
+//! prepares the few frames that are needed next. The other fills a larger stock at low priority.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -14,23 +14,23 @@ use crate::mapped::MappedStore;
 use crate::spares::SPARES;
 
 /// The lowest priority that there is.
-const LEFT_OVER: i32 = 19;
+const LOWEST_PRIORITY: i32 = 19;
 
-/// The stock is filled once no frame was taken for so long: while many are, by a recovery or a load,
-/// each is prepared as it is needed, and nothing beside.
+/// The stock is filled after no frame was taken for this long. During a recovery or a bulk load,
+/// only the next frames are prepared.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// When the stock of prepared frames is filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stock {
-    /// With what time the machine has left, after a second in which no frame was taken.
+    /// At low priority, after a second in which no frame was taken.
     WhenQuiet,
-    /// At once, twice as many. What is taken from it is replaced as by [`Stock::WhenQuiet`]: a recovery
-    /// does not wait for frames that nobody needs yet.
+    /// At start, with twice as many frames. Refilled as with [`Stock::WhenQuiet`], so that
+    /// refilling does not slow a recovery down.
     AtOnce,
 }
 
-/// Runs until dropped; then it has given back what was lent to it.
+/// The two threads. Dropping this joins them, so no frame stays lent out.
 #[derive(Debug)]
 pub(super) struct Keeper {
     next: Preparing,
@@ -52,7 +52,7 @@ impl Keeper {
                 if stock == Stock::AtOnce && frames.prepare(wanted, Duration::ZERO).is_none() {
                     return;
                 }
-                yield_all();
+                lower_priority();
                 frames.prepare_always(wanted, QUIET);
             })?,
         };
@@ -62,15 +62,15 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// A frame was taken: see whether more are wanted.
+    /// Wakes both threads after a frame was taken.
     pub(super) fn wake(&self) {
         self.next.wake();
         self.stock.wake();
     }
 }
 
-fn yield_all() {
-    if let Err(error) = rustix::process::nice(LEFT_OVER) {
+fn lower_priority() {
+    if let Err(error) = rustix::process::nice(LOWEST_PRIORITY) {
         tracing::debug!(%error, "frames are prepared ahead at the usual priority");
     }
 }
@@ -82,7 +82,7 @@ struct Preparing {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The frames, and who says that some were taken.
+/// A thread's handle to the backup, and the channel that wakes the thread.
 struct Preparer {
     core: Weak<Mutex<Backup<MappedStore>>>,
     woken: Receiver<()>,
@@ -110,20 +110,20 @@ impl Preparing {
 
     fn wake(&self) {
         if let Some(wake) = &self.wake {
-            // Full: it will look anyway.
+            // If the channel is full, a wake is already pending.
             let _ = wake.try_send(());
         }
     }
 }
 
 impl Preparer {
-    /// Has so many frames prepared, again and again, until nobody can wake it any more.
+    /// Keeps `wanted` frames prepared until the channel closes.
     fn prepare_always(&self, wanted: usize, quiet: Duration) {
         while self.prepare(wanted, quiet).is_some() {}
     }
 
-    /// Once it is woken, prepares frames whenever there was no wake for so long, until there are so
-    /// many; `None` once nobody can wake it any more.
+    /// Waits for a wake, then prepares frames until `wanted` are ready. Pauses for `quiet` after
+    /// each wake. Returns `None` when the channel is closed.
     fn prepare(&self, wanted: usize, quiet: Duration) -> Option<()> {
         self.woken.recv().ok()?;
         let mut wait = quiet;

@@ -1,4 +1,4 @@
-//! The backup as a service: envelopes in, acknowledgements out, one lock for all of one read.
+//! The backup as an RPC service. It takes its lock once for each batch of envelopes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,7 @@ pub struct BackupService {
     shared: Arc<BackupState>,
 }
 
-/// In the order in which they go: no thread is left when the frames are unmapped, and they are
-/// unmapped when the lock goes.
+/// The fields drop in this order: the threads end, the frames are unmapped, the lock is released.
 #[derive(Debug)]
 struct BackupState {
     keeper: Keeper,
@@ -36,7 +35,7 @@ impl BackupService {
     /// Opens the frames in `directory` at `now`, or makes them. The directory may be in tmpfs.
     ///
     /// # Errors
-    /// [`OpenError`], when the directory is in use or what is in it is not ours to use.
+    /// [`OpenError`] if the directory is in use, or its contents are foreign or damaged.
     pub fn open(directory: &Path, geometry: Geometry, now: Micros) -> Result<Self, OpenError> {
         Self::open_with(directory, geometry, now, Stock::WhenQuiet)
     }
@@ -76,7 +75,7 @@ impl BackupService {
         })
     }
 
-    /// The backup itself, for who fences and asks it beside what comes over connections.
+    /// The backup's core, which the server core calls directly.
     #[must_use]
     pub fn core(&self) -> Arc<Mutex<Backup<MappedStore>>> {
         Arc::clone(&self.shared.core)
@@ -128,7 +127,7 @@ fn warn_of_room(core: &Backup<MappedStore>) {
     let frames = core.stats().frames;
     tracing::warn!(
         frames,
-        "the file system of --data has no room for more frames than that"
+        "the file system of --data has no room for more frames: free space there"
     );
 }
 

@@ -42,7 +42,7 @@ impl Segment {
         }
     }
 
-    /// Appends `count` bytes that say where they are and whose.
+    /// Appends `count` bytes whose values depend on their position and owner.
     pub(crate) fn grow(&mut self, count: usize) -> &mut Self {
         let seed = (self.master.0 * 31 + self.id.0) as usize;
         for _ in 0..count {

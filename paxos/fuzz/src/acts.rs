@@ -1,4 +1,4 @@
-//! Carrying out what a peer wants, and looking at each step whether it may want it.
+//! Performs the actions of a peer, and checks that each one is allowed.
 
 use paxos::{Action, Body, Entry, Envelope, Node, PeerId, Record, Slot, Snapshot};
 
@@ -217,7 +217,7 @@ impl GroupWorld {
         let history = peer.machine.history;
         if !self.truth.decided.contains_key(&slot) {
             if self.truth.groups.is_empty() {
-                // Of all that were founded, the one that decides is the group.
+                // Several groups may have been founded. The first one that decides is the real one.
                 let group = peer.node.as_ref().and_then(Node::group).cloned();
                 self.truth
                     .groups
@@ -276,7 +276,7 @@ impl GroupWorld {
         }
     }
 
-    /// Who leads has all that any client was told is done.
+    /// Checks that the leader has every command that was acknowledged to a client.
     pub(crate) fn check_durability(&mut self, id: PeerId) {
         let Some(peer) = self.peers.get(&id) else {
             return;
@@ -294,7 +294,7 @@ impl GroupWorld {
         }
     }
 
-    /// What is applied for the first time is on the disks of a quorum.
+    /// Checks that an entry is on a quorum of disks when it is first applied.
     fn check_quorum(&mut self, id: PeerId, slot: Slot, digest: u64) {
         let Some(group) = self.truth.group_of(slot).cloned() else {
             return self.fail(Check::Agreement, format!("no group decides slot {slot}"));
@@ -314,7 +314,7 @@ impl GroupWorld {
         if peer.machine.slot < peer.snapshot_at + self.plan.snapshot_every {
             return;
         }
-        // The state must be of that very slot: nothing may wait between.
+        // The state must be that of exactly this slot, so save it at once.
         let slot = Slot(peer.machine.slot);
         peer.snapshot_at = slot.0;
         let state = peer.machine.save(padding);
@@ -350,7 +350,7 @@ impl GroupWorld {
         self.after(delay, GroupEvent::Deliver(Box::new(envelope)));
     }
 
-    /// Whether who sends it knows where its receiver is.
+    /// Whether the sender knows the receiver's address.
     fn is_found(&self, envelope: &Envelope) -> bool {
         let sender = self.peers.get(&envelope.from);
         let at = SimulatedPeer::address(envelope.to);
@@ -369,7 +369,7 @@ impl GroupWorld {
         self.dice.between(50, 700)
     }
 
-    /// What a message says must be on the disk of who says it.
+    /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&mut self, id: PeerId, envelope: &Envelope) {
         let Some(peer) = self.peers.get(&id) else {
             return;

@@ -1,42 +1,42 @@
-//! What must hold, each with its name, and what is remembered to tell.
+//! The named checks, and the history that they need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use paxos::{Ballot, Group, Incarnation, PeerId, Slot};
 
-/// What was found broken.
+/// A property that every run must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Check {
-    /// A slot holds one entry, on every life of every peer, and all histories are one.
+    /// Every peer applies the same entry in a slot, also after restarts.
     Agreement,
     /// Slots are applied in order, without gaps, once in a life.
     Order,
-    /// What a client was told is done stays done.
+    /// An acknowledged command is never lost.
     Durability,
     /// A command takes effect once.
     ExactlyOnce,
     /// No two peers hold a lease at the same instant.
     LeaseExclusive,
-    /// A local read sees every command whose end was told before it began.
+    /// A local read sees every command that was acknowledged before the read began.
     StaleRead,
-    /// A ballot is of one life of one peer.
+    /// A ballot is used by one peer only, and never again after a restart.
     BallotUnique,
     /// Under a ballot a slot is proposed with one entry.
     OneValue,
-    /// What a message says is on the disk of its sender.
+    /// A promise or vote is on the sender's disk before it is sent.
     PersistFirst,
-    /// What is applied by a leader is on the disks of a quorum.
+    /// An entry is on a quorum of disks before it is applied.
     QuorumOnDisk,
-    /// No part is taken in a ballot below the promised one.
+    /// No peer accepts a ballot below the one that it promised.
     PromiseKept,
     /// A change of the group is made for the group before it, and changes one member.
     OneChange,
-    /// A snapshot and what is kept beside it lose nothing of the journal.
+    /// A snapshot and its retained records lose nothing of the journal.
     TrimSafe,
-    /// What a disk has can be gone on with.
+    /// A peer can always restart from its disk.
     Restorable,
-    /// A proposal said never to be decided never is.
+    /// A proposal that was reported as definitely lost is never decided.
     LostIsLost,
     /// Once faults have stopped a leader is there, commands are decided and all members agree.
     Progress,
@@ -53,7 +53,7 @@ impl fmt::Display for Check {
 /// A check that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
-    /// Which.
+    /// The check.
     pub check: Check,
     /// What was seen.
     pub detail: String,
@@ -73,16 +73,16 @@ impl fmt::Display for FailedCheck {
     }
 }
 
-/// What is true of the whole group, as far as anybody has shown.
+/// The history of the whole group, as observed so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Truth {
     /// Digest of the entry, and of the history up to it, by slot.
     pub(crate) decided: BTreeMap<Slot, (u64, u64)>,
-    /// Who are the members after a slot.
+    /// The group after each slot that changed it.
     pub(crate) groups: BTreeMap<Slot, Group>,
     ballots: BTreeMap<Ballot, (PeerId, u32)>,
     proposed: BTreeMap<(Ballot, Slot), u64>,
-    /// Whose disks accepted what, of slots not decided yet.
+    /// For undecided slots: the disks that accepted each (slot, ballot, digest).
     votes: BTreeMap<(Slot, Ballot, u64), BTreeSet<Incarnation>>,
 }
 
@@ -121,12 +121,13 @@ impl Truth {
                 .count()
         };
         let most = of_entry.map(|(_, disks)| count(disks)).max().unwrap_or(0);
-        // Those of lower slots are not asked for again.
+        // Votes for lower slots are not needed again.
         self.votes = rest;
         most
     }
 
-    /// Takes note of a decided change; whether it follows from the group before.
+    /// Records a decided change. Returns whether it replaces exactly one member of the previous
+    /// group.
     pub(crate) fn regroup(&mut self, slot: Slot, group: &Group) -> bool {
         let Some(before) = self.group_of(slot) else {
             return false;
@@ -183,9 +184,9 @@ counts! {
     doubled,
     /// Delivered late.
     slow,
-    /// Peers that asked to lead.
+    /// Elections started.
     elections,
-    /// Leaders that came to lead.
+    /// Elections won.
     leaders,
     /// Crashes.
     crashes,
@@ -219,6 +220,6 @@ counts! {
     retries,
     /// Local reads served.
     reads,
-    /// Local reads refused for want of a lease.
+    /// Local reads refused because the lease had expired.
     reads_refused,
 }

@@ -45,7 +45,7 @@ impl GroupWorld {
         let (now, calm) = (self.now, self.calm);
         let mut client = self.clients[at].clone();
         if !client.waits {
-            // In the end each needs one command to be decided, and no more.
+            // After the faults end, a client stops once it has one result.
             if calm && client.known > 0 {
                 return;
             }
@@ -73,7 +73,7 @@ impl GroupWorld {
         up.map(|peer| peer.id)
     }
 
-    /// How long the client waits before it tries again.
+    /// Proposes the client's next command. Returns how long the client waits before a retry.
     fn propose(&mut self, client: &mut Proposer, id: PeerId) -> u64 {
         let now = self.now;
         self.attempts += 1;
@@ -116,7 +116,7 @@ impl GroupWorld {
         }
     }
 
-    /// A peer has the result of a command proposed there.
+    /// Sends the result of a command to its client. The reply may be lost.
     pub(crate) fn answer(&mut self, client: u32, sequence: u64, key: u32, version: u64) {
         if self.dice.chance(self.plan.loss) {
             return;
@@ -139,7 +139,7 @@ impl GroupWorld {
         self.after(think, GroupEvent::Client(number));
     }
 
-    /// A proposal's fate is open: its client tries elsewhere, soon.
+    /// The outcome of a proposal is unknown, so its client soon retries at a random peer.
     pub(crate) fn lost(&mut self, number: u32, sequence: u64) {
         let (now, soon) = (self.now, self.dice.between(1, 20) * MILLI);
         let client = &mut self.clients[number as usize];
@@ -150,7 +150,7 @@ impl GroupWorld {
         }
     }
 
-    /// Reads at everybody who may: the state first, then the clock, perhaps much later.
+    /// Reads at every peer that holds a lease, and checks that the read is not stale.
     pub(crate) fn read(&mut self) {
         let every = self.dice.between(2 * MILLI, 20 * MILLI);
         self.after(every, GroupEvent::Read);

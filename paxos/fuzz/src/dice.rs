@@ -1,4 +1,4 @@
-//! What a seed decides.
+//! Random choices, all derived from the seed.
 
 use paxos::rng::SplitMix;
 

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Writes become durable in order. A crash keeps a prefix of those that were not synced, and of
 //!    the next one a prefix of its records; a snapshot it keeps or not.
-//! 2. `view` says what `durable` says.
+//! 2. `view` is always a summary of `durable`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,14 +12,14 @@ use paxos::{Ballot, Record, Slot, Snapshot, Stored};
 use crate::dice::Dice;
 use crate::machine::digest;
 
-/// What was handed out to be written.
+/// A write that is not synced yet.
 #[derive(Clone, Debug)]
 pub(crate) enum PendingWrite {
     Records(Vec<Record>),
     Snapshot(Snapshot, Vec<Record>),
 }
 
-/// What the durable records say.
+/// A summary of the durable records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DurableView {
     pub(crate) promised: Ballot,
@@ -56,12 +56,13 @@ impl DurableView {
         }
     }
 
-    /// The last slot that it says is decided.
+    /// The last slot that is recorded as decided.
     pub(crate) fn known(&self) -> Slot {
         self.decided.max(self.snapshot)
     }
 
-    /// Whether it stands behind a vote for `slot` under `ballot`: it may have voted higher since.
+    /// Whether the disk backs a vote for `slot` under `ballot`. A higher vote or a decision also
+    /// does.
     pub(crate) fn covers(&self, slot: Slot, ballot: Ballot) -> bool {
         let accepted = self.accepted.get(&slot);
         slot <= self.known() || accepted.is_some_and(|(under, _)| *under >= ballot)
@@ -86,7 +87,7 @@ impl FaultyDisk {
         self.queue.len()
     }
 
-    /// Syncs the oldest writes; up to which.
+    /// Syncs the oldest `count` writes. Returns the sequence number of the last one.
     pub(crate) fn sync(&mut self, count: usize) -> Option<u64> {
         let mut last = None;
         for _ in 0..count {

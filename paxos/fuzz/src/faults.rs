@@ -1,8 +1,8 @@
-//! Faults, within the model, and whoever looks after the group.
+//! Injects the faults of the model, and plays the operator who replaces members.
 //!
 //! # Invariants
-//! 1. Of no group that may still decide does more than a minority lack the disk it is known by,
-//!    or stay away for good.
+//! 1. In every group that may still decide, at most a minority has lost its disk or stopped for
+//!    good.
 
 use paxos::{Group, Incarnation, Node, PeerId, ReplaceError};
 
@@ -10,7 +10,7 @@ use crate::peer::SimulatedPeer;
 use crate::plan::{GroupFault, MILLI};
 use crate::world::{GroupEvent, GroupWorld};
 
-/// New peers come in at most so often.
+/// The most peers in one run, including replacements.
 const MAX_PEERS: usize = 12;
 
 impl GroupWorld {
@@ -56,7 +56,7 @@ impl GroupWorld {
                 self.cuts.extend([(leader, any), (any, leader)]);
             }
             GroupFault::CrashFollowers => {
-                // All who granted the lease begin anew at once, and don't hear the leader.
+                // All peers that granted the lease restart at once, cut off from the leader.
                 self.cut(leader);
                 for id in ids.into_iter().filter(|id| *id != leader) {
                     self.crash_for(id, 20 * MILLI);
@@ -84,7 +84,7 @@ impl GroupWorld {
         leaders.map(|peer| peer.id).next()
     }
 
-    /// A process dies, with what its disk has not synced, and begins anew unless it is gone.
+    /// Kills a process, which may lose unsynced writes. It restarts unless it is gone for good.
     pub(crate) fn crash(&mut self, id: PeerId) {
         let soon = self.dice.chance(500);
         self.crash_for(id, if soon { 20 * MILLI } else { 1_000 * MILLI });
@@ -137,7 +137,7 @@ impl GroupWorld {
         }
     }
 
-    /// Groups that may still decide: the last, and those that a member has not got beyond.
+    /// The groups that may still decide: the last one, and older ones that a member is still in.
     fn groups_that_count(&self) -> Vec<&Group> {
         let Some(last) = self.truth.last_group() else {
             return Vec::new();
@@ -166,10 +166,10 @@ impl GroupWorld {
         lacking.count()
     }
 
-    /// Whether the group can bear the loss of this disk.
+    /// Whether the group survives the loss of this peer's disk.
     fn can_lose(&self, id: PeerId) -> bool {
         if self.truth.groups.is_empty() {
-            // Whatever is being founded, this many are the minority of it.
+            // No group has decided yet, so allow a minority of the founding peers.
             return self.counts.wipes < u64::from(self.plan.peers.saturating_sub(1) / 2);
         }
         let bears = |group: &Group| self.lacks(group, id) <= (group.members.len() - 1) / 2;
@@ -232,7 +232,7 @@ impl GroupWorld {
         self.after(0, GroupEvent::Start(by));
     }
 
-    /// Has members replaced, and takes away those that were.
+    /// Asks the leader for the pending replacement, and may stop the replaced peer afterwards.
     pub(crate) fn operate(&mut self) {
         self.after(50 * MILLI, GroupEvent::Operate);
         let Some((out, by)) = self.replacing else {
@@ -273,7 +273,7 @@ impl GroupWorld {
             && group.is_some_and(|group| group.member(out).is_none() && group.member(by).is_some())
     }
 
-    /// Faults stop; what was away comes back.
+    /// Ends all faults.
     pub(crate) fn calm_down(&mut self) {
         self.trace(|_| "calm".to_owned());
         self.calm = true;

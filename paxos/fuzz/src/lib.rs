@@ -1,5 +1,5 @@
-//! The evidence for `paxos`: seeds that make a world of faults in virtual time, and all states of
-//! small worlds.
+//! Tests `paxos` in two ways: seeded runs with faults in virtual time, and an exhaustive search of
+//! small groups.
 //!
 //! ```text
 //! cargo run --release -p paxos-fuzz -- --seeds 0..20000 --jobs 2
@@ -10,35 +10,27 @@
 //!
 //! # What may happen
 //! - **Groups** of 1, 3 and 5 peers, 1 to 7 clients.
-//! - **Network**: messages are lost, doubled, delayed and reordered, slow for a while; one peer is
-//!   cut off in both directions, in one, or from some; two are cut from each other. A message of a
-//!   life may arrive after that life.
+//! - **Network**: messages are lost, duplicated, delayed and reordered. A peer is cut off in one or
+//!   both directions, from some or all others. A message may arrive after its sender has restarted.
 //! - **Processes** crash at any point, between any two actions too, one or many at once, and begin
 //!   anew; they pause with their clock running on. An IO error is a crash.
-//! - **Disks** are slow or slow for a while. What was handed out to be written and not synced is
-//!   lost but for a prefix of the writes, and of the next write a prefix of its records; a snapshot
-//!   with the journal that begins with it is kept whole or not at all. A sync may be done and not
-//!   reported.
-//! - **Wiped disks**: the peer begins as a new incarnation. Of no group that may still decide do
-//!   more than a minority lack their disk at once.
-//! - **Members are replaced** by peers of new numbers, dead or alive, the leader too. Who was
-//!   replaced stops once [`paxos::Node::is_settled`], or goes on for ever.
+//! - **Disks** are slow, always or for a while. A crash keeps a prefix of the unsynced writes, and
+//!   a prefix of the records of the next write. A snapshot and its new journal are kept whole or
+//!   not at all. A sync may finish without being reported.
+//! - **Wiped disks**: the peer restarts as a new incarnation. In every group that may still decide,
+//!   at most a minority lacks its disk.
+//! - **Members are replaced** by peers with new ids: dead members, living ones, and the leader. A
+//!   replaced peer stops once [`paxos::Node::is_settled`], or runs for ever.
 //! - **Clocks** begin anywhere in each life; the rates of any two differ by less than one part in
 //!   [`paxos::limits::CLOCK_RATE_PARTS`].
-//! - Pages, what is kept, and the distances that make a peer fetch are small
-//!   ([`paxos::limits::Sizes`]), so that a run of seconds sees them all.
+//! - **Sizes** of pages, retained entries and catch-up thresholds are small
+//!   ([`paxos::limits::Sizes`]), so that a run of seconds reaches them all.
 //!
-//! Not in the model: peers that lie, disks that damage what they have synced, a majority of disks
-//! lost, and a replaced peer started again on an empty disk with a configuration in which it and
-//! its like are a whole new group.
+//! Not in the model: peers that lie, damage to synced data, the loss of a majority of disks, and
+//! replaced peers that restart on empty disks and found a new group among themselves.
 //!
 //! # What must hold
-//! Each is a [`Check`], by which a finding is named: agreement, order, durability of what a client
-//! was told, one effect per command, one lease at a time, no stale local read, ballots used once,
-//! one entry per ballot and slot, persist before send, a quorum of disks behind what is applied,
-//! promises kept across restarts, one member per change of the group, journals that can be gone on
-//! with, proposals said to be lost for good that are, and, once faults have stopped, a leader,
-//! decided commands and members that all agree.
+//! [`Check`] lists the properties. A finding names the one that failed.
 #![forbid(unsafe_code)]
 
 mod acts;
@@ -58,7 +50,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub use check::{Check, Counts, FailedCheck};
 pub use model::{Bounds, Explored, explore};
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Clone, Debug)]
 pub struct SeedOutcome {
     /// What happened in it.
@@ -90,8 +82,8 @@ fn run_without(ignored: &'static [Check], seed: u64, trace: bool) -> SeedOutcome
     }
 }
 
-/// The first of some seeds in which this check fails while a fault is planted. Of the `ignored`
-/// checks none is made: often one that looks at each step sees a fault before its effect shows.
+/// The first of `seeds` in which `check` fails while `mutant` is planted. The `ignored` checks are
+/// skipped, because they would often catch the fault before `check` can.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn hunt(

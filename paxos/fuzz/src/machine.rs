@@ -1,8 +1,8 @@
-//! The state machine on top: registers that count their writes, and who has written what.
+//! The replicated state machine: registers that count their writes, and each client's last write.
 //!
 //! # Invariants
 //! 1. The state is a function of the entries applied.
-//! 2. A client has one command under way: of its effects each must be the next.
+//! 2. A client has one command under way, so its commands must take effect in sequence.
 
 use bytes::Bytes;
 use paxos::sessions::{Admission, Sessions};
@@ -48,11 +48,11 @@ impl WriteAttempt {
 /// What a command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteResult {
-    /// It ran, now or before, and this was its number among the writes of its register.
+    /// The command ran, now or earlier, and gave its register this version.
     Version(u64),
-    /// Its client has the result.
+    /// The client already has the result.
     Stale,
-    /// It ran although it, or a later one, had run: what a check looks for.
+    /// The command was admitted out of sequence. This is a bug.
     Again,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum WriteResult {
 pub(crate) struct ToyMachine {
     /// The last slot applied.
     pub(crate) slot: u64,
-    /// Of all entries applied, in order.
+    /// A hash of all entries applied, in order.
     pub(crate) history: u64,
     pub(crate) versions: [u64; KEYS],
     /// By client: the last sequence that took effect.
@@ -70,7 +70,7 @@ pub(crate) struct ToyMachine {
 }
 
 impl ToyMachine {
-    /// Applies a slot; what became of each of its commands.
+    /// Applies a slot, and returns the result of each command.
     pub(crate) fn apply(
         &mut self,
         slot: u64,
@@ -132,7 +132,7 @@ pub(crate) fn mix(state: u64, value: u64) -> u64 {
     z.wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
-/// Of an entry's contents.
+/// A hash of an entry's contents.
 pub(crate) fn digest(entry: &Entry) -> u64 {
     let fold = |seed: u64, bytes: &[u8]| {
         bytes

@@ -6,11 +6,11 @@
 //! - *Time*: a peer's clock stands still but for its own timeouts, which come at any moment, in any
 //!   number up to the bound, and for one tick before a request to promise. The lease has no length,
 //!   so that a grant runs until the granter's clock next moves: leases are for the seeds.
-//! - *Founding*: the group is there.
+//! - *Founding*: the group already exists.
 //!
 //! # Invariants
-//! 1. A state is explored once. States differ also in what ever became durable, so that a choice
-//!    is seen that nobody learns of.
+//! 1. A state is explored once. A state includes every vote that ever became durable, so the check
+//!    also sees a chosen entry that no peer learns.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -26,7 +26,7 @@ use paxos::{
 
 use crate::machine::digest;
 
-/// How much may happen on one way.
+/// The most events of each kind on one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// Timeouts of each peer.
@@ -48,13 +48,13 @@ pub struct Explored {
     pub states: usize,
     /// Steps tried.
     pub steps: u64,
-    /// Longest way.
+    /// The length of the longest path.
     pub depth: usize,
     /// Whether these are all states.
     pub complete: bool,
     /// States in which a slot is decided.
     pub deciding: u64,
-    /// What was found broken, and the way there.
+    /// The first violation, and the path to it.
     pub broken: Option<(String, Vec<String>)>,
 }
 
@@ -78,10 +78,10 @@ struct Process {
 struct ModelState {
     /// Shared between states, each with its hash.
     peers: Vec<(u64, Rc<Process>)>,
-    /// Under way, by hash.
+    /// The messages in flight, by hash.
     messages: BTreeMap<u64, Rc<Envelope>>,
     left: Bounds,
-    /// Slot, ballot, digest, peer: what ever became durable.
+    /// Every vote that ever became durable: slot, ballot, digest, peer.
     votes: Rc<BTreeSet<(Slot, Ballot, u64, PeerId)>>,
     decided: Vec<u64>,
 }
@@ -90,7 +90,7 @@ struct ModelState {
 enum Transition {
     Deliver(u64, bool),
     Sync(usize),
-    /// So many writes survive.
+    /// The peer, and how many of its unsynced writes survive.
     Crash(usize, usize),
     Timeout(usize),
     Propose(usize),
@@ -267,7 +267,7 @@ impl ModelState {
         steps
     }
 
-    /// The state after a step; none when it changes nothing that counts.
+    /// The state after a step; `None` if the step has no effect.
     fn step(&self, step: &Transition) -> Result<Option<Self>, String> {
         let mut next = self.clone();
         match *step {
@@ -338,7 +338,7 @@ impl ModelState {
         Ok(Some(next))
     }
 
-    /// The oldest write becomes durable; which.
+    /// Makes the oldest write durable, and returns its sequence number.
     fn sync(&mut self, at: usize) -> u64 {
         let id = PeerId(at as u32 + 1);
         let Some((seq, write)) = self.peer(at).queue.pop_front() else {
@@ -433,7 +433,7 @@ impl ModelState {
         Ok(())
     }
 
-    /// What a message promises is durable.
+    /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&self, at: usize, envelope: &Envelope) -> Result<(), String> {
         let durable = &self.peers[at].1.durable;
         let holds = match &envelope.body {

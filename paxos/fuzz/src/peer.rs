@@ -9,7 +9,7 @@ use crate::disk::FaultyDisk;
 use crate::machine::ToyMachine;
 use crate::plan::Micros;
 
-/// Fastest clock beside a true one, parts in a million: two differ by less than one part in 100.
+/// How much a clock may run fast, in parts per million. Two clocks differ by less than 1 %.
 pub(crate) const FASTEST: u64 = 9_900;
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct SimulatedPeer {
     pub(crate) node: Option<Node>,
     pub(crate) disk: FaultyDisk,
     pub(crate) machine: ToyMachine,
-    /// Digest of every entry applied in this life.
+    /// The slot of the last snapshot that was saved or restored.
     pub(crate) snapshot_at: u64,
     rate: u64,
     offset: Micros,
@@ -35,9 +35,9 @@ pub(crate) struct SimulatedPeer {
     pub(crate) gone: bool,
     /// Of the first member it was, if it came to replace one.
     pub(crate) replaces: Option<PeerId>,
-    /// Proposals of this life: who waits for it.
+    /// The client and sequence number of each open proposal, by token.
     pub(crate) proposals: BTreeMap<u64, (u32, u64)>,
-    /// Of the records handed out, for the rule of promises.
+    /// The last promise that was written, synced or not.
     pub(crate) written: paxos::Ballot,
 }
 
@@ -66,7 +66,7 @@ impl SimulatedPeer {
         }
     }
 
-    /// Every life's clock begins somewhere.
+    /// Gives the clock a new random offset, at each start.
     pub(crate) fn new_clock(&mut self, dice: &mut Dice) {
         self.offset = dice.between(0, 1 << 40);
     }
@@ -75,7 +75,7 @@ impl SimulatedPeer {
         Time(self.offset + (u128::from(now) * u128::from(self.rate) / 1_000_000) as u64)
     }
 
-    /// When its clock shows `time`.
+    /// The global time at which this peer's clock shows `time`.
     pub(crate) fn when(&self, time: Time) -> Micros {
         let passed = u128::from(time.0.saturating_sub(self.offset));
         (passed * 1_000_000).div_ceil(u128::from(self.rate)) as u64

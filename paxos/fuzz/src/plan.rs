@@ -1,4 +1,4 @@
-//! What a seed makes of a run: how many peers, how bad the network and the disks, how many faults.
+//! The parameters that a seed chooses: group size, quality of network and disks, and faults.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) struct SeedPlan {
     pub(crate) clients: u32,
     pub(crate) timing: Timing,
     pub(crate) sizes: Sizes,
-    /// Of 1,000 messages.
+    /// How many of 1,000 messages are lost. The next two fields have the same unit.
     pub(crate) loss: u64,
     pub(crate) twice: u64,
     pub(crate) slow: u64,
@@ -56,7 +56,7 @@ pub(crate) struct SeedPlan {
     pub(crate) faults: Vec<GroupFault>,
     /// When faults end.
     pub(crate) calm_at: Micros,
-    /// A run has converged this long after, or never will.
+    /// A run must converge within this time after the faults end.
     pub(crate) patience: Micros,
 }
 
@@ -64,7 +64,7 @@ impl SeedPlan {
     pub(crate) fn new(dice: &mut Dice) -> Self {
         let peers = [1, 3, 3, 3, 3, 5, 5][dice.below(7)];
         let mut faults = vec![GroupFault::Heal];
-        // Each run has its own mixture: one that does everything does nothing for long.
+        // Each run picks a subset of the faults, so that each fault is frequent in some runs.
         for (fault, weight) in [
             (GroupFault::Crash, 3),
             (GroupFault::CrashMany, 1),

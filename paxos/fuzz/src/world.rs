@@ -30,7 +30,7 @@ pub(crate) enum GroupEvent {
     Done(u32, u64, u32, u64),
     Read,
     Fault,
-    /// Somebody looks after the group.
+    /// The operator continues a replacement.
     Operate,
     Calm,
     Judge,
@@ -64,20 +64,20 @@ pub(crate) struct GroupWorld {
     pub(crate) truth: Truth,
     pub(crate) counts: Counts,
     pub(crate) finding: Option<FailedCheck>,
-    /// Messages from one to the other don't arrive.
+    /// Pairs of sender and receiver whose messages are dropped.
     pub(crate) cuts: BTreeSet<(PeerId, PeerId)>,
     pub(crate) slow_until: Micros,
     pub(crate) calm: bool,
-    /// Of each register: the highest version whose writer knows.
+    /// For each register, the highest version that was acknowledged.
     pub(crate) completed: [u64; KEYS],
     pub(crate) attempts: u64,
-    /// Attempts said never to be decided.
+    /// Attempts that were reported as definitely lost.
     pub(crate) never: BTreeSet<u64>,
-    /// Who is to go, and who is to come.
+    /// The member that is being replaced, and its replacement.
     pub(crate) replacing: Option<(PeerId, PeerId)>,
-    /// The first disk of the one who is to come.
+    /// The replacement's first incarnation.
     pub(crate) replacing_by: Incarnation,
-    /// Checks that are not looked at: what they would find first is left to others.
+    /// Checks that are skipped, so that another check can catch the fault.
     pub(crate) ignored: &'static [Check],
     converged: bool,
     trace: bool,
@@ -201,7 +201,7 @@ impl GroupWorld {
         }
     }
 
-    /// Gives a peer an input and carries out what it wants.
+    /// Gives a peer an input, and performs the resulting actions.
     pub(crate) fn input(&mut self, id: PeerId, input: impl FnOnce(&mut Node, paxos::Time)) {
         let now = self.now;
         let Some(peer) = self.peers.get_mut(&id) else {
@@ -259,7 +259,7 @@ impl GroupWorld {
                 self.input(id, |node, now| node.handle_timeout(now));
             }
             Err(Some(_)) => {
-                // It finds out when it resumes.
+                // The peer handles the timeout when it resumes.
                 if let Some(peer) = self.peers.get_mut(&id) {
                     peer.tick_at = None;
                 }
@@ -283,7 +283,7 @@ impl GroupWorld {
         }
     }
 
-    /// A life begins.
+    /// Starts a peer's process from its disk.
     fn start(&mut self, id: PeerId) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -344,7 +344,7 @@ impl GroupWorld {
         }
     }
 
-    /// Whether everything has come to rest as it should.
+    /// Ends the run if the group has converged, and fails it if that takes too long.
     fn judge(&mut self) {
         let unrest = self.unrest();
         if let Some(leader) = self.leader().filter(|_| unrest.is_none()) {
@@ -359,7 +359,7 @@ impl GroupWorld {
         }
     }
 
-    /// What is not as it should be once faults have stopped.
+    /// Why the group has not converged yet; `None` if it has.
     fn unrest(&self) -> Option<String> {
         let leaders = self
             .peers

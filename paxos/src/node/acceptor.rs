@@ -1,8 +1,8 @@
 //! The acceptor: promises, and what was accepted in each slot.
 //!
 //! # Invariants
-//! 1. No part is taken in a ballot below the promised one.
-//! 2. A slot known as decided is not accepted again: what its record says is what was decided.
+//! 1. The acceptor refuses every ballot below the promised one.
+//! 2. A slot known as decided is not accepted again, so its record keeps the decided entry.
 //! 3. While a grant runs, no ballot of another peer is promised.
 
 use std::collections::BTreeMap;
@@ -44,7 +44,8 @@ impl Acceptor {
         from
     }
 
-    /// Forgets what a durable snapshot up to `saved` has, but for a bounded rest.
+    /// Drops the entries up to `saved`, which a durable snapshot covers, except the last
+    /// `kept_bytes`.
     pub(super) fn trim(&mut self, saved: Slot, kept_bytes: usize) {
         let from = self.kept_from(saved, kept_bytes);
         self.log = self.log.split_off(&from);
@@ -70,7 +71,7 @@ impl Acceptor {
 }
 
 impl Node {
-    /// Whether a grant to another than `peer` still runs.
+    /// Whether a lease granted to a peer other than `peer` may still run.
     pub(super) fn granted_to_other(&self, peer: PeerId) -> bool {
         let grant = self.grant.filter(|grant| self.now < grant.until);
         grant.is_some_and(|grant| grant.to != Some(peer)) && !mutants::PROMISE_IN_GRANT.is_planted()
@@ -84,11 +85,11 @@ impl Node {
         }
         if ballot > promised {
             if self.granted_to_other(from) || self.leads_with_quorum() {
-                // It asks again when it was not answered.
+                // The candidate retries if it gets no answer.
                 return;
             }
             self.promise_ballot(ballot);
-            self.follow(None);
+            self.become_follower(None);
         }
         let (accepted, next) = self.acceptor.report(slot, self.sizes.page_bytes);
         let body = Body::Promise {
@@ -110,7 +111,7 @@ impl Node {
         self.disk.promised = self.seq_of_all();
     }
 
-    /// Takes note of an established leader. Whether it counts.
+    /// Follows the sender and grants it a lease. Returns false if its ballot is too low.
     fn hear_leader(&mut self, from: PeerId, ballot: Ballot) -> bool {
         self.highest = self.highest.max(ballot);
         let promised = self.acceptor.promised;
@@ -123,7 +124,7 @@ impl Node {
         {
             return false;
         }
-        self.follow(Some(from));
+        self.become_follower(Some(from));
         self.grant = Some(Grant {
             to: Some(from),
             until: self.now + self.setup.timing.grant(),
@@ -184,7 +185,7 @@ impl Node {
 
     pub(super) fn heartbeat(&mut self, from: PeerId, ballot: Ballot, commit: Slot, stamp: Time) {
         if !self.is_member() {
-            // A grant of one who is no member counts for nothing: it only learns.
+            // A non-member grants no lease; it only learns.
             self.leader = Some(from);
             return self.learn_commit(from, ballot, commit);
         }
@@ -192,8 +193,8 @@ impl Node {
             return;
         }
         if ballot > self.acceptor.promised {
-            // A grant without a promise would give way to a late message of a lower ballot, and
-            // to a restart.
+            // Without a promise, a late message of a lower ballot or a restart could override the
+            // grant.
             self.promise_ballot(ballot);
         }
         self.learn_commit(from, ballot, commit);

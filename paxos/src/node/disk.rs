@@ -1,4 +1,4 @@
-//! Persist before send: what leaves only when the disk has what it depends on.
+//! Persist before send: defers messages and votes until their records are durable.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use crate::mutants;
 use crate::record::{Record, Snapshot};
 use crate::types::{Ballot, Slot};
 
-/// What waits for the disk.
+/// A step that waits for the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Deferred {
-    /// A message that promises what the records say.
+    /// A message that depends on the records.
     Send(Envelope),
     /// Prepare messages of this ballot may leave, and this peer's own promise counts.
     Ballot(Ballot),
@@ -28,13 +28,13 @@ pub(super) struct Persistence {
     written: u64,
     /// Up to which they are durable.
     pub(super) durable: u64,
-    /// Records of this input.
+    /// The records that the current input has produced.
     pending: Vec<Record>,
     /// The last `Decided` written.
     decided: Slot,
-    /// With which sequence the promise was written.
+    /// The sequence number of the write with the last promise.
     pub(super) promised: u64,
-    /// With which it was written that the last change of the group is decided.
+    /// The sequence number of the write that records the last group change as decided.
     pub(super) regrouped: u64,
     deferred: VecDeque<(u64, Deferred)>,
 }
@@ -44,16 +44,16 @@ impl Node {
         self.disk.pending.push(record);
     }
 
-    /// A change of the group is known for good only when the disk has it: those who decided it may
-    /// be gone then.
+    /// Records at once that a group change is decided. After a restart, the members that decided it
+    /// may be gone.
     pub(super) fn record_regrouped(&mut self, slot: Slot) {
         self.disk.decided = slot;
         self.record(Record::Decided(slot));
         self.disk.regrouped = self.seq_of_all();
     }
 
-    /// The last decided slot as it is told to a leader: a change of the group not before the disk
-    /// has it.
+    /// The last decided slot to report to a leader. A group change is reported only once it is
+    /// durable.
     pub(super) fn told_decided(&self) -> Slot {
         let changed = self.groups.last_key_value().map(|(slot, _)| *slot);
         match changed {
@@ -64,8 +64,8 @@ impl Node {
         }
     }
 
-    /// Forgets what loading would have written again.
-    pub(super) fn nothing_to_write(&mut self) {
+    /// Discards the records that replaying the journal produced: the disk already has them.
+    pub(super) fn discard_replayed_records(&mut self) {
         self.disk.pending.clear();
         self.disk.regrouped = 0;
     }
@@ -86,7 +86,8 @@ impl Node {
         self.disk.deferred.push_back((seq, deferred));
     }
 
-    /// Sends what depends on the promise only: at once, usually, however slow the disk is.
+    /// Sends a message that depends only on the promise. It usually leaves at once, even on a slow
+    /// disk.
     pub(super) fn after_promise(&mut self, envelope: Envelope) {
         if self.disk.promised <= self.disk.durable {
             self.actions.push_back(Action::Send(envelope));
@@ -99,8 +100,8 @@ impl Node {
         self.disk.written + u64::from(!self.disk.pending.is_empty())
     }
 
-    /// Hands the records of this input out. What is decided is written beside others only: it can
-    /// be learned again.
+    /// Emits the pending records as one `Persist`. `Decided` is written only together with other
+    /// records, because a decision can be learned again.
     pub(super) fn flush_records(&mut self) {
         if self.disk.pending.is_empty() {
             return;
@@ -116,14 +117,14 @@ impl Node {
         self.actions.push_back(Action::Persist { seq, records });
     }
 
-    /// Has a snapshot saved; `install` sets the state machine to it then.
+    /// Asks the caller to save a snapshot. With `install`, the state machine is then set to it.
     pub(super) fn save(&mut self, snapshot: Snapshot, install: bool) {
         self.flush_records();
         self.learning.saving = self.learning.saving.max(snapshot.slot);
         self.disk.written += 1;
         self.stats.snapshots += 1;
         let from = if install {
-            // What was accepted below was perhaps never decided.
+            // Entries accepted below the snapshot may never have been decided.
             snapshot.slot.next()
         } else {
             self.acceptor
@@ -138,7 +139,7 @@ impl Node {
         self.after_disk(Deferred::Snapshot(snapshot, install));
     }
 
-    /// All records that count beside `snapshot`, with the entries from slot `from` on.
+    /// The records to keep beside `snapshot`, with the entries from slot `from` on.
     fn retained(&self, snapshot: &Snapshot, from: Slot) -> Vec<Record> {
         let mut records = vec![Record::Promised(self.acceptor.promised)];
         for (slot, accepted) in self.acceptor.log.range(from..) {
@@ -153,7 +154,7 @@ impl Node {
         records
     }
 
-    /// Carries out what waited and waits no longer. Whether there was anything.
+    /// Performs the deferred steps whose records are durable. Returns whether there were any.
     pub(super) fn release(&mut self) -> bool {
         let mut any = false;
         while let Some(deferred) = self.released() {
@@ -168,7 +169,7 @@ impl Node {
         any
     }
 
-    /// The next that waits no longer: later ones never wait for less.
+    /// Takes the first deferred step if its records are durable. The queue is in write order.
     fn released(&mut self) -> Option<Deferred> {
         let durable = self.disk.durable;
         let first = self.disk.deferred.front()?;

@@ -1,11 +1,11 @@
-//! Who leads: asking first whether a ballot would be promised, then for the promises.
+//! Leader election: first a pre-vote, then the promises.
 //!
 //! # Invariants
-//! 1. A ballot is on this peer's disk before anybody hears of it: no life uses one twice.
-//! 2. Nobody asks for promises while its own grant to another runs.
+//! 1. A ballot is on this peer's disk before its `Prepare` is sent, so a restart never reuses it.
+//! 2. A peer does not ask for promises while a lease that it granted to another peer runs.
 //!
-//! Asking first (as Raft's pre-vote, Ongaro 2014, section 9.6) keeps a peer that was cut off from
-//! raising ballots that would then unseat the leader.
+//! The pre-vote (as in Raft; Ongaro 2014, section 9.6) keeps a peer that was cut off from raising
+//! its ballot and then deposing the leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,32 +18,32 @@ use crate::message::{Body, Reported};
 use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Slot};
 
-/// Whether a ballot would be promised.
+/// A pre-vote in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Poll {
     ballot: Ballot,
     yes: BTreeSet<PeerId>,
-    /// Who has decided most, and how much.
+    /// The highest decided slot among the voters, and the peer that has it.
     ahead: (Slot, PeerId),
 }
 
 impl Node {
-    /// Spread evenly over one to two election timeouts.
+    /// A random delay of one to two election timeouts.
     fn election_patience(&mut self) -> Duration {
         let election = self.setup.timing.election;
         let micros = u64::try_from(election.as_micros()).unwrap_or(u64::MAX);
         election + Duration::from_micros(self.rng.below(micros))
     }
 
-    pub(super) fn rest_before_election(&mut self) {
+    pub(super) fn reset_election_timer(&mut self) {
         let patience = self.election_patience();
         self.election_due = Some(self.now + patience);
         self.overslept = false;
     }
 
-    /// Whether it did not run when the leader's silence had lasted long enough, by more than a
-    /// heartbeat: what the leader has sent meanwhile may lie unread, so there is time to read it. Once.
-    fn oversleeps(&mut self) -> bool {
+    /// Postpones the election, once, if its timer fired more than a heartbeat late. The process was
+    /// paused, and messages of the leader may still be unread. Returns whether it postponed.
+    fn postpone_after_pause(&mut self) -> bool {
         let heartbeat = self.setup.timing.heartbeat;
         let late = (self.election_due).is_some_and(|due| self.now.since(due) > heartbeat);
         let follows = matches!(self.role, NodeRole::Follower) && self.leader.is_some();
@@ -55,8 +55,7 @@ impl Node {
         true
     }
 
-    /// The leader is known to be gone: what is left of its lease is waited out, and a little more,
-    /// not the same for all.
+    /// Moves the election forward to the end of the granted lease, plus a short random delay.
     pub(super) fn hasten_election(&mut self) {
         let lease_over = self.grant.map_or(self.now, |grant| grant.until);
         let spread = self.election_patience() / 4;
@@ -65,8 +64,8 @@ impl Node {
         self.overslept = true;
     }
 
-    /// Becomes, or stays, one who follows.
-    pub(super) fn follow(&mut self, leader: Option<PeerId>) {
+    /// Becomes or stays a follower.
+    pub(super) fn become_follower(&mut self, leader: Option<PeerId>) {
         if let NodeRole::Leading(old) = &mut self.role {
             let led = old.leads;
             let lost = old.lost();
@@ -81,7 +80,7 @@ impl Node {
         }
         self.role = NodeRole::Follower;
         self.leader = leader;
-        self.rest_before_election();
+        self.reset_election_timer();
     }
 
     pub(super) fn election_timeout(&mut self) {
@@ -91,12 +90,12 @@ impl Node {
         if !self.may_lead() || matches!(self.role, NodeRole::Leading(_)) {
             self.election_due = None;
             if self.is_member() && matches!(self.role, NodeRole::Follower) && !self.removed {
-                // It may lead once it has learned who the others are.
-                self.rest_before_election();
+                // This peer may lead once it has caught up with the current group.
+                self.reset_election_timer();
             }
             return;
         }
-        if self.oversleeps() {
+        if self.postpone_after_pause() {
             return;
         }
         let me = self.setup.me;
@@ -104,10 +103,10 @@ impl Node {
             self.election_due = Some(grant.until);
             return;
         }
-        self.ask_to_lead();
+        self.start_pre_vote();
     }
 
-    /// Only a member that knows the group of its next slot.
+    /// Whether this peer is a member and knows the group of its next slot.
     pub(super) fn may_lead(&self) -> bool {
         self.is_member() && self.group_is_reached() && !self.removed
     }
@@ -125,14 +124,14 @@ impl Node {
         }
     }
 
-    /// Whether a message has a round that nobody can have reached.
+    /// Whether a message has an impossibly high round.
     pub(super) fn is_out_of_reach(&self, body: &Body) -> bool {
         let limit = self.highest_round().saturating_add(MAX_JUMP);
-        // Who has no group yet knows of no round.
+        // A peer without a group has no round to compare with.
         self.group.is_some() && body.raises_to().is_some_and(|round| round > limit)
     }
 
-    fn ask_to_lead(&mut self) {
+    fn start_pre_vote(&mut self) {
         let ballot = self.next_ballot();
         self.stats.elections += 1;
         let changed = self
@@ -140,7 +139,8 @@ impl Node {
             .as_ref()
             .is_some_and(|group| group.generation > 0);
         if changed && matches!(self.role, NodeRole::Asking(_)) {
-            // Nobody has answered: they may know an older group, with another address of this peer.
+            // The last pre-vote failed. The others may know an older group, with another address
+            // for this peer.
             self.others()
                 .into_iter()
                 .for_each(|peer| self.tell_group(peer));
@@ -151,7 +151,7 @@ impl Node {
             yes: BTreeSet::from([self.setup.me]),
             ahead: (self.learning.decided, self.setup.me),
         });
-        self.rest_before_election();
+        self.reset_election_timer();
         for peer in self.others() {
             self.send(peer, Body::PreVote { ballot });
         }
@@ -200,15 +200,15 @@ impl Node {
         if ahead.0 > self.learning.decided.0 + self.sizes.catch_up_first {
             self.role = NodeRole::Follower;
             self.fetch_from(peer, ahead);
-            self.rest_before_election();
+            self.reset_election_timer();
         } else {
-            self.stand();
+            self.start_ballot();
         }
     }
 
     /// Promises itself a new ballot; the others are asked once the disk has it.
-    pub(super) fn stand(&mut self) {
-        self.follow(None);
+    pub(super) fn start_ballot(&mut self) {
+        self.become_follower(None);
         let ballot = self.next_ballot();
         self.promise_ballot(ballot);
         let leader = Leader::new(ballot, self.now, self.learning.decided.next());
@@ -241,7 +241,7 @@ impl Node {
         report.collect()
     }
 
-    /// Asks all members whose report is not whole.
+    /// Sends `Prepare` to each member whose report is incomplete.
     pub(super) fn ask_promises(&mut self) {
         let from = self.learning.decided.next();
         let others = self.others();
@@ -283,8 +283,8 @@ impl Node {
             return;
         }
         if trimmed > decided {
-            // What is decided there can't be reported any more, only learned.
-            self.follow(None);
+            // The sender has trimmed slots that this peer lacks, so catch up first.
+            self.become_follower(None);
             return self.fetch_from(from, trimmed);
         }
         leader.merge(accepted);
@@ -304,20 +304,20 @@ impl Node {
         self.highest = self.highest.max(promised);
         match &self.role {
             _ if promised < ballot => {}
-            NodeRole::Asking(poll) if poll.ballot == ballot => self.ask_to_lead(),
-            // Who promised more takes part again under a still higher ballot.
+            NodeRole::Asking(poll) if poll.ballot == ballot => self.start_pre_vote(),
+            // A member promised a higher ballot. Win it back with a still higher one.
             NodeRole::Leading(leader) if leader.ballot == ballot && self.leads_with_quorum() => {
-                self.stand();
+                self.start_ballot();
             }
             NodeRole::Leading(leader) if leader.ballot == ballot => {
-                self.follow(None);
+                self.become_follower(None);
                 self.hasten_election();
             }
             _ => {}
         }
     }
 
-    /// Whether this peer leads and its lease runs: then it has granted to itself.
+    /// Whether this peer leads and holds its lease, which counts as a grant to itself.
     pub(super) fn leads_with_quorum(&self) -> bool {
         let lease = self.lease_until();
         lease.is_some_and(|until| self.now < until) && !mutants::PROMISE_IN_GRANT.is_planted()

@@ -1,10 +1,10 @@
-//! How a group comes into being, and how one who has no group finds it.
+//! How a group is founded, and how a peer without a group finds it.
 //!
 //! # Invariants
-//! 1. A disk without a group takes exactly one, and takes part in nothing before it is on the disk.
-//! 2. Only the peer with the lowest number founds one, only if it is told to, and only when all others have answered this
-//!    very disk of its that they have none: while a wiped founder asks, whoever decided something
-//!    with its former life knows.
+//! 1. A peer with an empty disk adopts exactly one group, and takes part only once that is durable.
+//! 2. Only the peer with the lowest id founds a group, and only if it is configured to. All others
+//!    must first tell its current incarnation that they have no group. So a founder with a wiped
+//!    disk learns of any group that has decided something.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot, Time};
 pub(super) struct Formation {
     /// When to ask again.
     pub(super) due: Option<Time>,
-    /// Who has no group, with the incarnations of their disks.
+    /// The peers that answered that they have no group, with their incarnations.
     fresh: BTreeMap<PeerId, Incarnation>,
-    /// Whom this peer told that it has no group.
+    /// The peers to which this peer answered that it has no group.
     told: BTreeMap<PeerId, Incarnation>,
 }
 
@@ -33,7 +33,7 @@ impl Node {
         if self.removed || (self.is_member() && !self.tell_move()) {
             self.formation.due = None;
         } else if self.is_member() {
-            // Said again until the group has it.
+            // `tell_move` repeats the new address until the group records it.
         } else if self.group.is_some() {
             self.ask_to_join();
         } else {
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Founds the group, if that is this peer's to do and all others have none.
+    /// Founds the group if this peer is the founder and no other peer has a group.
     fn found(&mut self) {
         let me = self.setup.me;
         let is_founder = self.setup.peers.iter().map(|(id, _)| *id).min() == Some(me);
@@ -106,21 +106,21 @@ impl Node {
         self.election_due = Some(self.now);
     }
 
-    /// Takes a group on: as one of its members, or to join it.
+    /// Adopts a group, as a member or as a learner.
     fn adopt(&mut self, group: Group) {
         self.record(Record::Group(group.clone()));
         if group.generation == 0 {
             self.groups.insert(Slot(0), group.clone());
         }
         self.group = Some(group);
-        self.rest_before_election();
+        self.reset_election_timer();
         self.formation.due = Some(self.now);
     }
 
     pub(super) fn formation_message(&mut self, from: PeerId, of: Incarnation, body: Body) {
         match body {
             Body::Ask { address } => {
-                self.called(from, of, address);
+                self.remember_caller(from, of, address);
                 self.tell_group_or_fresh(from, of);
             }
             Body::Fresh { asker } if asker == self.setup.incarnation && self.group.is_none() => {
@@ -159,15 +159,16 @@ impl Node {
             return;
         }
         if known.generation > group.generation {
-            // Perhaps it waits for members that are no more.
+            // The sender may be waiting for members that were replaced.
             return self.tell_group(from);
         }
         let stays = group.contains(self.setup.me, self.setup.incarnation);
         if !self.is_member() {
             self.group = Some(group);
-            self.rest_before_election();
+            self.reset_election_timer();
         } else if stays {
-            // How the group came to be stands in slots that are missing here; where they are asked for, in it.
+            // This peer lacks the slots that led to the new group. The new group has the addresses
+            // to fetch them from.
             self.newer = Some(group);
             self.fetch_from(from, self.learning.decided.next());
         } else {
@@ -176,37 +177,37 @@ impl Node {
         }
     }
 
-    /// Whether this was said by a disk that its peer has lost since: one that founded a group
-    /// nobody took part in, and whose next disk is about to found another.
+    /// Whether the message comes from an earlier incarnation of its sender. That incarnation
+    /// founded a group that no peer joined, and the current one is about to found another.
     fn is_from_lost_disk(&self, from: PeerId, of: Incarnation) -> bool {
         let told = self.formation.told.get(&from);
         told.is_some_and(|asker| *asker != of)
     }
 
-    /// This peer is in the group no more: another took its place, or an earlier disk of its own,
-    /// by a message that was late. Then it asks to be taken in again.
+    /// Handles the loss of membership. If the group has this id with another incarnation (a late
+    /// message can cause that), the peer asks to join again. Otherwise it leaves.
     pub(super) fn lose_place(&mut self) {
         let group = self.group.as_ref();
         let named = group.is_some_and(|group| group.member(self.setup.me).is_some());
         if !named {
             return self.leave();
         }
-        self.follow(None);
+        self.become_follower(None);
         self.election_due = None;
         self.formation.due = Some(self.now);
     }
 
-    /// Another is in this peer's place.
+    /// Leaves the group for good, because another peer replaced this one.
     pub(super) fn leave(&mut self) {
         if !self.removed {
             self.removed = true;
             if matches!(self.role, NodeRole::Leading(_)) {
-                // Nobody else knows yet, and nobody may ask this peer once it is stopped.
+                // Only this leader knows the decision, and it may be stopped soon. Send it now.
                 for peer in self.others() {
                     self.learn(peer, self.learning.decided, None);
                 }
             }
-            self.follow(None);
+            self.become_follower(None);
             self.election_due = None;
             self.actions.push_back(Action::Removed);
         }

@@ -1,5 +1,4 @@
-//! What a leader keeps beside the acceptor's log: promises, what is in flight, what waits, and who
-//! granted it a lease since when.
+//! The leader's state: promises, slots in flight, waiting commands and lease grants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -31,33 +30,34 @@ pub(super) enum PromiseProgress {
 /// What a leader knows of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct MemberProgress {
-    /// When what it granted last was sent; `None` before it granted anything under this ballot.
+    /// When the leader sent the last request that this member granted; `None` before the first
+    /// grant under this ballot.
     pub(super) granted: Option<Time>,
-    /// When it was last heard.
+    /// When the member last answered.
     pub(super) heard: Time,
     /// Its last decided slot.
     pub(super) decided: Slot,
 }
 
-/// One who asks for promises, and leads once it has them.
+/// The state of a peer that asks for promises, and leads once it has them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
     pub(super) ballot: Ballot,
-    /// When it began.
+    /// When the ballot began. Moved forward after a pause of the process.
     pub(super) since: Time,
     /// Whether the ballot is on the disk, so that it may be used.
     pub(super) usable: bool,
     pub(super) reports: BTreeMap<PeerId, PromiseProgress>,
-    /// Of each slot not proposed yet, what was reported under the highest ballot.
+    /// For each slot not proposed yet, the report with the highest ballot.
     pub(super) reported: BTreeMap<Slot, Reported>,
     /// The next slot to propose.
     pub(super) next: Slot,
     pub(super) in_flight: BTreeMap<Slot, InFlight>,
     /// The slot in flight that changes the group.
     pub(super) barrier: Option<Slot>,
-    /// The first slot of its own.
+    /// The leader's first new slot, after all reported ones.
     pub(super) opening: Option<Slot>,
-    /// `opening` is decided: all decided before this ballot is known.
+    /// Whether `opening` is decided. The leader then knows all earlier decisions.
     pub(super) leads: bool,
     waiting: VecDeque<(Bytes, Token)>,
     waiting_bytes: usize,
@@ -90,7 +90,7 @@ impl Leader {
         }
     }
 
-    /// Whether a quorum of this group promised, and reported all.
+    /// Whether a quorum of this group has promised and sent complete reports.
     pub(super) fn prepared(&self, group: &Group) -> bool {
         let whole = |id| self.reports.get(&id) == Some(&PromiseProgress::Whole);
         quorum(group, whole)
@@ -166,7 +166,7 @@ impl Leader {
         votes.is_some_and(|votes| quorum(group, |id| votes.contains(&id)))
     }
 
-    /// All proposals that nothing more will be said of, with whether they may be decided.
+    /// Abandons all open proposals. Returns each token, and whether it may still be decided.
     pub(super) fn lost(&mut self) -> Vec<(Token, bool)> {
         let in_flight = std::mem::take(&mut self.in_flight);
         let tokens = in_flight.into_values().flat_map(|slot| slot.tokens);

@@ -11,7 +11,7 @@ use crate::record::Record;
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
 impl Node {
-    /// Proposes what may be proposed.
+    /// Proposes as many slots as possible.
     pub(super) fn flush_proposals(&mut self) {
         let mut slots = Vec::new();
         while let Some((slot, entry, tokens)) = self.next_proposal() {
@@ -143,7 +143,7 @@ impl Node {
         }
     }
 
-    /// The leader's first own slot is decided: whatever was decided before is known.
+    /// Starts to lead if `slot` is the opening slot: all earlier decisions are then known.
     fn opened(&mut self, slot: Slot) {
         let me = self.setup.me;
         if let NodeRole::Leading(leader) = &mut self.role
@@ -170,7 +170,7 @@ impl Node {
         }
     }
 
-    /// A member grants the lease, as of when what it answers was sent.
+    /// Records a member's lease grant. It counts from `stamp`, when the leader sent the request.
     pub(super) fn granted(&mut self, from: PeerId, ballot: Ballot, stamp: Time, decided: Slot) {
         let now = self.now;
         let NodeRole::Leading(leader) = &mut self.role else {
@@ -199,7 +199,7 @@ impl Node {
 
     pub(super) fn leading_timeout(&mut self) {
         let (now, timing) = (self.now, self.setup.timing);
-        self.note_sleep();
+        self.discount_pause();
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
@@ -212,11 +212,11 @@ impl Node {
             leader.retry_due = now + timing.retry;
         }
         if self.is_alone() {
-            // Nobody answers: others may decide without it, and can't while it holds its ballot.
-            return self.follow(None);
+            // No quorum answers. Step down, so that the others can elect a leader.
+            return self.become_follower(None);
         }
         if beat {
-            self.beat();
+            self.send_heartbeats();
         }
         if retry {
             self.ask_again();
@@ -224,8 +224,8 @@ impl Node {
         }
     }
 
-    /// Who does not answer may know an older group, or have lost its disk: then it hears this peer, and does
-    /// not know where that is.
+    /// Sends the group to silent members. A member with an older group or a lost disk may hear this
+    /// leader but not know its address.
     fn tell_the_silent(&mut self) {
         let changed = (self.group.as_ref()).is_some_and(|group| group.generation > 0);
         let is_silent = |peer: &PeerId| self.is_silent(*peer);
@@ -235,7 +235,7 @@ impl Node {
         }
     }
 
-    /// Whether this leader has heard nothing of a member for as long as a leader may be silent.
+    /// Whether this leader has not heard from a member for an election timeout.
     pub(super) fn is_silent(&self, member: PeerId) -> bool {
         let NodeRole::Leading(leader) = &self.role else {
             return false;
@@ -245,9 +245,8 @@ impl Node {
         self.now >= heard + self.setup.timing.election
     }
 
-    /// While it did not run it could hear nobody: that is no silence of the others. Its lease runs
-    /// out all the same.
-    fn note_sleep(&mut self) {
+    /// Does not count a pause of this process as silence of the others. The lease still expires.
+    fn discount_pause(&mut self) {
         let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
             return;
         };
@@ -270,7 +269,7 @@ impl Node {
         self.now >= lease.max(leader.since) + patience
     }
 
-    fn beat(&mut self) {
+    fn send_heartbeats(&mut self) {
         let NodeRole::Leading(leader) = &self.role else {
             return;
         };
@@ -292,7 +291,7 @@ impl Node {
         }
     }
 
-    /// Sends again what was not answered.
+    /// Resends unanswered `Prepare` and `Accept` messages.
     fn ask_again(&mut self) {
         let others = self.others();
         let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
@@ -325,7 +324,7 @@ impl Node {
         }
     }
 
-    /// Cuts slots into runs that follow each other and fit a message.
+    /// Splits slots into consecutive runs that each fit one message.
     fn runs(&self, slots: impl Iterator<Item = Slot>) -> Vec<(Slot, Vec<Entry>)> {
         let mut runs: Vec<(Slot, Vec<Entry>)> = Vec::new();
         let mut bytes = 0;
@@ -351,9 +350,9 @@ impl Node {
     }
 }
 
-/// What was reported, unless it changes another group than this one: whoever proposed that did not
-/// know of a change in a slot below, so it was never decided. Adopted, it would bring back members
-/// that have been replaced.
+/// Replaces a reported entry by a no-op if it changes a group other than `group`. Its proposer
+/// missed a change in a lower slot, so it was never decided. Adopting it would bring back replaced
+/// members.
 fn fitting(entry: Entry, group: &Group) -> Entry {
     match entry {
         Entry::Reconfigure(next) if next.generation != group.generation + 1 => Entry::Noop,

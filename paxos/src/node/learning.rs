@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. `decided` grows by one slot, or to the slot of a snapshot that is on the disk.
-//! 2. A commit index decides only what was accepted under the ballot of the leader who says it.
-//! 3. The log below the snapshot on the disk, and nothing above it, is trimmed.
+//! 2. A commit index decides only entries that were accepted under its sender's ballot.
+//! 3. Only entries that a durable snapshot covers are trimmed.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 /// Largest snapshot that is taken from another peer.
 const MAX_SNAPSHOT: u64 = 1 << 30;
 
-/// A snapshot on its way here.
+/// A partly received snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Partial {
     slot: Slot,
@@ -29,11 +29,11 @@ struct Partial {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Learning {
     pub(super) decided: Slot,
-    /// Known to be decided, though perhaps not here.
+    /// The highest slot known to be decided, here or on another peer.
     pub(super) known: Slot,
-    /// Whom to ask.
+    /// The peer to fetch from.
     source: Option<PeerId>,
-    /// When to ask.
+    /// When to fetch next.
     fetch_due: Option<Time>,
     partial: Option<Partial>,
     /// Slot of the snapshot being saved, or saved.
@@ -76,12 +76,12 @@ impl Node {
             self.apply(next, Vec::new());
         }
         if self.learning.decided < self.learning.known && self.learning.fetch_due.is_none() {
-            // What is missing may just be late.
+            // The missing entries may only be late, so wait a little.
             self.learning.fetch_due = Some(self.now + self.setup.timing.retry / 4);
         }
     }
 
-    /// A slot is decided as it stands in the log.
+    /// Marks a slot as decided, and applies its entry from the log.
     pub(super) fn apply(&mut self, slot: Slot, tokens: Vec<Token>) {
         let accepted = self.acceptor.log.get(&slot);
         let entry = accepted.map(|accepted| accepted.entry.clone());
@@ -132,7 +132,7 @@ impl Node {
         if self.leader.is_some_and(|leader| leader != self.setup.me) {
             self.learning.source = self.leader;
         } else {
-            // Nobody leads: anybody may have it.
+            // No leader is known, so ask a random member.
             let others = self.others();
             let at = self.rng.below(others.len() as u64) as usize;
             self.learning.source = others.get(at).copied().or(self.learning.source);
@@ -140,7 +140,7 @@ impl Node {
         self.fetch();
     }
 
-    /// Somebody wants to learn.
+    /// Answers `Learn` with decided entries, or with a part of the snapshot.
     pub(super) fn learn(&mut self, from: PeerId, slot: Slot, progress: Option<(Slot, u64)>) {
         let decided = self.learning.decided;
         if slot > self.acceptor.trimmed {
@@ -194,7 +194,7 @@ impl Node {
         entries
     }
 
-    /// Whether this peer was asked for what is decided.
+    /// Whether this peer fetches decided entries from `peer`.
     pub(super) fn learns_from(&self, peer: PeerId) -> bool {
         self.learning.source == Some(peer)
     }
@@ -288,8 +288,8 @@ impl Node {
         }
     }
 
-    /// A snapshot is on the disk: the state machine is set to it when it came from another peer,
-    /// and what it has may be trimmed.
+    /// Handles a snapshot that became durable: installs it if it came from another peer, and trims
+    /// the log.
     pub(super) fn snapshot_durable(&mut self, snapshot: Snapshot, install: bool) {
         let slot = snapshot.slot;
         if install && slot > self.learning.decided {
@@ -317,7 +317,7 @@ impl Node {
 
     fn install(&mut self, snapshot: &Snapshot) {
         if matches!(self.role, NodeRole::Leading(_)) {
-            self.follow(None);
+            self.become_follower(None);
         }
         let slot = snapshot.slot;
         self.learning.decided = slot;

@@ -1,4 +1,4 @@
-//! Who the members are, how far each is, and how one is replaced.
+//! Membership: the status of members and learners, and how a member is replaced.
 
 use std::time::Duration;
 
@@ -9,38 +9,39 @@ use crate::message::Body;
 use crate::mutants;
 use crate::types::{Group, Incarnation, Member, PeerId, Slot, Time};
 
-/// One who learns without being a member.
+/// A peer that learns decisions without being a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Learner {
     pub(super) incarnation: Incarnation,
     pub(super) address: String,
     pub(super) decided: Slot,
     pub(super) heard: Time,
-    /// It is to be a member: its own disk was one and is lost, or somebody has asked for it.
+    /// Whether it is meant to join: it is a member that lost its disk, or [`Node::replace`] named
+    /// it.
     wanted: bool,
 }
 
 /// A member, as the leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Who and where.
+    /// The member's identity and address.
     pub member: Member,
     /// Its last decided slot, once heard of.
     pub decided: Option<Slot>,
-    /// How long nothing was heard of it; `None` if nothing ever was.
+    /// The time since its last answer; `None` if it never answered.
     pub silent: Option<Duration>,
 }
 
-/// One who learns, as the leader knows it.
+/// A learner, as the leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LearnerStatus {
     /// Its number.
     pub id: PeerId,
-    /// Where it is.
+    /// Its address.
     pub address: String,
     /// Its last decided slot.
     pub decided: Slot,
-    /// How long nothing was heard of it.
+    /// The time since its last message.
     pub silent: Duration,
 }
 
@@ -56,10 +57,10 @@ pub enum ReplaceError {
     /// The leader can't replace itself.
     #[error("member {0} leads; stop it first")]
     Leads(PeerId),
-    /// Who is to come in has not been heard of.
+    /// The replacement has not asked to join.
     #[error("peer {0} has not asked to join")]
     NoLearner(PeerId),
-    /// It has not learned enough yet.
+    /// The replacement has not caught up yet.
     #[error("peer {0} is still {1} slots behind")]
     Behind(PeerId, u64),
     /// One change at a time.
@@ -72,15 +73,15 @@ fn since(now: Time, then: Time) -> Duration {
 }
 
 impl Node {
-    /// Puts `by`, who has asked to join, in the place of `out`. Takes effect when decided; done
-    /// already is done. `out` may be stopped for good once [`Node::is_settled`] too.
+    /// Replaces `out` by the learner `by`, with effect once that is decided. Idempotent. `out` may
+    /// be stopped for good once [`Node::is_settled`] is true as well.
     ///
     /// # Errors
-    /// When it can't be, or not yet.
+    /// [`ReplaceError`] if the replacement is impossible, or not possible yet.
     pub fn replace(&mut self, now: Time, out: PeerId, by: PeerId) -> Result<(), ReplaceError> {
         self.now = self.now.max(now);
         let outcome = self.begin_replace(out, by);
-        self.settle();
+        self.finish_input();
         outcome
     }
 
@@ -131,9 +132,9 @@ impl Node {
         Ok(())
     }
 
-    /// One who is no member learns. A member that lost its disk comes back as soon as it is near:
-    /// it is known to be lost.
-    pub(super) fn joins(
+    /// Handles a learner's `Join`. A member that lost its disk is readmitted automatically once it
+    /// has nearly caught up.
+    pub(super) fn handle_join(
         &mut self,
         from: PeerId,
         incarnation: Incarnation,
@@ -144,13 +145,14 @@ impl Node {
             return;
         }
         let Some(ballot) = self.leads() else {
-            self.called(from, incarnation, address);
+            self.remember_caller(from, incarnation, address);
             return self.tell_group(from);
         };
         let member = self.group.as_ref().and_then(|group| group.member(from));
         let wiped = member.is_some_and(|member| member.incarnation != incarnation);
         if wiped && !self.is_silent(from) {
-            // The member has its disk: this is another, or was said before.
+            // The member still answers with its disk. So the message is late, or from another
+            // process.
             return;
         }
         let learner = Learner {
@@ -160,7 +162,7 @@ impl Node {
             heard: self.now,
             wanted: wiped || self.is_wanted(from, incarnation),
         };
-        // One who became a member meanwhile is about to hear of it.
+        // A peer that has become a member meanwhile will soon learn that.
         if !self.is_member_of_group(from, incarnation) {
             self.learners.insert(from, learner);
             self.forget_learners();
@@ -178,7 +180,7 @@ impl Node {
                 incarnation,
                 address,
             };
-            // If another change is under way it asks again.
+            // If another change is under way, the learner asks again.
             let _ = self.begin_change(from, by);
         }
     }
@@ -188,13 +190,13 @@ impl Node {
         learner.is_some_and(|learner| learner.wanted && learner.incarnation == incarnation)
     }
 
-    /// Whether a peer is told what was decided: that has all secrets of whoever is coordinated.
+    /// Whether a peer may read decided entries. They contain the application's secrets.
     pub(super) fn may_learn(&self, peer: PeerId, incarnation: Incarnation) -> bool {
         self.is_member_of_group(peer, incarnation) || self.is_wanted(peer, incarnation)
     }
 
-    /// One who is no member asks, and must be found to be answered.
-    pub(super) fn called(&mut self, from: PeerId, of: Incarnation, address: String) {
+    /// Remembers the address of a peer that asks, so that the answer can reach it.
+    pub(super) fn remember_caller(&mut self, from: PeerId, of: Incarnation, address: String) {
         if address.len() > MAX_ADDRESS {
             return;
         }
@@ -219,7 +221,7 @@ impl Node {
         }
     }
 
-    /// The group is another from here on.
+    /// Switches to the group that holds after `slot`.
     pub(super) fn regroup(&mut self, slot: Slot, group: Group) {
         let was_member = self.is_member();
         self.groups.insert(slot, group.clone());
@@ -236,21 +238,21 @@ impl Node {
             self.group = Some(group);
         }
         if let NodeRole::Leading(leader) = &mut self.role {
-            // It was meant for the group before.
+            // The pending change was meant for the previous group.
             leader.change = None;
         }
         if was_member && !self.is_member() {
             self.lose_place();
         } else if !was_member && self.is_member() {
-            self.rest_before_election();
+            self.reset_election_timer();
         }
-        // Promises of the new members are missing perhaps.
+        // The new members may not have promised yet.
         if matches!(&self.role, NodeRole::Leading(leader) if leader.usable) {
             self.ask_promises();
         }
     }
 
-    /// What a member promised and granted went with its disk.
+    /// Forgets the promises and grants of incarnations that are no longer members.
     fn forget_lost_disks(&mut self, group: &Group) {
         if mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted() {
             return;
@@ -266,16 +268,15 @@ impl Node {
         }
     }
 
-    /// Whether the group known is the one of the next slot, not one still to be reached.
+    /// Whether this peer has applied the slots that lead to the group that it knows.
     pub(super) fn group_is_reached(&self) -> bool {
         let reached = self.groups.last_key_value().map(|(_, g)| g.generation);
         let known = self.group.as_ref().map(|group| group.generation);
         reached.is_some() && reached >= known
     }
 
-    /// Whether most members have on their disks that they are the members, as this leader knows:
-    /// only then may a peer that was replaced be stopped. Until then its vote may be needed to
-    /// decide its replacement once more.
+    /// Whether this leader knows that a majority has the current group on disk. Only then may a
+    /// replaced peer be stopped. Until then its vote may be needed to decide the change again.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
@@ -316,7 +317,7 @@ impl Node {
         }
     }
 
-    /// Those who learn without being members, as far as this leader knows.
+    /// The learners, as far as this leader knows.
     #[must_use]
     pub fn learners(&self) -> Vec<LearnerStatus> {
         let learners = self.learners.iter().map(|(id, learner)| LearnerStatus {

@@ -1,9 +1,9 @@
 //! One peer of a group.
 //!
 //! # Invariants
-//! 1. Between two calls nothing is left to do but what [`Node::poll_action`] yields: every
-//!    `handle_*` ends by settling.
-//! 2. Records of one call leave as one `Persist`; what depends on them is kept until they are
+//! 1. Every `handle_*` call finishes all internal work. Only the actions of [`Node::poll_action`]
+//!    remain.
+//! 2. The records of one call leave as one `Persist`. Steps that depend on them wait until they are
 //!    durable.
 //! 3. As leader, `group` is the group of every slot in flight: a slot that changes it is the last
 //!    in flight.
@@ -38,38 +38,38 @@ use learning::Learning;
 pub use membership::{LearnerStatus, MemberStatus, ReplaceError};
 pub use restore::RestoreError;
 
-/// Names a proposal of this peer's own to whoever made it.
+/// The caller's name for a proposal.
 pub type Token = u64;
 
-/// Who this peer is.
+/// A peer's identity and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Setup {
     /// Its number.
     pub me: PeerId,
-    /// Of its disk.
+    /// The incarnation of its disk.
     pub incarnation: Incarnation,
     /// Where others reach it.
     pub address: String,
-    /// The peers that found a group together, this one among them; or, for one that joins, members
-    /// of the group that is there.
+    /// The founding peers, including this one. For a peer that joins: members of the existing
+    /// group.
     pub peers: Vec<(PeerId, String)>,
     /// The group's times.
     pub timing: Timing,
-    /// Whether this peer founds a group if its disk is empty and so are those of all others. Else it waits
-    /// until one of them has a group, and joins that.
+    /// Whether this peer founds a group if its disk is empty and so are those of all others. Else
+    /// it waits until one of them has a group, and joins that.
     pub founds: bool,
-    /// Random: the group's id when it is founded, and when this peer asks to lead.
+    /// Random bytes. They become the id of a new group, and seed the election timeouts.
     pub seed: [u8; 16],
 }
 
-/// What must happen outside, in this order.
+/// An effect that the caller must perform. Actions are performed in order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Send a message; it may be lost.
     Send(Envelope),
     /// Write records and sync, then call [`Node::handle_persisted`]. In order with `SaveSnapshot`.
     Persist {
-        /// Grows.
+        /// The write's sequence number, for `handle_persisted`.
         seq: u64,
         /// What to write.
         records: Vec<Record>,
@@ -77,11 +77,11 @@ pub enum Action {
     /// Save a snapshot, then begin a new journal with `records`, then call
     /// [`Node::handle_persisted`]. If it ends half-way, the old snapshot and journal still count.
     SaveSnapshot {
-        /// Grows.
+        /// The write's sequence number, for `handle_persisted`.
         seq: u64,
-        /// Replaces the last.
+        /// Replaces the previous snapshot.
         snapshot: Snapshot,
-        /// All that still counts of the journal.
+        /// The records of the old journal that are still needed.
         records: Vec<Record>,
     },
     /// Set the state machine to a snapshot.
@@ -90,18 +90,18 @@ pub enum Action {
     Apply {
         /// The slot after the last one applied or restored.
         slot: Slot,
-        /// What.
+        /// The decided entry.
         entry: Entry,
         /// For commands proposed here, in their order; else empty.
         tokens: Vec<Token>,
     },
     /// This peer leads: it may propose, and read while [`Node::lease_until`] lasts.
     Leads(Ballot),
-    /// It leads no more.
+    /// This peer no longer leads.
     Deposed,
-    /// It is not known what became of a proposal, and nothing more will be said of it.
+    /// A proposal is abandoned. No further action will name its token.
     Lost {
-        /// Which.
+        /// The proposal's token.
         token: Token,
         /// Whether it may be decided yet; if not, it never will be.
         maybe_decided: bool,
@@ -110,21 +110,21 @@ pub enum Action {
     Removed,
 }
 
-/// Why a command is not taken.
+/// Why a command is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ProposeError {
-    /// Another leads, perhaps.
+    /// This peer does not lead. Holds the leader, if known.
     #[error("this peer does not lead")]
     NotLeader(Option<PeerId>),
-    /// Too much waits already.
+    /// The queue of commands is full.
     #[error("too many commands wait")]
     Full,
-    /// Over the limit.
+    /// The command is too long.
     #[error("a command has at most {} bytes", crate::limits::MAX_COMMAND)]
     TooLong,
 }
 
-/// What was counted since this life began.
+/// Counters since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stats {
     /// Slots proposed as leader.
@@ -143,23 +143,23 @@ pub struct Stats {
     pub snapshots: u64,
     /// Heartbeats sent.
     pub heartbeats: u64,
-    /// How often it asked to lead.
+    /// Elections started.
     pub elections: u64,
 }
 
 /// A lease granted to a leader: until then no other ballot is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Grant {
-    /// `None` after a restart: it is not known to whom.
+    /// The leader; `None` after a restart, when it is unknown.
     to: Option<PeerId>,
     until: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum NodeRole {
-    /// Follows whoever leads.
+    /// Follows the leader, if there is one.
     Follower,
-    /// Asks whether it would be promised a ballot.
+    /// Runs a pre-vote.
     Asking(Poll),
     /// Asks for promises, and leads once it has them.
     Leading(Box<Leader>),
@@ -172,7 +172,7 @@ pub struct Node {
     sizes: Sizes,
     rng: SplitMix,
     now: Time,
-    /// After the decided slots; what it was founded with or found before that.
+    /// The group after the decided slots, or a later one that another peer reported.
     group: Option<Group>,
     /// The groups after slots since the last snapshot.
     groups: BTreeMap<Slot, Group>,
@@ -184,18 +184,18 @@ pub struct Node {
     /// Highest ballot seen anywhere.
     highest: Ballot,
     grant: Option<Grant>,
-    /// Who leads, as far as known.
+    /// The leader, if known.
     leader: Option<PeerId>,
-    /// When this peer asks to lead.
+    /// When this peer starts an election.
     election_due: Option<Time>,
-    /// It had time to read what came while it did not run, or needs none: see [`Node::oversleeps`].
+    /// Whether the election may no longer be postponed; see [`Node::postpone_after_pause`].
     overslept: bool,
     learners: BTreeMap<PeerId, membership::Learner>,
-    /// Where those are who asked and are no members.
+    /// The addresses of peers that asked for the group, or asked to join.
     callers: BTreeMap<PeerId, (Incarnation, String)>,
-    /// A later group that this member stays in, and has to learn of yet.
+    /// A later group that includes this member, whose slots it has not applied yet.
     newer: Option<Group>,
-    /// Where members say that they are, if the group has them elsewhere.
+    /// The addresses that members announced, where they differ from the group's.
     moved: BTreeMap<PeerId, String>,
     removed: bool,
     actions: VecDeque<Action>,
@@ -209,14 +209,14 @@ impl Node {
         if envelope.to == self.setup.me && envelope.from != self.setup.me {
             self.message(envelope);
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// All records and snapshots up to `seq` are on the disk for good.
     pub fn handle_persisted(&mut self, now: Time, seq: u64) {
         self.now = self.now.max(now);
         self.disk.durable = self.disk.durable.max(seq);
-        self.settle();
+        self.finish_input();
     }
 
     /// Time has passed.
@@ -226,7 +226,7 @@ impl Node {
         self.election_timeout();
         self.leading_timeout();
         self.learning_timeout();
-        self.settle();
+        self.finish_input();
     }
 
     /// No process listens where `peer` was: if it led, there is no need to wait longer than its
@@ -236,7 +236,7 @@ impl Node {
         if self.leader == Some(peer) && matches!(self.role, NodeRole::Follower) {
             self.hasten_election();
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// When [`Node::handle_timeout`] is due.
@@ -251,15 +251,15 @@ impl Node {
         due.into_iter().flatten().min()
     }
 
-    /// The next thing that must happen outside.
+    /// The next action that the caller must perform.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Proposes a command. What becomes of it comes as `Apply` or `Lost` with `token`.
+    /// Proposes a command. The outcome arrives as `Apply` or `Lost` with `token`.
     ///
     /// # Errors
-    /// When it is not taken; then nothing will be said of it.
+    /// If the command is refused. No action will then name the token.
     pub fn propose(&mut self, now: Time, command: Bytes, token: Token) -> Result<(), ProposeError> {
         self.now = self.now.max(now);
         let known = self.leader;
@@ -269,11 +269,12 @@ impl Node {
                 known.filter(|id| *id != self.setup.me),
             )),
         };
-        self.settle();
+        self.finish_input();
         outcome
     }
 
-    /// The state after `slot`, the last slot applied, to be saved: entries up to it may be trimmed.
+    /// Saves `state`, the state after the applied `slot`. Entries up to that slot may then be
+    /// trimmed.
     pub fn save_snapshot(&mut self, slot: Slot, state: Bytes) {
         let group = self.groups.range(..=slot).next_back();
         let Some((_, group)) = group else { return };
@@ -286,11 +287,11 @@ impl Node {
             state,
         };
         self.save(snapshot, false);
-        self.settle();
+        self.finish_input();
     }
 
-    /// Until when this leader may answer reads from its own state: `None` when it does not lead.
-    /// To be compared with a clock read after the state was.
+    /// Until when this leader may answer reads from its own state; `None` if it does not lead. Read
+    /// the state first, then the clock, then compare.
     #[must_use]
     pub fn lease_until(&self) -> Option<Time> {
         let NodeRole::Leading(leader) = &self.role else {
@@ -302,13 +303,13 @@ impl Node {
         leader.leads.then_some(until)
     }
 
-    /// Who this peer is.
+    /// This peer's identity and configuration.
     #[must_use]
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// Who leads, as far as known.
+    /// The leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<PeerId> {
         self.leader
@@ -349,15 +350,15 @@ impl Node {
         self.acceptor.promised
     }
 
-    /// What was counted since this life began.
+    /// The counters since the process started.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.stats
     }
 
-    /// Where a peer may be reached, the likeliest first: where it says it is while it learns; where the
-    /// group has it, as all others know; where this peer was told that it is. Last, where one is who asks as
-    /// it: who only asks does not say where others are.
+    /// The addresses of a peer, the likeliest first: its address as a learner, in the group, and in
+    /// this peer's configuration. The address from a request comes last, so that a stranger cannot
+    /// redirect a member's messages.
     #[must_use]
     pub fn addresses_of<'a>(&'a self, peer: PeerId) -> Vec<&'a str> {
         let learner = self.learners.get(&peer).map(|l| l.address.as_str());
@@ -380,8 +381,8 @@ impl Node {
         addresses
     }
 
-    /// Whether this number asked for a group, or to join this one, since the members changed: the disk that it
-    /// had as a member, if it was one, is not there.
+    /// Whether an incarnation of `peer` that is not a member has asked for the group, or to join
+    /// it. If `peer` is a member's id, that member has lost its disk.
     #[must_use]
     pub fn has_called(&self, peer: PeerId) -> bool {
         let other = |incarnation: Incarnation| {
@@ -436,14 +437,16 @@ impl Node {
         };
         let same_group = self.group.as_ref().map(|group| group.id) == envelope.group;
         if self.group.is_none() && envelope.group.is_some() {
-            // There is a group that knows this peer, though its configuration names others.
+            // An existing group knows this peer, though the configuration may name other peers.
             return self.ask_for_group(from);
         }
         if !same_group || envelope.group.is_none() {
             return;
         }
         match body {
-            Body::Join { address, decided } => self.joins(from, incarnation, address, decided),
+            Body::Join { address, decided } => {
+                self.handle_join(from, incarnation, address, decided)
+            }
             Body::Moved { address } => self.hear_move(from, incarnation, address),
             Body::Called { member, address } => {
                 self.hear_called((from, incarnation), member, address);
@@ -465,7 +468,7 @@ impl Node {
             Body::Accept { .. } | Body::Heartbeat { .. }
                 if !self.is_member_of_group(from, incarnation) =>
             {
-                // It leads a later group, or none.
+                // The sender leads a later group, or is no leader at all.
                 self.ask_for_group(from);
             }
             Body::PreVote { ballot } => self.pre_vote(from, ballot),
@@ -487,7 +490,7 @@ impl Node {
         }
     }
 
-    /// An answer of a member.
+    /// Handles a member's answer.
     fn answer(&mut self, from: PeerId, body: Body) {
         match body {
             Body::PreVoted {
@@ -522,8 +525,8 @@ impl Node {
         }
     }
 
-    /// Goes on with whatever the input made possible, until nothing is left.
-    fn settle(&mut self) {
+    /// Proposes, writes and releases deferred steps until no work is left.
+    fn finish_input(&mut self) {
         loop {
             self.flush_proposals();
             self.flush_records();

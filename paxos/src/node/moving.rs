@@ -1,10 +1,11 @@
-//! Members that are not where the group has them: their directories were moved.
+//! Members whose address changed because their directory was moved.
 //!
 //! # Invariants
-//! 1. What a member says of its address changes nobody's calls by itself. Two processes may have the same
-//!    disk, one of them cut off: where each of two members called another of them, both would count. So a
-//!    member is called where the group has it, or else where this peer's own configuration has it.
-//! 2. The group takes an address on once its member says it, and another member's configuration does too.
+//! 1. A member's announcement alone never redirects messages. Two processes may have copies of one
+//!    disk; if different members talked to different copies, both would vote. So messages go to the
+//!    address in the group, or else to the one in this peer's configuration.
+//! 2. The group records a new address once the member announces it and another member's
+//!    configuration confirms it.
 
 use super::Node;
 use crate::limits::MAX_ADDRESS;
@@ -12,13 +13,13 @@ use crate::message::Body;
 use crate::types::{Incarnation, Member, PeerId};
 
 impl Node {
-    /// Where this peer's configuration has another, or itself.
+    /// The address of `peer` in this peer's configuration.
     fn named(&self, peer: PeerId) -> Option<&str> {
         let named = self.setup.peers.iter().find(|(id, _)| *id == peer);
         named.map(|(_, address)| address.as_str())
     }
 
-    /// Where this member is reached by its own configuration, if the group has it elsewhere.
+    /// This member's configured address, if the group records a different one.
     #[must_use]
     pub fn has_moved_to(&self) -> Option<&str> {
         let setup = &self.setup;
@@ -28,14 +29,14 @@ impl Node {
         (own && member.address != address).then_some(address)
     }
 
-    /// Where a member says that it is, if it is not called there.
+    /// The address that a member announced, if this peer does not send to it.
     #[must_use]
     pub fn calls_from(&self, peer: PeerId) -> Option<&str> {
         let says = self.moved.get(&peer)?.as_str();
         (!self.addresses_of(peer).contains(&says)).then_some(says)
     }
 
-    /// Says to the others where this member is. False: it is where the group has it.
+    /// Announces this member's new address. Returns false if the member has not moved.
     pub(super) fn tell_move(&mut self) -> bool {
         let Some(address) = self.has_moved_to().map(str::to_owned) else {
             return false;
@@ -47,7 +48,7 @@ impl Node {
         true
     }
 
-    /// A member says where it is.
+    /// Handles a member's announcement of a new address.
     pub(super) fn hear_move(&mut self, from: PeerId, of: Incarnation, address: String) {
         let group = self.group.as_ref();
         let member = group.and_then(|group| group.member(from));
@@ -72,7 +73,7 @@ impl Node {
         }
     }
 
-    /// A member's configuration has another, or this one, where that says that it is.
+    /// Handles another member's confirmation of the new address of `member`.
     pub(super) fn hear_called(
         &mut self,
         (from, of): (PeerId, Incarnation),
@@ -88,7 +89,7 @@ impl Node {
         }
     }
 
-    /// The group is to have a member at this address. If that can't be now, it is said again.
+    /// Proposes a member's new address. If that is not possible now, the member announces it again.
     fn record_move(&mut self, peer: PeerId, address: String) {
         let group = self.group.as_ref();
         let Some(member) = group.and_then(|group| group.member(peer)) else {

@@ -1,9 +1,9 @@
-//! How a life begins: from what is on the disk.
+//! Starts a peer from the contents of its disk.
 //!
 //! # Invariants
-//! 1. A life that begins with something on its disk may have granted a lease just before: it
-//!    promises nobody anything before that has run out.
-//! 2. A disk that has a hole where something was decided is refused.
+//! 1. A restarted peer may have granted a lease just before it stopped. It promises nothing until
+//!    that lease has expired.
+//! 2. A journal that lacks a decided slot is refused.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::record::{Record, Stored};
 use crate::rng::SplitMix;
 use crate::types::{Ballot, Slot, Time};
 
-/// Why what is on the disk can't be gone on with.
+/// Why a peer cannot start from its disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// A decided slot is missing.
@@ -29,17 +29,17 @@ pub enum RestoreError {
         /// The last decided.
         decided: Slot,
     },
-    /// Records without a group that they could be of.
+    /// The journal has entries but no group.
     #[error("the journal has entries but no group")]
     NoGroup,
 }
 
 impl Node {
-    /// A peer with what its disk has. Call once, then carry out the actions: they set the state
-    /// machine to what is known to be decided.
+    /// Starts a peer from the contents of its disk. Its first actions bring the state machine up to
+    /// the last slot known as decided.
     ///
     /// # Errors
-    /// If it makes no sense.
+    /// If the journal is inconsistent.
     pub fn new(now: Time, setup: Setup, stored: Stored) -> Result<Self, RestoreError> {
         Self::with_sizes(now, setup, Sizes::default(), stored)
     }
@@ -47,7 +47,7 @@ impl Node {
     /// As [`Node::new`], with other sizes.
     ///
     /// # Errors
-    /// If what is on the disk makes no sense.
+    /// If the journal is inconsistent.
     pub fn with_sizes(
         now: Time,
         setup: Setup,
@@ -99,13 +99,13 @@ impl Node {
         if node.is_whole_group() {
             node.election_due = Some(now);
         } else if node.group.is_some() {
-            node.rest_before_election();
+            node.reset_election_timer();
         }
-        node.settle();
+        node.finish_input();
         Ok(node)
     }
 
-    /// A group of one has nobody else who could hold a lease.
+    /// Whether this peer is the only member. No other peer can then hold a lease.
     fn is_whole_group(&self) -> bool {
         self.is_member() && self.others().is_empty()
     }
@@ -142,13 +142,13 @@ impl Node {
             }
             self.apply(slot, Vec::new());
         }
-        self.nothing_to_write();
+        self.discard_replayed_records();
         self.learning.known = decided;
         self.highest = self.highest.max(self.acceptor.promised);
         Ok(())
     }
 
-    /// `noted`: what the records before say is decided.
+    /// Loads one record. `noted` is the last decided slot according to the earlier records.
     fn load_record(&mut self, record: Record, noted: &mut Slot) {
         match record {
             Record::Group(group) => {
@@ -161,15 +161,16 @@ impl Node {
                 }
             }
             Record::Promised(ballot) => self.load_promise(ballot),
-            // Accepted while a snapshot that has this slot was being saved: perhaps never decided,
-            // and below the snapshot all is taken for decided.
+            // This was accepted while a snapshot covering the slot was being saved. It may never
+            // have been decided, but every entry below a snapshot is treated as decided.
             Record::Accepted { slot, .. } if slot <= *noted => {}
             Record::Accepted {
                 slot,
                 ballot,
                 entry,
             } => {
-                // An own vote's promise is recorded before it; what was learned promises nothing.
+                // This raises no promise: a vote follows its own `Promised` record, and a learned
+                // entry promises nothing.
                 self.acceptor.log.insert(slot, Accepted { ballot, entry });
             }
             Record::Decided(slot) => *noted = (*noted).max(slot),

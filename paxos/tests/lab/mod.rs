@@ -1,4 +1,4 @@
-//! Peers on a table: messages wait until a test delivers or drops them, disks until it syncs them.
+//! A group under manual control: the test delivers or drops each message, and syncs each disk.
 
 // Each test file uses a part of it.
 #![allow(dead_code, clippy::unwrap_used, clippy::indexing_slicing)]
@@ -17,9 +17,9 @@ pub(crate) struct Peer {
     pub(crate) disk: Stored,
     pub(crate) incarnation: u8,
     pub(crate) named: Vec<u32>,
-    /// Where it is.
+    /// The peer's address.
     pub(crate) at: String,
-    /// Where its configuration has others, or itself, if not at [`address`].
+    /// The configured addresses that differ from [`address`].
     pub(crate) named_at: BTreeMap<u32, String>,
     /// Writes that are not synced.
     pub(crate) unsynced: Vec<(u64, Option<Snapshot>, Vec<Record>)>,
@@ -131,25 +131,25 @@ impl Lab {
         peer.incarnation += 1;
     }
 
-    /// A stopped peer's directory goes to another address, which its own configuration has.
+    /// Moves a stopped peer to another address, and updates its own configuration.
     pub(crate) fn move_to(&mut self, id: u32, to: &str) {
         self.name(id, id, to);
         self.peers.get_mut(&id).unwrap().at = to.to_owned();
     }
 
-    /// From its next start on a peer's configuration has another at this address.
+    /// Configures a peer with a new address for another peer, from its next start on.
     pub(crate) fn name(&mut self, who: u32, other: u32, at: &str) {
         let names = &mut self.peers.get_mut(&who).unwrap().named_at;
         names.insert(other, at.to_owned());
     }
 
-    /// Where the group as a peer knows it has a member.
+    /// A member's address in the group that a peer knows.
     pub(crate) fn recorded(&self, by: u32, of: u32) -> &str {
         let member = self.node(by).group().unwrap().member(PeerId(of));
         &member.unwrap().address
     }
 
-    /// Whether a message gets to where its receiver is: its sender knows that address.
+    /// Whether the sender knows the receiver's address.
     fn is_found(&self, envelope: &Envelope) -> bool {
         let to = self.peers.get(&envelope.to.0);
         let called = self.node(envelope.from.0).addresses_of(envelope.to);
@@ -334,8 +334,8 @@ pub(crate) fn among(ids: &'static [u32]) -> impl Fn(&Envelope) -> bool {
     move |envelope| ids.contains(&envelope.from.0) && ids.contains(&envelope.to.0)
 }
 
-/// A slot is decided by the new group while its change is known to the old one only as a proposal.
-/// What the leaders before and after have applied then.
+/// The new group decides a slot while the old group knows the change only as a proposal. Returns
+/// the commands that the old and the new leader applied.
 pub(crate) fn decided_in_the_new_group_before_another_leads() -> (Vec<String>, Vec<String>) {
     let mut lab = Lab::led_by_1(3);
     lab.add(4, vec![1, 2, 3]);

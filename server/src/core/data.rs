@@ -1,10 +1,10 @@
-//! One connection's data operations on the master: what is read in one go, and the replies that wait.
+//! The data requests of one connection: runs them in batches, and holds replies that must wait.
 //!
 //! # Invariants
-//! 1. What comes in one go runs under one writer's lock; what was changed leaves for the backups before
-//!    the batch is over.
+//! 1. A batch runs under one hold of the writer lock. Its changes are sent to the backups before
+//!    the batch ends.
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
-//! 3. While replies are held, this connection is among those to be woken, or asks for another turn.
+//! 3. A connection that holds replies is registered to be woken, or asks for another turn.
 
 use std::sync::Arc;
 
@@ -24,14 +24,14 @@ pub struct DataLine<C> {
     plane: Arc<DataPlane<C>>,
     data: DataSession,
     wake: Wake,
-    /// The wake is among those to be woken when more is durable, as long as the plane still counts
-    /// this many wakes.
+    /// The plane's wake count when `wake` was registered. The registration holds until that count
+    /// changes.
     registered: Option<u64>,
     wants_a_turn: bool,
 }
 
 impl<C: LinkCarrier> DataLine<C> {
-    /// A new connection of `peer`; `wake` has it released.
+    /// A new connection of `peer`. `wake` is called when held replies may be ready.
     pub(super) fn new(plane: Arc<DataPlane<C>>, peer: &Proved, wake: Wake) -> Self {
         Self {
             plane,
@@ -42,11 +42,11 @@ impl<C: LinkCarrier> DataLine<C> {
         }
     }
 
-    /// Runs the data requests at the front of a batch, as many as there is room for, and appends what
-    /// may be told to `out`.
+    /// Runs the data requests at the front of a batch while `out` has room, and appends the replies
+    /// that need not wait.
     ///
     /// # Errors
-    /// If one can't be read.
+    /// If a request is malformed.
     pub fn handle(
         &mut self,
         batch: &mut Batch<'_>,
@@ -65,7 +65,7 @@ impl<C: LinkCarrier> DataLine<C> {
         if mutated {
             self.plane.pump(ended);
         }
-        // While backups take in what was written.
+        // Help the cleaner while the backups store the writes.
         if owes > 0 && self.plane.master().help(owes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
@@ -87,14 +87,14 @@ impl<C: LinkCarrier> DataLine<C> {
         self.data.held()
     }
 
-    /// Whether it goes on by itself: a scan does, and nothing else may ever wake it.
+    /// Whether the connection has more work, such as a scan, for which no wake will come.
     #[must_use]
     pub fn wants_a_turn(&self) -> bool {
         self.wants_a_turn
     }
 
-    /// Releases what is durable and may be told; says whether that was something. What is still held
-    /// then has this connection woken when more is.
+    /// Appends the held replies that are ready, and returns whether there were any. If replies
+    /// remain, registers the connection to be woken.
     pub fn release(&mut self, out: &mut Vec<u8>, clock: &impl Fn() -> Micros) -> bool {
         self.wants_a_turn = false;
         let (plane, data) = (&self.plane, &mut self.data);
@@ -106,12 +106,12 @@ impl<C: LinkCarrier> DataLine<C> {
         }
         if self.registered != Some(plane.wakes()) {
             self.registered = Some(plane.hold(&self.wake));
-            // It may have become durable between the two.
+            // More may have become durable before the registration.
             released |= data.release(store, lease, out);
         }
         if lease() != MasterLease::Held {
             plane.wait_for_lease();
-            // It may be here again, or given up, by the time that others know of the wait.
+            // The lease may have been renewed or given up before the wait was announced.
             released |= data.release(store, lease, out);
         } else {
             self.wants_a_turn = data.works(out.len());
@@ -120,13 +120,13 @@ impl<C: LinkCarrier> DataLine<C> {
     }
 }
 
-/// What came of a run of data envelopes.
+/// The result of a run of data envelopes.
 struct DataTurn {
     /// Something was changed.
     mutated: bool,
     /// See [`Writer::owes_help`](ramkeep_master::store::Writer::owes_help).
     owes: u64,
-    /// When the last of them was done, by a clock read after that.
+    /// The time, read after the last envelope was handled.
     ended: Micros,
 }
 

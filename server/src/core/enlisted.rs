@@ -1,4 +1,5 @@
-//! A server with an identity: reports, requests of its master, and its connections to other servers.
+//! A server with an identity: reports, requests of its master, and its connections to other
+//! servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +23,13 @@ use super::probes::Probes;
 use super::words::{Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose};
 use crate::mutants;
 
-/// How often time is let pass.
+/// The interval between ticks.
 const TICK: Duration = Duration::from_millis(10);
-/// How often copies of segments may go on while there are some.
+/// The interval between pumps while segments are being re-replicated.
 const HEALING_TICK: Duration = Duration::from_millis(1);
-/// How long the leader is looked for, so that an election is bridged.
+/// How long a request waits for a leader: long enough for an election.
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
-/// A symptom that the leader has not heard of by then has come again.
+/// How long a suspicion waits for a leader. By then a lasting symptom has been seen again.
 const TELL_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A server that its cluster knows.
@@ -38,20 +39,20 @@ pub(super) struct Enlisted<S, C> {
     pub(super) me: ServerId,
     pub(super) backup: Option<SharedBackup<S>>,
     pub(super) plane: Option<Arc<DataPlane<C>>>,
-    /// The highest under which an order was carried out.
+    /// The highest ballot of a leader that this server knows.
     pub(super) ballot: Ballot,
     pub(super) list: ServerList,
     report_every: Duration,
     next_report: Micros,
     is_reporting: bool,
-    /// Why reports are refused, as was told.
+    /// The last logged reason why reports are refused.
     refused: Option<Refused>,
     next_tick: Micros,
     pumped: Micros,
     links: Wires<ServerId>,
     probes: Probes,
     fetches: Fetches,
-    /// It was decided crashed.
+    /// Whether this server was decided crashed.
     is_crashed: bool,
 }
 
@@ -93,7 +94,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
-    /// The first list is known, under the ballot that gave this identity.
+    /// Applies the first server list, under the ballot of the enlistment.
     pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList) {
         self.take_list(list);
         if let Some(plane) = &self.plane {
@@ -106,13 +107,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.plane.as_ref().map(|plane| plane.master())
     }
 
-    /// Whether it was decided crashed, as an answer, a list or a backup says.
+    /// Whether an answer, a server list or a backup says that this server was decided crashed.
     pub(super) fn is_over(&self) -> bool {
         let is_fenced = self.master().is_some_and(|master| master.is_fenced());
         (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()
     }
 
-    /// Takes in a newer server list for everybody but the master, who is told of it after this.
+    /// Applies a newer server list to the backup and the prober. The master gets it afterwards.
     pub(super) fn take_list(&mut self, list: &ServerList) {
         if list.version <= self.list.version {
             return;
@@ -126,7 +127,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.is_crashed |= me.is_some_and(|entry| entry.state == ServerState::Crashed);
     }
 
-    /// Has the backup refuse who was decided crashed, and free what nobody needs any more.
+    /// Gives the list to the backup, which fences crashed masters and frees recovered ones.
     fn fence(&self) {
         if let Some(backup) = &self.backup {
             backup.lock().take_list(&self.list);
@@ -146,7 +147,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             }
             for request in self.probes.handle_tick(now) {
                 let until = Some(now + TELL_PATIENCE);
-                // Too much is asked already: the symptom comes again.
+                // If the queue is full, a later probe sees the symptom again.
                 let _ = outlet
                     .asking
                     .ask(now, RequestPurpose::Suspicion, request, until);
@@ -168,7 +169,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         outlet.pump();
     }
 
-    /// Whether copies of segments may go on by now.
+    /// Whether the next step of re-replication is due.
     fn heals_again(&self, now: Micros) -> bool {
         self.next_healing().is_some_and(|due| due <= now)
     }
@@ -238,7 +239,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             && let Some(request) = master.poll_request()
         {
             let until = Some(now + ASK_PATIENCE);
-            // There is room.
+            // Cannot fail: the loop checked that the queue has room.
             let _ = outlet
                 .asking
                 .ask(now, RequestPurpose::Master, request, until);
@@ -273,7 +274,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
-    /// Says so, once for each reason.
+    /// Logs that a report was refused, unless the reason is the same as last time.
     fn refused(&mut self, asker: RequestPurpose, refused: &Refused) {
         if asker == RequestPurpose::Report && self.refused.as_ref() != Some(refused) {
             tracing::warn!(%refused, "the coordinator refuses this server's reports");
@@ -281,7 +282,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
-    /// Hands out what is to be replayed, and fetches what is wanted.
+    /// Starts new replays, and sends the fetches that are due.
     fn recover(&mut self, now: Micros, master: &Master, outlet: &mut Outlet) {
         loop {
             let started = master.recoveries().poll_started();

@@ -1,12 +1,13 @@
-//! What is fetched from backups, for recoveries and for scrubbing: over connections of its own, so that
-//! replication does not wait behind segments.
+//! Fetches replicas from backups, for recovery and scrubbing. Fetches use their own connections, so
+//! that replication does not wait behind them.
 //!
 //! # Invariants
-//! 1. Every request of a recovery, and of scrubbing, is answered once, if only with nothing.
-//! 2. A backup that lets one request wait for [`PATIENCE`] loses the connection, and what was asked on
-//!    it: answers come in order, so that what was asked later is late as well.
-//! 3. What the backup of this server holds is answered by a call; a few of them at a time, so that
-//!    nobody waits long behind them.
+//! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the
+//!    request was lost.
+//! 2. If a request waits for [`PATIENCE`], its connection is closed and all requests on it are
+//!    lost. Answers come in order, so the later ones are late as well.
+//! 3. This server's own backup is called directly, a few requests at a time, so that other work
+//!    does not wait long.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,13 +23,13 @@ use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::mutants;
 
-/// A backup may take as long to answer.
+/// How long a backup may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Requests under way to one backup: all that recoveries may have, and one of scrubbing.
 const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * MAX_ASKS + 1;
 /// Requests to the backup of this server that are answered in one go, of a quarter of a MiB each.
 const OWN_AT_A_TIME: usize = 4;
-/// A recovery waits by itself before it asks again one that did not answer.
+/// No pause before reconnecting: a recovery has its own delay before a retry.
 const WIRES: WireRules = WireRules {
     rest: Duration::ZERO,
     max_waiting: MAX_IN_FLIGHT,
@@ -38,7 +39,7 @@ const CALLS: CallRules = CallRules {
     max_in_flight: MAX_IN_FLIGHT,
 };
 
-/// For whom something is fetched.
+/// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchFor {
     Recovery((RecoveryId, AskId)),
@@ -50,12 +51,12 @@ pub(super) enum FetchFor {
 pub(super) struct Fetches {
     me: ServerId,
     calls: Calls<ServerId, FetchFor>,
-    /// For the backup of this server.
+    /// Queued requests for this server's own backup.
     own: VecDeque<(FetchFor, BackupRequest)>,
     scrub_every: Duration,
     next_scrub: Micros,
     is_scrubbing: bool,
-    /// Whom scrubbing asked last.
+    /// The backup that was scrubbed last.
     scrubbed: ServerId,
 }
 
@@ -81,7 +82,8 @@ impl Fetches {
         !self.own.is_empty()
     }
 
-    /// Asks for what recoveries and scrubbing want next. Returns whether the master is to be pumped.
+    /// Sends the next requests of recoveries and scrubbing. Returns whether the master needs a
+    /// pump.
     pub(super) fn handle_tick<S: FrameStore>(
         &mut self,
         now: Micros,
@@ -109,11 +111,11 @@ impl Fetches {
             let answered = (answered.response, answered.bytes);
             found |= self.answer(now, master, by, Some(answered));
         }
-        self.rest(master);
+        self.close_idle_wires(master);
         found
     }
 
-    /// Ends the connections to those who let something wait too long.
+    /// Closes the connections on which a request has timed out.
     fn expire(&mut self, now: Micros, master: &Master) -> bool {
         let mut found = false;
         for (server, by) in self.calls.handle_tick(now) {
@@ -125,7 +127,7 @@ impl Fetches {
         found
     }
 
-    /// Reads back a little, if it is time.
+    /// Sends the next scrub request, if it is due.
     fn scrub(&mut self, now: Micros, master: &Master) -> bool {
         if self.is_scrubbing || now < self.next_scrub {
             return false;
@@ -209,7 +211,7 @@ impl Fetches {
         lost.fold(false, |found, by| found | self.lose(now, master, by))
     }
 
-    /// Nothing will come of a request.
+    /// Reports a request as lost.
     fn lose(&mut self, now: Micros, master: &Master, by: FetchFor) -> bool {
         if mutants::FORGET_LOST_FETCH.is_planted() {
             return false;
@@ -237,12 +239,12 @@ impl Fetches {
     }
 
     /// Without a recovery only the connection that scrubbing used last is kept.
-    fn rest(&mut self, master: &Master) {
+    fn close_idle_wires(&mut self, master: &Master) {
         if master.recoveries().is_idle() && self.own.is_empty() {
             let (calls, kept) = (&mut self.calls, self.scrubbed);
             let idle: Vec<ServerId> = calls.wires().keys().copied().collect();
             for server in idle.into_iter().filter(|server| *server != kept) {
-                // What is under way was asked for a recovery that is gone.
+                // Open requests belong to a recovery that has ended.
                 calls.forget(&server);
             }
         }

@@ -1,4 +1,4 @@
-//! Enlistment: an identity is asked for until the coordinators give one, or refuse.
+//! Enlistment: the server asks for an id until the coordinators give one or refuse.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::words::{Outlet, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
 
-/// How often it is looked why there is no answer.
-const LOOK: Duration = Duration::from_millis(100);
-/// Reasons that are told; they differ in little.
+/// How often the server checks why it has no answer.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The most distinct reasons for waiting that are logged.
 const MAX_TOLD: usize = 8;
-/// For so long there need not be one: the coordinators may just elect who leads.
+/// Nothing is logged for this long, because the coordinators may be electing a leader.
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// A server that asks for an identity.
 #[derive(Debug)]
 pub(super) struct Joining {
-    /// Until it is asked.
+    /// The request; `None` once it is sent.
     request: Option<Box<Enlist>>,
-    next_look: Micros,
-    /// The reasons for waiting that were told.
+    next_check: Micros,
+    /// The reasons for waiting that were logged.
     told: Vec<String>,
 }
 
@@ -49,27 +49,27 @@ impl Joining {
         };
         Self {
             request: Some(Box::new(request)),
-            next_look: Micros(0),
+            next_check: Micros(0),
             told: Vec::new(),
         }
     }
 
-    /// Asks, and says why it waits, once for each reason.
+    /// Sends the request, and logs each reason for waiting once.
     pub(super) fn handle_tick(&mut self, now: Micros, outlet: &mut Outlet) {
         if let Some(request) = self.request.take() {
             let request = Request::Enlist(*request);
-            // The first that is asked for: there is room.
+            // Cannot fail: this is the first request in the queue.
             let _ = outlet
                 .asking
                 .ask(now, RequestPurpose::Enlistment, request, None);
-            self.next_look = now + ELECTION;
+            self.next_check = now + ELECTION;
         }
-        if now < self.next_look {
+        if now < self.next_check {
             return;
         }
-        self.next_look = now + LOOK;
+        self.next_check = now + CHECK_EVERY;
         let trouble = outlet.asking.conversation().trouble();
-        // Of another cluster's it is told by itself.
+        // Coordinators of another cluster are reported separately.
         let tells = self.told.len() < MAX_TOLD && outlet.asking.conversation().foreign().is_none();
         let fresh = trouble.filter(|&reason| tells && !self.told.iter().any(|told| told == reason));
         if let Some(reason) = fresh {
@@ -79,11 +79,11 @@ impl Joining {
     }
 
     pub(super) fn next_timeout(&self) -> Micros {
-        self.next_look
+        self.next_check
     }
 }
 
-/// Becomes the server that the leader's answer names.
+/// Builds the enlisted server from the leader's answer.
 pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
     now: Micros,
     config: &ServerConfig,
@@ -99,7 +99,7 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
             settings,
             list,
         } => (*server, *cluster, *key, *secrets, settings, list),
-        // It was enlisted, and has not heard of it in time.
+        // The server was enlisted, but was decided crashed before the answer reached it.
         Answer::Refused(Refused::Crashed) => return Err(ServerEnd::Crashed),
         Answer::Refused(refused) => return Err(ServerEnd::Refused(refused.clone())),
         _ => return Err(ServerEnd::Senseless),

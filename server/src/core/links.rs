@@ -1,17 +1,16 @@
-//! The connections over which a master replicates: which of them is current, and what the master is
-//! told of them, in which order.
+//! The connections over which a master replicates, and how the master learns of their changes.
 //!
-//! Shared by all workers: whoever polls sends, and takes in acknowledgements. Which connections are
-//! made, and when again, is decided under the server's lock ([`super::ServerCore`]).
+//! All workers share them: any worker that polls sends messages and handles acknowledgements.
+//! [`super::ServerCore`] decides, under its lock, when to connect.
 //!
 //! # Invariants
-//! 1. To one backup there is one connection at most. Acknowledgements reach the master only from that
-//!    one: when it ends it is taken out, and the master told, before another is put in.
-//! 2. Connections are put in and taken out in one step with telling the master, so that it never
-//!    takes the end of one for the end of the next.
-//! 3. A connection that is taken out is closed before there is another: a backup refuses what is left of an earlier
-//!    one.
-//! 4. Lock order: changes of connections, then the master's.
+//! 1. There is at most one connection to each backup, and only its acknowledgements reach the
+//!    master. It is removed, and the master is told, before another is added.
+//! 2. Adding or removing a connection and telling the master are one atomic step. So the master
+//!    never mistakes the end of one connection for the end of the next.
+//! 3. A removed connection is closed before the next is added. The backup refuses late messages
+//!    from the earlier one.
+//! 4. Lock order: `changes`, then the master's lock.
 
 use std::sync::Arc;
 
@@ -25,11 +24,11 @@ use ramkeep_wire::{Micros, Party, SegmentId, ServerId, postcards};
 
 use crate::mutants;
 
-/// What carries envelopes to one backup: a socket, or a wire of the simulator. Clones are the same.
+/// The transport to one backup: a socket, or a wire of the simulator. Clones share the connection.
 pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;
-    /// Ends the connection. Whoever carries it tells the core of the end.
+    /// Closes the connection. The transport then reports the end to the core.
     fn close(&self);
 }
 
@@ -38,7 +37,7 @@ pub trait LinkCarrier: Clone {
 pub struct BackupLink<C> {
     server: ServerId,
     number: u64,
-    /// What carries it.
+    /// The transport.
     pub carrier: C,
 }
 
@@ -59,7 +58,7 @@ impl<C> Default for BackupLinks<C> {
 }
 
 impl<C: LinkCarrier> BackupLinks<C> {
-    /// Puts in the connection of this number, the only one to `server` from now on.
+    /// Adds a connection, which replaces any earlier one to `server`.
     pub(super) fn add(&self, master: &Master, server: ServerId, number: u64, carrier: C) {
         let _one = self.changes.lock();
         self.take_out(master, |link| link.server == server);
@@ -79,7 +78,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         self.take_out(master, |link| over(link.server, link.number));
     }
 
-    /// To be called with the changes locked.
+    /// The caller must hold the `changes` lock.
     fn take_out(&self, master: &Master, over: impl Fn(&BackupLink<C>) -> bool) {
         let before = self.links.load();
         if !before.iter().any(&over) || mutants::KEEP_OLD_LINK.is_planted() {
@@ -103,7 +102,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         self.links.load()
     }
 
-    /// Takes in what came over a connection; says whether that was an acknowledgement.
+    /// Handles an envelope from a backup. Returns whether it was an acknowledgement.
     pub fn handle_received(
         &self,
         now: Micros,
@@ -128,8 +127,8 @@ impl<C: LinkCarrier> BackupLinks<C> {
         }
     }
 
-    /// Sends what is due to backups; a connection that takes no more is taken out. Returns whether more
-    /// has become durable.
+    /// Sends the messages that are due, and removes connections on which sending fails. Returns
+    /// whether the durable position moved.
     pub(super) fn pump(&self, now: Micros, master: &Master) -> bool {
         let mut sink = LinkSink {
             me: master.me(),
@@ -147,28 +146,28 @@ impl<C: LinkCarrier> BackupLinks<C> {
 }
 
 impl<C> BackupLink<C> {
-    /// Its number: that of its wire.
+    /// The number of the connection's wire.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
     }
 }
 
-/// Sends what the master derives over the connections.
+/// Sends the master's messages over the connections.
 struct LinkSink<'a, C> {
     me: ServerId,
     links: &'a BackupLinks<C>,
-    /// The connections, as they were when the master began to send: from then on it will hear of the
-    /// end of any of them, and what goes to one that ended is sent again.
+    /// The connections at the time of the first send. If one ends later, the master is told and
+    /// sends its messages again.
     current: Option<Guard<Arc<Vec<BackupLink<C>>>>>,
-    /// Numbers of those that could not be sent on.
+    /// The numbers of the connections on which sending failed.
     lost: Vec<u64>,
 }
 
 impl<C: LinkCarrier> LinkSink<'_, C> {
     fn send(&mut self, kind: Kind, to: ServerId, build: impl FnOnce(&mut Vec<u8>)) {
         let links = self.current.get_or_insert_with(|| self.links.links.load());
-        // The master is about to hear of the end of one that is not there.
+        // If the connection is gone, the master is about to be told.
         let Some(found) = links.iter().find(|known| known.server == to) else {
             return;
         };

@@ -1,4 +1,4 @@
-//! What the coordinators order, and what anybody asks: orders, questions about how it is, probes.
+//! Answers control requests: orders of the coordinators, status requests and probes.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
@@ -40,7 +40,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     ) -> Result<(), Refusal> {
         let heard = self.outlet.asking.conversation().ballot();
         let enlisted = match &mut self.life {
-            // Nobody can mean this process yet; who asks tries again.
+            // This process has no id yet. The sender will retry.
             Life::Unborn | Life::Joining(_) => return Err(Refusal::Party(Party::NONE)),
             Life::Ended(_) => return Err(Refusal::Stopping),
             Life::Enlisted(enlisted) => enlisted,
@@ -61,17 +61,17 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             other => {
                 return Err(Refusal::Malformed(format!(
-                    "{other:?} is not asked of a server"
+                    "{other:?} is not a control request"
                 )));
             }
         }
-        self.settle(now);
+        self.finish_input(now);
         Ok(())
     }
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
-    /// What nobody has reached is not taken: after that no leader could ever give an order, or tell a list.
+    /// Refuses an impossibly high ballot or list version, which would lock out every real leader.
     fn check_order(&self, heard: Ballot, order: &Order) -> Result<(), Refusal> {
         let known = self.ballot.max(heard).round;
         let is_list_in_reach = match &order.command {
@@ -81,7 +81,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if is_in_reach(known, order.ballot.round) && is_list_in_reach {
             return Ok(());
         }
-        let why = "an order with a ballot or list that no coordinator has reached";
+        let why = "the order's ballot or list version is impossibly high";
         Err(Refusal::Malformed(why.into()))
     }
 

@@ -1,9 +1,9 @@
-//! What all workers of a server share without a lock around it: the master, its connections to
-//! backups, and who waits for more to become durable.
+//! The state that all workers share outside the core's lock: the master, its connections to
+//! backups, and the connections that hold replies.
 //!
 //! # Invariants
-//! 1. Who holds replies and has said so is woken once when more is durable, or when the master lease
-//!    is here again or given up for good; a look at both after saying so misses nothing.
+//! 1. A registered connection is woken once when more is durable, or when the master lease is
+//!    renewed or given up. A connection that checks both after registering misses no change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +28,7 @@ pub struct DataPlane<C> {
     holders: AtomicUsize,
     /// Times that all holders were woken.
     wakes: AtomicU64,
-    /// Some of them wait for the master lease.
+    /// Whether a held reply waits for the master lease.
     lease_wanted: AtomicBool,
     /// Woken whenever more is durable.
     follower: OnceLock<Waker>,
@@ -61,12 +61,12 @@ impl<C: LinkCarrier> DataPlane<C> {
         &self.links
     }
 
-    /// Has `follower` woken whenever more is durable. Once only; later calls change nothing.
-    pub fn follow(&self, follower: Waker) {
+    /// Sets a waker that is woken whenever more is durable. Only the first call has an effect.
+    pub fn wake_on_durable(&self, follower: Waker) {
         drop(self.follower.set(follower));
     }
 
-    /// An envelope came on a wire to a backup, of this number. Says whether there is reason to
+    /// Handles an envelope from the backup connection `number`. Returns whether to call
     /// [`DataPlane::pump`].
     pub fn handle_received(&self, now: Micros, number: u64, envelope: &Envelope<'_>) -> bool {
         let all = self.links.all();
@@ -78,7 +78,7 @@ impl<C: LinkCarrier> DataPlane<C> {
         from.is_some_and(take)
     }
 
-    /// Sends what is due to the backups, and wakes who waits for what became durable, or for the lease.
+    /// Sends due messages to the backups, and wakes the connections whose replies may be ready.
     /// Returns whether more is durable.
     pub fn pump(&self, now: Micros) -> bool {
         let moved = self.links.pump(now, &self.master);
@@ -94,14 +94,14 @@ impl<C: LinkCarrier> DataPlane<C> {
         moved
     }
 
-    /// Has `wake` called once, when more has become durable. Look again after this: it may have
-    /// already. Returns what [`DataPlane::wakes`] says as long as the registration stands.
+    /// Registers `wake` to be called once when more is durable. The caller must check again
+    /// afterwards. Returns the value that [`DataPlane::wakes`] has while the registration holds.
     pub(super) fn hold(&self, wake: &Wake) -> u64 {
         let mut holding = self.holding.lock();
         holding.push(wake.clone());
         self.holders.store(holding.len(), Ordering::Relaxed);
-        // With the fence in `wake_holders`: either it sees the holder, or the look at what is
-        // durable that follows here sees what it became durable for.
+        // Pairs with the fence in `wake_holders`: either that function sees this holder, or the
+        // caller's next check sees the new durable position.
         fence(Ordering::SeqCst);
         self.wakes.load(Ordering::Acquire)
     }
@@ -111,7 +111,8 @@ impl<C: LinkCarrier> DataPlane<C> {
         self.wakes.load(Ordering::Acquire)
     }
 
-    /// Has who holds replies woken once the lease is held again, or given up. Look again after this.
+    /// Asks that the holders are woken when the lease is renewed or given up. The caller must check
+    /// again afterwards.
     pub(super) fn wait_for_lease(&self) {
         self.lease_wanted.store(true, Ordering::Release);
         fence(Ordering::SeqCst);

@@ -1,14 +1,14 @@
-//! Servers that probe each other at random, so that one that hangs is suspected soon however few
-//! talk to it (RAMCloud, TOCS 2015, section 5.1).
+//! Servers probe each other at random, so that a hung server is soon suspected even without traffic
+//! (RAMCloud, TOCS 2015, section 5.1).
 //!
 //! # Invariants
 //! 1. At most one probe is under way, and only to a server that the list names as living.
-//! 2. Silence counts only while this prober was awake: after a gap in its ticks of [`PROBE_PAUSE`] or
-//!    more, an answer has its whole time again; once, so that a busy machine still notices.
-//! 3. What is told is a symptom. Whether that server is dead is verified and decided by the
-//!    coordinators (SAFETY 6 and 10).
+//! 2. Silence counts only while this prober runs. A gap of [`PROBE_PAUSE`] or more between ticks
+//!    restarts a probe's timeout, but only once, so that a busy machine still notices silence.
+//! 3. The prober reports only symptoms. The coordinators verify and decide whether the server is
+//!    dead (SAFETY 6 and 10).
 //!
-//! Pure: the time comes in, and choices are of a seeded generator.
+//! Pure: time is an argument, and choices come from a seeded generator.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,25 +18,25 @@ use ramkeep_wire::coordinator::{Request, ServerList, ServerState, Symptom};
 use ramkeep_wire::limits::{PROBE_INTERVAL, PROBE_PATIENCE, PROBE_PAUSE};
 use ramkeep_wire::{ListVersion, Micros, ServerId};
 
-/// What a prober wants done.
+/// An action that the prober asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "a few a second")]
 pub enum ProbeStep {
-    /// Probe a server: what came of it goes to [`Prober::handle_answer`] or
-    /// [`Prober::handle_failed`], with the number.
+    /// Probe a server, then call [`Prober::handle_answer`] or [`Prober::handle_failed`] with the
+    /// number.
     Probe {
         /// Names this probe.
         number: u64,
-        /// Whom.
+        /// The server to probe.
         server: ServerId,
         /// Where it listens.
         addresses: Vec<String>,
     },
-    /// Tell the coordinators' leader. That it did not hear is nothing to mind: the symptom comes again.
+    /// Send this to the coordinators' leader. It may be lost, because the symptom will recur.
     Tell(Request),
 }
 
-/// Chooses whom to probe, and notices who does not answer.
+/// Chooses servers to probe, and notices missing answers.
 #[derive(Debug)]
 pub struct Prober {
     me: ServerId,
@@ -55,12 +55,12 @@ struct OpenProbe {
     number: u64,
     server: ServerId,
     since: Micros,
-    /// Its time began anew after a pause.
+    /// Whether the timeout was restarted after a pause.
     renewed: bool,
 }
 
 impl Prober {
-    /// Of this server; the choices follow from the seed.
+    /// The prober of server `me`. `seed` determines its choices.
     #[must_use]
     pub fn new(me: ServerId, seed: u64) -> Self {
         Self {
@@ -82,7 +82,7 @@ impl Prober {
         self.peers.iter().any(|(known, _)| *known == server)
     }
 
-    /// Those whom a newer list names as living are probed from now on.
+    /// Probes the living servers of `list` from now on, if the list is newer.
     pub fn take_list(&mut self, list: &ServerList) {
         if list.version <= self.version {
             return;
@@ -143,14 +143,14 @@ impl Prober {
         self.asked = self.asked.filter(|asked| asked.number != number);
     }
 
-    /// The probe of this number met with this; that there was no answer in time is noticed here.
+    /// Reports that a probe failed with `symptom`. The prober detects timeouts itself.
     pub fn handle_failed(&mut self, number: u64, symptom: Symptom) {
         if let Some(asked) = self.asked.take_if(|asked| asked.number == number) {
             self.tell(asked.server, symptom);
         }
     }
 
-    /// A connection with a server closed that this one did not close.
+    /// Reports that a connection to `server` closed unexpectedly.
     pub fn handle_closed(&mut self, server: ServerId) {
         self.tell(server, Symptom::Closed);
     }
@@ -160,7 +160,7 @@ impl Prober {
         self.steps.pop_front()
     }
 
-    /// At most once for each server until it is drained.
+    /// Queues a suspicion, unless one is already queued for this server.
     fn tell(&mut self, server: ServerId, symptom: Symptom) {
         let is_same = |step: &ProbeStep| matches!(step, ProbeStep::Tell(Request::Suspect { server: told, .. }) if *told == server);
         if self.knows(server) && !self.steps.iter().any(is_same) {
@@ -217,7 +217,8 @@ mod tests {
         prober
     }
 
-    /// Ticks for so long; probes meet `answer`. What was told, and whom it probed.
+    /// Ticks for `time`, and calls `answer` for each probe. Returns the symptoms and the probed
+    /// servers.
     fn run(
         prober: &mut Prober,
         from: Micros,

@@ -1,9 +1,9 @@
-//! A server's probes of others on their way, and what comes of them.
+//! Sends the prober's probes over connections, and reports the results back.
 //!
 //! # Invariants
-//! 1. To each server at most one probe is on its way: one that hangs holds one connection, however
+//! 1. At most one probe is in flight to each server. A hung server holds one connection, however
 //!    often it is chosen.
-//! 2. What proves nothing is told to nobody: that there was no answer is noticed by the time that passes.
+//! 2. Inconclusive failures are not reported. The prober's timeout notices the missing answer.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use ramkeep_wire::{Micros, Party, ServerId};
 
 use super::prober::{ProbeStep, Prober};
 
-/// A probe that hangs is given up after this. Long before, [`Prober`] has noticed.
+/// A probe without an answer is abandoned after this time, long after [`Prober`] has noticed.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// At most one probe to each, made anew whenever it is chosen.
+/// At most one waiting probe for each server, and no pause before reconnecting.
 const WIRES: WireRules = WireRules {
     rest: Duration::ZERO,
     max_waiting: 1,
@@ -45,7 +45,7 @@ impl Probes {
         &mut self.calls
     }
 
-    /// Those whom the list does not name as living are not probed any more.
+    /// Stops probing the servers that the list does not name as living.
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.prober.take_list(list);
         let known: Vec<ServerId> = self.calls.wires().keys().copied().collect();
@@ -57,10 +57,10 @@ impl Probes {
         }
     }
 
-    /// Lets time pass. Returns what the leader is to be told.
+    /// Advances time. Returns the suspicions to send to the leader.
     pub(super) fn handle_tick(&mut self, now: Micros) -> Vec<Request> {
         self.prober.handle_tick(now);
-        // The prober has noticed long before.
+        // The prober has already noticed these timeouts.
         drop(self.calls.handle_tick(now));
         let mut told = Vec::new();
         while let Some(step) = self.prober.poll_step() {
@@ -78,7 +78,7 @@ impl Probes {
 
     fn probe(&mut self, now: Micros, number: u64, server: ServerId, addresses: &[String]) {
         let to = Party::server(server);
-        // One that is on its way already counts; else the silence is noticed.
+        // Fails if a probe is still in flight. The prober's timeout then notices the silence.
         let _ = (self.calls).call(now, &server, addresses, to, Kind::Probe, &[], number);
     }
 
@@ -99,7 +99,7 @@ impl Probes {
         }
     }
 
-    /// A connection with a server closed, and not because it was not needed any more.
+    /// Reports that a connection to `server` closed unexpectedly.
     pub(super) fn handle_closed(&mut self, server: ServerId) {
         self.prober.handle_closed(server);
     }

@@ -1,4 +1,4 @@
-//! The server as its shell, or the simulator, sees it: what comes in, and what goes out.
+//! The inputs and outputs of the server core, used by the shell and by the simulator.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use super::words::{
     Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup, WirePurpose,
 };
 
-/// How far a server is.
+/// The stages of a server's life.
 #[derive(Debug)]
 pub(super) enum Life<S, C> {
-    /// It does not listen yet.
+    /// The server does not listen yet.
     Unborn,
-    /// It asks for an identity.
+    /// The server is asking for an id.
     Joining(Joining),
-    /// It has one.
+    /// The server has an id.
     Enlisted(Box<Enlisted<S, C>>),
-    /// It is to do nothing more. What it was can be looked at.
+    /// The server has stopped. Its last state can still be inspected.
     Ended(Option<Box<Enlisted<S, C>>>),
 }
 
-/// A server. `S` is where frames are, `C` what carries replication to a backup.
+/// A server. `S` stores the frames; `C` is the transport for replication.
 #[derive(Debug)]
 pub struct ServerCore<S, C> {
     config: ServerConfig,
@@ -45,14 +45,15 @@ pub struct ServerCore<S, C> {
     pub(super) outlet: Outlet,
     /// Bytes of this process in memory.
     resident: u64,
-    /// The server list by which others are known.
+    /// The version of the last server list that was given to `identity`.
     known: ListVersion,
-    /// Of another cluster's coordinators it was told that they are where its own were.
+    /// The foreign cluster that was last reported at the coordinators' addresses.
     told_foreign: Option<ClusterId>,
 }
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
-    /// A process that has opened its frames, if it is a backup. It is of the cluster that they say.
+    /// A new server. If it has a backup with used frames, it belongs to the cluster of those
+    /// frames.
     #[must_use]
     pub fn new(config: ServerConfig, identity: Identity, backup: Option<SharedBackup<S>>) -> Self {
         let of_frames = |backup: &SharedBackup<S>| backup.lock().cluster();
@@ -76,7 +77,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// This process listens at these addresses: it joins the cluster. The first is for clients.
+    /// Starts to enlist, with the addresses at which this process listens. The first is for
+    /// clients.
     pub fn start(&mut self, now: Micros, addresses: Vec<String>) {
         let backup = self.backup.as_ref().map(|backup| backup.lock());
         let joining = Joining::new(
@@ -90,8 +92,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.handle_tick(now);
     }
 
-    /// A wire is up, between these parties of this cluster. `carrier` is asked for what carries it if it leads to a
-    /// backup of the master; without one it is as good as broken.
+    /// Handles a wire that has connected. For a replication wire, `carrier` supplies the transport;
+    /// without one the wire is not used.
     pub fn handle_up(
         &mut self,
         now: Micros,
@@ -110,7 +112,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             _ => {}
         }
-        self.settle(now);
+        self.finish_input(now);
     }
 
     /// An envelope came on a wire that is not in [`WirePurpose::Links`].
@@ -124,7 +126,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             _ => {}
         }
-        self.settle(now);
+        self.finish_input(now);
     }
 
     /// A wire has ended, or could not be made.
@@ -138,11 +140,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             _ => {}
         }
-        self.settle(now);
+        self.finish_input(now);
     }
 
-    /// Lets time pass. It may be called at any time, and is to be called soon after a replayer has told
-    /// its recovery something.
+    /// Advances time. Call it at any time, and soon after a replayer has reported to its recovery.
     pub fn handle_tick(&mut self, now: Micros) {
         self.outlet.asking.handle_tick(now);
         match &mut self.life {
@@ -153,11 +154,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Life::Unborn | Life::Ended(_) => {}
         }
         self.tell_foreign();
-        self.settle(now);
+        self.finish_input(now);
     }
 
-    /// Says once that the coordinators are of another cluster, and what leads out. It takes part in nothing
-    /// there (SAFETY 30).
+    /// Reports once that the coordinators belong to another cluster. The server never takes part in
+    /// that cluster (SAFETY 30).
     fn tell_foreign(&mut self) {
         let foreign = self.outlet.asking.conversation().foreign();
         if std::mem::replace(&mut self.told_foreign, foreign) == foreign {
@@ -176,7 +177,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.resident = bytes;
     }
 
-    /// Until when there is nothing to do but to wait for others.
+    /// When [`ServerCore::handle_tick`] is next due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         let own = match &self.life {
@@ -188,7 +189,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         Some(asking.map_or(own, |asking| asking.min(own)))
     }
 
-    /// What is to be done next.
+    /// The next action that the caller must perform.
     pub fn poll_output(&mut self) -> Option<ServerOutput> {
         if let Some(output) = self.outlet.outputs.pop_front() {
             return Some(output);
@@ -208,16 +209,18 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.enlisted().map(|enlisted| enlisted.me)
     }
 
-    /// What its workers share, once it is enlisted and if it has a master.
+    /// The data plane, once the server is enlisted and if it has a master.
     #[must_use]
     pub fn plane(&self) -> Option<&Arc<DataPlane<C>>> {
         self.enlisted()?.plane.as_ref()
     }
 
-    /// A connection on which `peer` sends data requests; `wake` has what it holds released.
+    /// Opens a connection for data requests of `peer`. `wake` is called when held replies may be
+    /// ready.
     ///
     /// # Errors
-    /// If there is no master here, or nobody can mean it yet: who asks tries again then.
+    /// If the server has no master, has ended, or is not enlisted yet. In the last case the client
+    /// retries.
     pub fn open_line(&self, peer: &Proved, wake: Wake) -> Result<DataLine<C>, Refusal> {
         let plane = match &self.life {
             Life::Unborn | Life::Joining(_) => return Err(Refusal::Party(Party::NONE)),
@@ -240,13 +243,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.backup.as_ref()
     }
 
-    /// The newest server list that it has heard of.
+    /// The newest server list that this server knows.
     #[must_use]
     pub fn list(&self) -> Option<&ServerList> {
         self.enlisted().map(|enlisted| &enlisted.list)
     }
 
-    /// Whether it has asked for a new set of backups to be recorded, and was not answered.
+    /// Whether a request of the master, such as one to record new backups, waits for its answer.
     #[must_use]
     pub fn asks_for_a_record(&self) -> bool {
         self.outlet
@@ -262,8 +265,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Takes in what was answered, and ends if that is what it means.
-    pub(super) fn settle(&mut self, now: Micros) {
+    /// Handles the coordinators' answers, and ends the server if it was decided crashed.
+    pub(super) fn finish_input(&mut self, now: Micros) {
         while let Some(answered) = self.outlet.asking.poll_answered() {
             self.take_answer(now, &answered);
         }
@@ -278,7 +281,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Connections are made and taken by the names in the newest list.
+    /// Gives the names in the newest list to `identity`, which checks connections against them.
     fn know_servers(&mut self) {
         let Life::Enlisted(enlisted) = &self.life else {
             return;
@@ -299,7 +302,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// It has an identity, or is not to have one.
+    /// Handles the answer to the enlistment.
     fn take_identity(&mut self, now: Micros, answered: &Answered<RequestPurpose>) {
         let Ok(response) = &answered.outcome else {
             return;
@@ -313,7 +316,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 self.life = Life::Enlisted(Box::new(enlisted));
                 let adopt = ServerOutput::Adopt { server };
                 self.outlet.outputs.push_back(adopt);
-                // These connections say who they come from.
+                // Reconnect, so that the connections carry the new id.
                 self.outlet.asking.reconnect(now);
             }
         }

@@ -1,4 +1,4 @@
-//! What a server starts with, what it wants done, and why it ends.
+//! The types at the core's boundary: configuration, outputs, and reasons to end.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use ramkeep_wire::coordinator::{Refused, Roles};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{BootId, ClusterId, ServerId};
 
-/// Between two attempts to connect to a backup, unless something else is drawn.
+/// The default pause between two attempts to connect to a backup.
 pub const RECONNECT: Duration = Duration::from_millis(50);
-/// Between two requests of scrubbing, unless something else is drawn: 5 MB/s are read back, so that
-/// 256 MiB in two copies are seen every two minutes.
+/// The default pause between two scrub requests. It reads 5 MB/s, so two copies of 256 MiB are
+/// checked every two minutes.
 pub const SCRUB_EVERY: Duration = Duration::from_millis(50);
 
 /// Kinds of envelopes for [`DataLine::handle`](super::DataLine::handle).
@@ -25,7 +25,8 @@ pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
 /// Kinds of envelopes for [`ServerCore::handle_requests`](super::ServerCore::handle_requests).
 pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe];
 
-/// Kinds of envelopes that a server answers: these, and those for [`ramkeep_backup::Backup::answer`] if it is a backup.
+/// The kinds of envelopes that a server answers: data, control and, with a backup,
+/// [`ramkeep_backup::KINDS`].
 #[must_use]
 pub fn serves(roles: Roles) -> &'static [Kind] {
     const SERVES: &[Kind] = &[
@@ -44,13 +45,13 @@ pub fn serves(roles: Roles) -> &'static [Kind] {
     &SERVES[..DATA_KINDS.len() + CONTROL_KINDS.len() + with_backup]
 }
 
-/// What the wires of a server are for: their rooms.
+/// The purpose of a wire. Its number is the `room` of the wire's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum WirePurpose {
     /// To coordinators.
     Control,
-    /// To backups of this server's master: what comes on these goes to [`BackupLinks`](super::BackupLinks).
+    /// For replication. Received envelopes go to [`BackupLinks`](super::BackupLinks).
     Links,
     /// To servers that are probed.
     Probes,
@@ -61,7 +62,7 @@ pub enum WirePurpose {
 impl WirePurpose {
     const ALL: [Self; 4] = [Self::Control, Self::Links, Self::Probes, Self::Fetches];
 
-    /// That of a wire of this core.
+    /// The purpose of one of this core's wires.
     #[must_use]
     pub fn of(wire: WireId) -> Option<Self> {
         Self::ALL.into_iter().find(|room| *room as u8 == wire.room)
@@ -71,7 +72,7 @@ impl WirePurpose {
 /// What a server process starts with.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// What it does.
+    /// Master, backup, or both.
     pub roles: Roles,
     /// Where the coordinators listen.
     pub coordinators: Vec<String>,
@@ -79,7 +80,7 @@ pub struct ServerConfig {
     pub memory: u64,
     /// The boot of its machine.
     pub boot: BootId,
-    /// Recognises this process when it enlists.
+    /// Identifies this process if its enlistment is repeated.
     pub nonce: [u8; 16],
     /// Seeds the choice of backups, and of whom to probe.
     pub seed: u64,
@@ -89,20 +90,20 @@ pub struct ServerConfig {
     pub scrub_every: Duration,
 }
 
-/// What is to be done.
+/// An action that the caller must perform.
 #[derive(Debug)]
 pub enum ServerOutput {
-    /// This, with a wire. Those in [`WirePurpose::Links`] are never sent on: their carriers are.
+    /// Act on a wire. Sends on [`WirePurpose::Links`] bypass this and use the carrier.
     Wire(WireOutput),
-    /// Where this server's coordinators were, another cluster's are: it waits for its own, and whoever runs it
-    /// is to be told, once.
+    /// Tell the operator that another cluster's coordinators answer at the configured addresses.
+    /// The server waits for its own.
     Foreign {
         /// The cluster of this server.
         ours: ClusterId,
         /// The cluster of those coordinators.
         theirs: ClusterId,
     },
-    /// From now on this process is this server, also on connections made next.
+    /// The process is enlisted. New connections carry this id.
     Adopt {
         /// The server.
         server: ServerId,
@@ -111,23 +112,23 @@ pub enum ServerOutput {
     StartReplay(RecoveryId, Box<Replayer>),
     /// Call [`DataPlane::pump`](super::DataPlane::pump).
     Pump,
-    /// Nothing more comes of this core.
+    /// The server has ended. This is the last output.
     End(ServerEnd),
 }
 
 /// Why a server ends.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerEnd {
-    /// It was decided crashed, and must not go on under this identity.
+    /// The server was decided crashed, and must not continue under this id.
     #[error("this server was decided crashed")]
     Crashed,
-    /// The cluster does not want it.
+    /// The coordinator refused the enlistment.
     #[error("the coordinator refuses this server: {0}")]
     Refused(Refused),
-    /// The coordinator answered something else than what it was asked.
-    #[error("the coordinator's answer to an enlistment makes no sense")]
+    /// The coordinator's answer does not match the request.
+    #[error("the coordinator neither accepted nor refused the enlistment: check its version")]
     Senseless,
-    /// The frames can't be this server's.
+    /// The frames cannot be assigned to this server.
     #[error("cannot use the frames: {0}")]
     Frames(FramesError),
     /// A master does not fit the memory.
@@ -135,7 +136,7 @@ pub enum ServerEnd {
     Memory(StoreError),
 }
 
-/// For whom the coordinators are asked.
+/// The purpose of a request to the coordinators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestPurpose {
     Enlistment,
@@ -144,10 +145,10 @@ pub(super) enum RequestPurpose {
     Suspicion,
 }
 
-/// Shared with who answers replication.
+/// The backup, shared with the workers that answer replication.
 pub(super) type SharedBackup<S> = Arc<Mutex<Backup<S>>>;
 
-/// What leaves the core, but for wires that have owners of their own.
+/// The core's requests to the coordinators, and its queued outputs.
 #[derive(Debug)]
 pub(super) struct Outlet {
     pub(super) asking: Asking<RequestPurpose>,

@@ -10,12 +10,13 @@ use ramkeep_rpc::{Link, clock};
 use super::threads::Threads;
 use crate::core::DataPlane;
 
-/// Between two looks whether memory runs short: less is written meanwhile than is kept free.
-const LOOK: Duration = Duration::from_millis(5);
-/// It looks again after as long for what backups have, if nobody wakes it.
+/// The pause of an idle cleaner. Clients write less in this time than is kept free.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+/// The longest sleep while the cleaner waits for backups.
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
 
-/// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more is durable.
+/// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
+/// is durable.
 pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
     let weak = Arc::downgrade(plane);
     let work = move || {
@@ -32,13 +33,13 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
                 }
                 Cleaned::Rests => {
                     drop(plane);
-                    thread::sleep(LOOK);
+                    thread::sleep(CHECK_EVERY);
                 }
             }
         }
     };
     let spawned = thread::Builder::new().name("clean".into()).spawn(work);
     if let Err(error) = spawned {
-        tracing::error!(%error, "no thread to clean memory: it will fill with what is dead");
+        tracing::error!(%error, "cannot start the cleaner thread: dead entries will fill memory");
     }
 }

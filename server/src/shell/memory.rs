@@ -1,4 +1,4 @@
-//! The memory of this process: what the system says of it, and having it backed before it is needed.
+//! Measures the memory of a process, and makes memory resident before it is needed.
 
 use std::fs;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use ramkeep_rpc::Link;
 
 use crate::core::DataPlane;
 
-/// Between two looks for memory that will be needed next.
+/// The pause between two checks for memory that will be needed next.
 const POPULATE: Duration = Duration::from_millis(25);
 
-/// Has the system back memory before it is needed, on a thread of its own: it may take milliseconds
-/// that no worker should lose. The thread ends with the server.
+/// Starts a thread that makes memory resident ahead of its use, so that workers do not lose
+/// milliseconds to page faults. The thread ends with the server.
 pub(super) fn populate_ahead(plane: &Arc<DataPlane<Link>>, all: bool) {
     let weak = Arc::downgrade(plane);
     let work = move || {
@@ -33,7 +33,7 @@ pub(super) fn populate_ahead(plane: &Arc<DataPlane<Link>>, all: bool) {
     }
 }
 
-/// Bytes that the system counts for a process under this name, as `VmRSS` or `RssAnon`. `None` where it doesn't say.
+/// A field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes; `None` if unavailable.
 pub fn memory_of(pid: u32, name: &str) -> Option<u64> {
     parse(
         &fs::read_to_string(format!("/proc/{pid}/status")).ok()?,

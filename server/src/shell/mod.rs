@@ -1,7 +1,8 @@
-//! A server on a machine: sockets, threads, files and the clock around [`ServerCore`](crate::core::ServerCore).
+//! A server on a machine: sockets, threads, files and the clock around
+//! [`ServerCore`](crate::core::ServerCore).
 //!
 //! # Invariants
-//! 1. What the core wants is done in its order, under its lock; nothing done there waits.
+//! 1. The core's outputs are performed in order, under its lock, and without blocking.
 //! 2. Data requests and acknowledgements of replication do not touch the core's lock.
 
 mod cleaning;

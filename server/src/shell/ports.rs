@@ -19,7 +19,7 @@ pub(super) struct DataService(pub(super) Arc<ServerShell>);
 pub(super) struct ControlService(pub(super) Arc<ServerShell>);
 
 impl ServerShell {
-    /// What answers on the server's port: nothing is served before it is enlisted.
+    /// The services on the server's port. They refuse requests until the server is enlisted.
     #[must_use]
     pub fn router(self: &Arc<Self>) -> Router {
         let router = Router::new()
@@ -47,10 +47,10 @@ impl Service for DataService {
 struct DataPort {
     shell: Arc<ServerShell>,
     peer: Proved,
-    /// Once there is a master.
+    /// Opened by the first request that finds a master.
     line: Option<DataLine<Link>>,
     wake: Wake,
-    /// The wake is about to be called because there is more work to do.
+    /// Whether a task that calls `wake` is already scheduled.
     nudged: Arc<AtomicBool>,
 }
 
@@ -90,8 +90,7 @@ impl Session for DataPort {
 }
 
 impl DataPort {
-    /// Has this connection look again soon if it goes on by itself, once others on this worker have
-    /// had their turn.
+    /// If the connection has more work, wakes it after the worker's other tasks have run.
     fn nudge(&self) {
         let wants_a_turn = self.line.as_ref().is_some_and(DataLine::wants_a_turn);
         if !wants_a_turn || self.nudged.swap(true, Ordering::AcqRel) {

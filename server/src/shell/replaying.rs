@@ -1,4 +1,4 @@
-//! Gives each recovery a thread, so that no client waits for hashes.
+//! Runs each replay on its own thread, so that clients do not wait while it verifies segments.
 //!
 //! # Invariants
 //! 1. A thread ends when its recovery has failed, is finished, or was given up.
@@ -13,9 +13,9 @@ use ramkeep_wire::LogPosition;
 use super::server::ServerShell;
 use crate::core::DataPlane;
 
-/// A thread that waits for backups looks again after as long, if nobody wakes it.
+/// The longest sleep while a replay waits for backups.
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
-/// A thread without work looks again after as long, if nobody wakes it.
+/// The longest sleep while a replay waits for segments.
 const IDLE_WAIT: Duration = Duration::from_millis(20);
 /// Bytes appended by a replay that go to the backups in one message, so that hashing them never
 /// takes the lock for long.
@@ -56,8 +56,8 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
         match driven {
             Driven::Worked => {}
             Driven::Told => {
-                shell.look();
-                // What the next segment goes into.
+                shell.wake_timer();
+                // Prepare memory for the next segment.
                 store.populate_ahead();
             }
             Driven::WaitsForBackups => {
@@ -70,11 +70,11 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
                 spent.add(|spent| &mut spent.fetching);
             }
             Driven::Finished(_) => {
-                shell.look();
+                shell.wake_timer();
                 plane.pump(clock::now());
                 return spent.tell();
             }
-            Driven::Ended => return shell.look(),
+            Driven::Ended => return shell.wake_timer(),
         }
     }
 }
@@ -89,7 +89,7 @@ fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition, spent: &mut R
     }
 }
 
-/// Takes in what the backups answered, or sleeps until they have.
+/// Handles the backups' acknowledgements, and sleeps briefly if nothing became durable.
 fn wait_for_backups(shell: &ServerShell, plane: &DataPlane<Link>) {
     if !shell.drive(plane, clock::now()) {
         plane.pump(clock::now());
@@ -125,7 +125,7 @@ impl ReplayTimes {
         }
     }
 
-    /// What passed since the last call went there.
+    /// Returns the time since the last call.
     fn add(&mut self, to: impl FnOnce(&mut Self) -> &mut Duration) {
         let now = Instant::now();
         let passed = now - std::mem::replace(&mut self.since, now);

@@ -1,4 +1,4 @@
-//! The process around the core: what the core wants is done here, and what happens is told to it.
+//! The process around the core: passes events to the core, and performs its outputs.
 
 use std::fmt;
 use std::io;
@@ -26,23 +26,23 @@ use crate::core::{
     ServerOutput, WirePurpose,
 };
 
-/// How often it is looked how much memory the process has.
+/// How often the resident memory of the process is measured.
 const RESIDENT_EVERY: Duration = Duration::from_millis(100);
 
-/// What a server is to be.
+/// The options of a server.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
-    /// What it does.
+    /// Master, backup, or both.
     pub roles: Roles,
     /// Where the coordinators listen.
     pub coordinators: Vec<String>,
     /// Bytes for log and index.
     pub memory: u64,
-    /// Have the system back all memory at once, rather than a little ahead of its use.
+    /// Make all memory resident at start, instead of shortly before its use.
     pub prefault: bool,
 }
 
-/// A server that can't be begun.
+/// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum BeginError {
     /// The system has no boot id.
@@ -53,22 +53,22 @@ pub enum BeginError {
     Random(getrandom::Error),
 }
 
-/// A server process: shared by its workers, its wires and the task that lets time pass.
+/// A server process, shared by its workers, its wires and its timer task.
 pub struct ServerShell {
     me: Weak<Self>,
     core: Mutex<ServerCore<MappedStore, Link>>,
-    /// Once it is enlisted, if it has a master.
+    /// Set at enlistment, if the server has a master.
     plane: OnceLock<Arc<DataPlane<Link>>>,
     pub(super) backup: Option<BackupService>,
     identity: Identity,
     wiring: Wiring,
     pub(super) threads: Arc<Threads>,
     prefault: bool,
-    /// The core has something to do before its time.
-    look: Notify,
-    /// Until when time is let pass without looking.
+    /// Wakes the timer task early.
+    timer: Notify,
+    /// When the timer task will wake; 0 while it is awake.
     sleeps_until: AtomicU64,
-    /// Acknowledgements have come that no conclusions were drawn from.
+    /// Whether acknowledgements have arrived that still need a pump.
     acknowledged: AtomicBool,
     joined: tokio::sync::OnceCell<ServerId>,
     adopted: Notify,
@@ -126,7 +126,7 @@ impl ServerShell {
             identity,
             threads: Arc::default(),
             prefault: options.prefault,
-            look: Notify::new(),
+            timer: Notify::new(),
             sleeps_until: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),
             joined: tokio::sync::OnceCell::new(),
@@ -135,9 +135,8 @@ impl ServerShell {
         }))
     }
 
-    /// Joins the cluster and serves, reachable at these addresses, until the server must end. To be
-    /// spawned on the runtime that its connections live on: so no other thread is woken for every
-    /// acknowledgement that a session has polled already.
+    /// Joins the cluster and serves at `addresses` until the server must end. Spawn this on the
+    /// runtime of the server's connections, so that acknowledgements wake no other thread.
     pub async fn run(self: Arc<Self>, addresses: Vec<String>) -> ServerEnd {
         self.with_core(|core, now| core.start(now, addresses));
         let mut next_resident = Micros(0);
@@ -149,7 +148,8 @@ impl ServerShell {
                 }
                 core.handle_tick(now);
                 let due = core.next_timeout().unwrap_or(Micros(u64::MAX));
-                // While the core is locked: who has it do something sooner sees this.
+                // Stored under the core's lock, so that a caller that moves the timeout forward
+                // sees it.
                 self.sleeps_until.store(due.0, Ordering::Release);
                 due
             });
@@ -166,13 +166,13 @@ impl ServerShell {
             // Others on this worker have their turn first.
             tokio::task::yield_now().await;
         } else {
-            // Late is what it is to be, or looked for.
-            let _ = tokio::time::timeout(time, self.look.notified()).await;
+            // A timeout and an early wake are both normal.
+            let _ = tokio::time::timeout(time, self.timer.notified()).await;
         }
         self.sleeps_until.store(0, Ordering::Release);
     }
 
-    /// Who this server is, once it is enlisted.
+    /// Waits until the server is enlisted, and returns its id.
     pub async fn joined(&self) -> ServerId {
         loop {
             let adopted = self.adopted.notified();
@@ -183,7 +183,7 @@ impl ServerShell {
         }
     }
 
-    /// What its workers share, once it is enlisted and if it has a master.
+    /// The data plane, once the server is enlisted and if it has a master.
     #[must_use]
     pub fn plane(&self) -> Option<&Arc<DataPlane<Link>>> {
         self.plane.get()
@@ -193,7 +193,7 @@ impl ServerShell {
         self.core.lock().open_line(peer, wake.clone())
     }
 
-    /// Has the core handle something, and does what it wants then.
+    /// Calls `act` under the core's lock, then performs the core's outputs.
     pub(super) fn with_core<R>(
         &self,
         act: impl FnOnce(&mut ServerCore<MappedStore, Link>, Micros) -> R,
@@ -207,7 +207,7 @@ impl ServerShell {
             }
             let due = core.next_timeout();
             if due.is_some_and(|due| due.0 < self.sleeps_until.load(Ordering::Acquire)) {
-                self.look();
+                self.wake_timer();
             }
             result
         };
@@ -219,7 +219,7 @@ impl ServerShell {
         result
     }
 
-    /// Does what the core wants; true: that the master is pumped.
+    /// Performs one output. Returns whether the master needs a pump.
     fn perform(&self, core: &ServerCore<MappedStore, Link>, output: ServerOutput) -> bool {
         let Some(me) = self.me.upgrade() else {
             return false;
@@ -237,7 +237,7 @@ impl ServerShell {
                 if let Some(plane) = core.plane() {
                     self.begin(plane);
                 }
-                // Once only, as the core does.
+                // The core emits `Adopt` only once.
                 drop(self.joined.set(server));
                 self.adopted.notify_waiters();
             }
@@ -245,26 +245,26 @@ impl ServerShell {
             ServerOutput::Pump => return true,
             ServerOutput::End(end) => {
                 *self.ended.lock() = Some(end);
-                self.look();
+                self.wake_timer();
             }
         }
         false
     }
 
     fn begin(&self, plane: &Arc<DataPlane<Link>>) {
-        plane.follow(Waker::from(self.threads.clone()));
+        plane.wake_on_durable(Waker::from(self.threads.clone()));
         memory::populate_ahead(plane, self.prefault);
         cleaning::clean(plane, self.threads.clone());
-        // Once only, as the core does.
+        // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));
     }
 
-    /// The core is to be asked what is to be done.
-    pub(super) fn look(&self) {
-        self.look.notify_one();
+    /// Wakes the timer task, which ticks the core.
+    pub(super) fn wake_timer(&self) {
+        self.timer.notify_one();
     }
 
-    /// Takes in the acknowledgements that have come, and draws the conclusions.
+    /// Polls for acknowledgements, and pumps if there were any. Returns whether more is durable.
     pub(super) fn drive(&self, plane: &DataPlane<Link>, now: Micros) -> bool {
         let (links, master) = (plane.links(), plane.master());
         let mut any = false;

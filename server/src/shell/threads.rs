@@ -1,4 +1,4 @@
-//! The threads that wait for backups, to be woken: those that replay, and the one that cleans.
+//! Wakes the threads that wait for backups: the replay threads and the cleaner.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,9 +15,9 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// There may be something to do for them.
+    /// Wakes all registered threads.
     pub(super) fn unpark(&self) {
-        // One that comes just now looks before it sleeps.
+        // A thread that registers right now checks for work before it sleeps.
         if self.count.load(Ordering::Relaxed) > 0 {
             self.all.lock().iter().for_each(Thread::unpark);
         }

@@ -1,4 +1,4 @@
-//! A leader of coordinators, played over sockets, and a server that enlists with it.
+//! A fake coordinator leader on real sockets, and a server that enlists with it.
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
@@ -63,7 +63,7 @@ pub(crate) fn list(servers: Vec<ServerEntry>) -> ServerList {
     }
 }
 
-/// The leader, who makes everybody who comes this server.
+/// The fake leader. It enlists every caller under the same server id.
 #[derive(Clone)]
 struct Leader {
     server: ServerId,
@@ -98,7 +98,7 @@ impl Leader {
                 symptom,
             } => {
                 assert_eq!(by, self.server);
-                // The test has heard enough when nobody listens.
+                // The test may have dropped the receiver.
                 let _ = self.told.send((server, symptom));
                 Answer::Noted
             }

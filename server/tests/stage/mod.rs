@@ -72,7 +72,7 @@ pub(crate) struct Asked {
     pub(crate) to: Party,
 }
 
-/// An envelope that it sent, but for replication.
+/// An envelope that the server sent, other than replication.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) wire: WireId,
@@ -83,9 +83,9 @@ pub(crate) struct Sent {
 pub(crate) struct Stage {
     pub(crate) core: ServerCore<MemoryStore, Notes>,
     pub(crate) now: Micros,
-    /// Under which the leader answers.
+    /// The leader's ballot.
     pub(crate) ballot: Ballot,
-    /// What the leader says to enlistments and reports; the list is told to who has another.
+    /// The leader's answer to enlistments and reports. A server with another version gets the list.
     pub(crate) list: ServerList,
     pub(crate) refuses: Option<Refused>,
     pub(crate) settings: Settings,
@@ -95,9 +95,9 @@ pub(crate) struct Stage {
     pub(crate) sent: VecDeque<Sent>,
     pub(crate) closed: Vec<WireId>,
     pub(crate) adopted: Vec<ServerId>,
-    /// The coordinators are of this cluster, which is another.
+    /// The coordinators' cluster, if it is not the server's.
     pub(crate) strangers: Option<ClusterId>,
-    /// Other clusters that it was said to have met, as often as it was said.
+    /// Each foreign cluster that the core reported.
     pub(crate) foreign: Vec<ClusterId>,
     pub(crate) ends: Vec<ServerEnd>,
     /// The carriers of links to backups, by the order in which they came up.
@@ -346,7 +346,7 @@ impl Stage {
         postcards::decode(&reply.unwrap()).unwrap()
     }
 
-    /// The connections of a room that were asked for since this was looked at last.
+    /// The connections with this purpose that were requested since the last call.
     pub(crate) fn take_connects(&mut self, room: WirePurpose) -> Vec<Asked> {
         let (taken, left) = std::mem::take(&mut self.connects)
             .into_iter()
@@ -355,7 +355,7 @@ impl Stage {
         taken
     }
 
-    /// The reports that were made since this was looked at last.
+    /// The reports since the last call.
     pub(crate) fn take_reports(&mut self) -> Vec<Heartbeat> {
         let requests = std::mem::take(&mut self.requests);
         let reports = requests.into_iter().filter_map(|request| match request {
