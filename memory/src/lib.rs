@@ -17,10 +17,10 @@ mod array;
 mod epoch;
 mod guard;
 mod heap;
-mod last_word;
 mod mapping;
 mod segment;
 mod shared;
+mod sigbus;
 mod sync;
 
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use memmap2::{MmapOptions, MmapRaw};
 
-use crate::last_word;
+use crate::sigbus;
 
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
@@ -103,7 +103,7 @@ impl SharedFile {
         if found < wanted {
             file.set_len(wanted)?;
         }
-        last_word::prepare();
+        sigbus::install_handler();
         let map = MmapOptions::new().len(len).map_raw(&file)?;
         Ok(Self {
             inner: Arc::new(FileMapping {

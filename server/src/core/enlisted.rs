@@ -17,10 +17,12 @@ use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
 
 use super::fetching::Fetches;
+use super::interface::{
+    Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose,
+};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::probes::Probes;
-use super::words::{Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose};
 use crate::mutants;
 
 /// The interval between ticks.

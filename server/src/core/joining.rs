@@ -9,9 +9,9 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, Response};
 
 use super::enlisted::Enlisted;
+use super::interface::{Outlet, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
-use super::words::{Outlet, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
 
 /// How often the server checks why it has no answer.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

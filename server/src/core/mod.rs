@@ -18,6 +18,7 @@
 mod data;
 mod enlisted;
 mod fetching;
+mod interface;
 mod joining;
 mod links;
 mod orders;
@@ -25,14 +26,13 @@ mod plane;
 mod prober;
 mod probes;
 mod server;
-mod words;
 
 pub use data::DataLine;
+pub use interface::{
+    CONTROL_KINDS, DATA_KINDS, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
+    WirePurpose, serves,
+};
 pub use links::{BackupLink, BackupLinks, LinkCarrier};
 pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;
-pub use words::{
-    CONTROL_KINDS, DATA_KINDS, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
-    WirePurpose, serves,
-};

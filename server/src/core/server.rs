@@ -15,12 +15,12 @@ use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 
 use super::data::DataLine;
 use super::enlisted::Enlisted;
+use super::interface::{
+    Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup, WirePurpose,
+};
 use super::joining::{self, Joining};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
-use super::words::{
-    Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup, WirePurpose,
-};
 
 /// The stages of a server's life.
 #[derive(Debug)]

@@ -10,10 +10,10 @@
 use std::ffi::c_int;
 use std::sync::Once;
 
-const WORD: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
+const MESSAGE: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
 
 /// Installs the signal handler, once.
-pub(crate) fn prepare() {
+pub(crate) fn install_handler() {
     static PREPARED: Once = Once::new();
     // On other systems the standard library needs this signal to report stack overflows.
     if cfg!(target_os = "linux") {
@@ -39,7 +39,7 @@ fn handle() {
 extern "C" fn say(signal: c_int) {
     // SAFETY: both are async-signal-safe, and the text is a part of the program.
     unsafe {
-        libc::write(libc::STDERR_FILENO, WORD.as_ptr().cast(), WORD.len());
+        libc::write(libc::STDERR_FILENO, MESSAGE.as_ptr().cast(), MESSAGE.len());
         libc::raise(signal);
     }
 }
