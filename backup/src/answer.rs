@@ -86,7 +86,8 @@ impl<S: FrameStore> Backup<S> {
         Ok(())
     }
 
-    /// Refuses a message if its master has used a newer connection since.
+    /// Refuses a message if its master has used a newer connection since. The master treats
+    /// messages on the earlier one as lost, and a late `Free` would remove what it has sent since.
     fn check_link(
         &mut self,
         now: Micros,
@@ -94,7 +95,7 @@ impl<S: FrameStore> Backup<S> {
         header: &Header,
         link: u64,
     ) -> Result<(), Refusal> {
-        if header.from == Party::server(master) && !self.hears(now, master, link) {
+        if header.from == Party::server(master) && !self.masters.is_newest(now, master, link) {
             return Err(malformed(&"the master has a newer connection"));
         }
         Ok(())

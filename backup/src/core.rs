@@ -146,13 +146,6 @@ impl<S: FrameStore> Backup<S> {
         Ok(())
     }
 
-    /// Whether to accept a message of `master` from connection number `link`: false once the master
-    /// has used a later connection. The master treats messages on the earlier one as lost, and a
-    /// late `Free` would remove what it has sent since.
-    pub fn hears(&mut self, now: Micros, master: ServerId, link: u64) -> bool {
-        self.masters.is_newest(now, master, link)
-    }
-
     /// Fences a master that was decided crashed: it can no longer change its replicas.
     pub fn fence(&mut self, master: ServerId) {
         self.masters.fence(master);
@@ -252,12 +245,12 @@ impl<S: FrameStore> Backup<S> {
     /// The store that holds the frames.
     #[must_use]
     pub fn store(&self) -> &S {
-        self.frames.store()
+        &self.frames.store
     }
 
     /// The store, so that a test can damage or limit it.
     pub fn store_mut(&mut self) -> &mut S {
-        self.frames.store_mut()
+        &mut self.frames.store
     }
 
     /// Where a replica's bytes are, to damage them in a test.

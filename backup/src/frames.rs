@@ -112,7 +112,7 @@ pub struct InheritedFrames {
 /// All frames of one store.
 #[derive(Clone, Debug)]
 pub struct Frames<S> {
-    store: S,
+    pub(crate) store: S,
     boot: BootId,
     superblock: Superblock,
     superblock_slot: usize,
@@ -275,17 +275,6 @@ impl<S: FrameStore> Frames<S> {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full
-    }
-
-    /// Where the bytes are.
-    #[must_use]
-    pub fn store(&self) -> &S {
-        &self.store
-    }
-
-    /// Where the bytes are, to damage or limit them in a test.
-    pub fn store_mut(&mut self) -> &mut S {
-        &mut self.store
     }
 
     /// Gives the store back, as a kill leaves it.

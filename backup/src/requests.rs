@@ -109,25 +109,15 @@ impl<S: FrameStore> Backup<S> {
             Bound::Excluded(after),
             Bound::Included((master, SegmentId(u64::MAX))),
         );
-        let mut fresh = self
-            .replicas
-            .range(range)
-            .filter_map(|(name, replica)| Some((*name, self.fresh_info(replica)?)))
-            .peekable();
-        let mut old = self
-            .inherited
-            .range(range)
-            .map(|(name, inherited)| (*name, inherited_info(inherited)))
-            .peekable();
-        let merged = std::iter::from_fn(|| match (fresh.peek(), old.peek()) {
-            (Some(a), Some(b)) if b.0 < a.0 => old.next(),
-            (Some(_), _) => fresh.next(),
-            (None, _) => old.next(),
-        });
-        merged
-            .take(MAX_INVENTORY)
-            .map(|(_, info): (ReplicaName, ReplicaInfo)| info)
-            .collect()
+        let fresh = self.replicas.range(range);
+        let fresh = fresh.filter_map(|(_, replica)| self.fresh_info(replica));
+        let old = self.inherited.range(range);
+        let old = old.map(|(_, inherited)| inherited_info(inherited));
+        let mut page: Vec<ReplicaInfo> = fresh.take(MAX_INVENTORY).collect();
+        page.extend(old.take(MAX_INVENTORY));
+        page.sort_by_key(|replica| replica.segment);
+        page.truncate(MAX_INVENTORY);
+        page
     }
 
     fn fetch(&self, name: ReplicaName, offset: u32, length: u32) -> BackupAnswer<'_> {
@@ -165,20 +155,15 @@ impl<S: FrameStore> Backup<S> {
             certificate: Certificate::NONE,
         };
         let shown = mutants::SHOW_INCOMPLETE.is_planted().then_some(under_way);
-        let Certified {
-            epoch,
-            length,
-            closed,
-            certificate,
-        } = replica.certified.or(shown)?;
+        let state = replica.certified.or(shown)?;
         Some(ReplicaInfo {
             master: replica.identity.master,
             segment: replica.identity.segment,
             kind: replica.identity.kind,
-            epoch,
-            length,
-            closed,
-            certificate,
+            epoch: state.epoch,
+            length: state.length,
+            closed: state.closed,
+            certificate: state.certificate,
             boot: self.frames.boot(),
             inherited: false,
         })

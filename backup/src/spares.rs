@@ -17,7 +17,7 @@ impl Frames<MappedStore> {
     /// Lends out a free frame to prepare, if there are fewer than `wanted`. The last free frame
     /// stays.
     fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
-        let prepared = |index: &u32| self.store().is_prepared(*index);
+        let prepared = |index: &u32| self.store.is_prepared(*index);
         // Frames that are prepared lie on top: they were given back, or freed, last.
         let ready = self.free.iter().rev().take(wanted).filter(|i| prepared(i));
         if ready.count() == wanted || self.free_count() < 2 {
@@ -25,13 +25,13 @@ impl Frames<MappedStore> {
         }
         let at = self.free.iter().rposition(|index| !prepared(index))?;
         let index = self.free.remove(at);
-        self.ready -= usize::from(self.store().has_room(index));
-        self.store_mut().lend(index)
+        self.ready -= usize::from(self.store.has_room(index));
+        self.store.lend(index)
     }
 
     fn give_back(&mut self, spare: Spare) {
         let (index, is_prepared) = (spare.index, spare.is_prepared());
-        self.store_mut().take_back(spare);
+        self.store.take_back(spare);
         if is_prepared {
             self.ready += 1;
             self.free.push(index);

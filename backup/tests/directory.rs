@@ -24,7 +24,11 @@ fn open(directory: &Path) -> Result<BackupService, OpenError> {
 
 fn enlisted(directory: &Path, server: ServerId) -> BackupService {
     let backup = open(directory).unwrap();
-    backup.assign(CLUSTER, server, LEASE_US).unwrap();
+    backup
+        .core()
+        .lock()
+        .assign(CLUSTER, server, LEASE_US)
+        .unwrap();
     backup
 }
 
@@ -105,8 +109,13 @@ fn a_restarted_process_has_its_replicas_and_names_the_former_server() {
     segment.grow(500);
     {
         let backup = open(folder.path()).unwrap();
-        assert_eq!((backup.replaces(), backup.cluster()), (None, None));
-        backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
+        assert_eq!(backup.core().lock().replaces(), None);
+        assert_eq!(backup.core().lock().cluster(), None);
+        backup
+            .core()
+            .lock()
+            .assign(CLUSTER, BACKUP, LEASE_US)
+            .unwrap();
         let lease = OPEN | flags::LEASE;
         let replies = exchange(&backup, TO, &[replicate(&segment, 0, lease)]).unwrap();
         let ack = ReplicateAck::read(&replies[0]).unwrap();
@@ -114,10 +123,15 @@ fn a_restarted_process_has_its_replicas_and_names_the_former_server() {
         assert_eq!(ack.lease_us, LEASE_US);
     }
     let backup = open(folder.path()).unwrap();
-    assert_eq!(backup.replaces(), Some(BACKUP));
-    assert_eq!(backup.cluster(), Some(CLUSTER));
-    backup.assign(CLUSTER, ServerId(91), LEASE_US).unwrap();
-    assert_eq!((backup.stats().used, backup.stats().inherited), (1, 1));
+    assert_eq!(backup.core().lock().replaces(), Some(BACKUP));
+    assert_eq!(backup.core().lock().cluster(), Some(CLUSTER));
+    backup
+        .core()
+        .lock()
+        .assign(CLUSTER, ServerId(91), LEASE_US)
+        .unwrap();
+    let stats = backup.core().lock().stats();
+    assert_eq!((stats.used, stats.inherited), (1, 1));
     let fetch = BackupRequest::Fetch {
         master: MASTER,
         segment: SEGMENT,
@@ -164,7 +178,11 @@ fn a_batch_is_answered_in_order_in_one_piece() {
 fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
     let folder = tempfile::tempdir().unwrap();
     let backup = BackupService::open(folder.path(), geometry(9), Micros(0)).unwrap();
-    backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
+    backup
+        .core()
+        .lock()
+        .assign(CLUSTER, BACKUP, LEASE_US)
+        .unwrap();
     // All frames except the reserve for recovery.
     let usable = 9 - 9 / KEPT_OF_FRAMES as u32;
     for id in 1..=u64::from(usable) {
@@ -181,7 +199,7 @@ fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
         };
         assert_eq!(status, ReplicateStatus::Done);
     }
-    assert_eq!(backup.stats().used, usable);
+    assert_eq!(backup.core().lock().stats().used, usable);
 }
 
 #[test]
@@ -192,12 +210,16 @@ fn what_is_meant_for_another_server_is_refused() {
     let fresh = open(folder.path()).unwrap();
     let refused = exchange(&fresh, Party::NONE, &message).unwrap_err();
     assert_eq!(refused, Refusal::Party(Party::NONE), "not enlisted yet");
-    fresh.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
+    fresh
+        .core()
+        .lock()
+        .assign(CLUSTER, BACKUP, LEASE_US)
+        .unwrap();
     for to in [Party::NONE, Party(89), Party::client(ClientId(BACKUP.0))] {
         let refused = exchange(&fresh, to, &message).unwrap_err();
         assert_eq!(refused, Refusal::Party(TO));
     }
-    assert_eq!(fresh.stats().used, 0);
+    assert_eq!(fresh.core().lock().stats().used, 0);
 }
 
 #[test]
@@ -291,7 +313,13 @@ fn frames_of_another_cluster_or_size_are_refused() {
     drop(enlisted(folder.path(), BACKUP));
     let other = ClusterId([9; 16]);
     let backup = open(folder.path()).unwrap();
-    assert!(backup.assign(other, ServerId(91), LEASE_US).is_err());
+    assert!(
+        backup
+            .core()
+            .lock()
+            .assign(other, ServerId(91), LEASE_US)
+            .is_err()
+    );
     drop(backup);
     for (frames, size) in [(2, SIZE), (3, SIZE / 2)] {
         let wanted = Geometry::new(frames, size).unwrap();
@@ -299,14 +327,15 @@ fn frames_of_another_cluster_or_size_are_refused() {
         assert!(matches!(refused, OpenError::NotOurs { .. }), "{refused}");
     }
     let more = BackupService::open(folder.path(), geometry(5), Micros(0)).unwrap();
-    assert_eq!((more.stats().frames, more.replaces()), (5, Some(BACKUP)));
+    assert_eq!(more.core().lock().stats().frames, 5);
+    assert_eq!(more.core().lock().replaces(), Some(BACKUP));
 }
 
 #[test]
 fn a_kill_while_the_file_was_made_leaves_nothing_in_the_way() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("frames.new"), [1; 100_000]).unwrap();
-    assert_eq!(open(folder.path()).unwrap().stats().frames, 3);
+    assert_eq!(open(folder.path()).unwrap().core().lock().stats().frames, 3);
     assert!(!folder.path().join("frames.new").exists());
 }
 

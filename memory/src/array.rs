@@ -71,7 +71,7 @@ impl AtomicArray {
             ));
         };
         Ok(Self {
-            mapping: Mapping::reserve(bytes, true)?,
+            mapping: Mapping::reserve(bytes)?,
             lines,
         })
     }

@@ -24,19 +24,15 @@ pub(crate) struct Mapping {
 }
 
 impl Mapping {
-    /// Reserves `len` bytes of address space (at least one page), asking for huge pages if wanted.
-    pub(crate) fn reserve(len: usize, huge_pages: bool) -> io::Result<Self> {
+    /// Reserves `len` bytes of address space (at least one page), asking for huge pages.
+    pub(crate) fn reserve(len: usize) -> io::Result<Self> {
         let map = MmapOptions::new()
             .len(len.max(PAGE))
             .no_reserve_swap()
             .map_anon()?;
+        // Only a hint: a system without transparent huge pages refuses it and works as well.
         #[cfg(target_os = "linux")]
-        if huge_pages {
-            // Only a hint: a system without transparent huge pages refuses it and works as well.
-            let _refused = map.advise(memmap2::Advice::HugePage);
-        }
-        #[cfg(not(target_os = "linux"))]
-        let _ = huge_pages;
+        let _refused = map.advise(memmap2::Advice::HugePage);
         Ok(Self {
             raw: MmapRaw::from(map),
             len,

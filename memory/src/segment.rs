@@ -50,7 +50,7 @@ struct SlotState {
     retired: AtomicU64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct FreeList {
     /// Freed slots, reused before fresh ones because their pages are resident already.
     reusable: Vec<u32>,
@@ -104,15 +104,10 @@ impl SegmentMemory {
         };
         Ok(Self {
             inner: Arc::new(SlotTable {
-                mapping: Mapping::reserve(total, true)?,
+                mapping: Mapping::reserve(total)?,
                 slot_size,
                 slots: (0..slots).map(|_| new_slot()).collect(),
-                free: Mutex::new(FreeList {
-                    reusable: Vec::new(),
-                    released: Vec::new(),
-                    fresh: 0,
-                    held_back: 0,
-                }),
+                free: Mutex::new(FreeList::default()),
                 collector: Collector::new(),
                 retirements: AtomicU64::new(0),
             }),
@@ -262,22 +257,8 @@ impl SegmentMemory {
         slot: Slot,
         range: Range<usize>,
     ) -> Option<&'g [u8]> {
-        assert!(
-            guard.belongs_to(&self.inner.collector),
-            "guard of another memory"
-        );
-        let written = self.inner.readable(guard, slot)?;
-        if range.start > range.end || range.end > written {
-            return None;
-        }
-        let start = slot.0 as usize * self.inner.slot_size + range.start;
-        // SAFETY: the slot exists and `range` is below its published length, so the bytes lie in
-        // the mapping, are initialised, and were written before the Release store whose value
-        // `readable` acquired. They do not change while `guard` lives (invariants 2 and 3, upheld
-        // by `Appender` and `retire`), and `'g` ends with both the guard and this memory.
-        Some(unsafe {
-            std::slice::from_raw_parts(self.inner.mapping.base().add(start), range.len())
-        })
+        let tail = self.tail(guard, slot, range.start)?;
+        tail.get(..range.end.checked_sub(range.start)?)
     }
 
     /// All written bytes of a slot from `offset` on: for reading an entry whose length is in its
@@ -294,18 +275,17 @@ impl SegmentMemory {
         );
         let len = self.inner.readable(guard, slot)?.checked_sub(offset)?;
         let start = slot.0 as usize * self.inner.slot_size + offset;
-        // SAFETY: as in `slice`, for the range from `offset` to the published length.
+        // SAFETY: the slot exists and the bytes end at its published length, so they lie in the
+        // mapping, are initialised, and were written before the Release store whose value
+        // `readable` acquired. They do not change while `guard` lives (invariants 2 and 3, upheld
+        // by `Appender` and `retire`), and `'g` ends with both the guard and this memory.
         Some(unsafe { std::slice::from_raw_parts(self.inner.mapping.base().add(start), len) })
     }
 
     /// How many bytes of a slot a guard may read, 0 for a slot it is refused.
     #[must_use]
     pub fn written(&self, guard: &Guard, slot: Slot) -> usize {
-        assert!(
-            guard.belongs_to(&self.inner.collector),
-            "guard of another memory"
-        );
-        self.inner.readable(guard, slot).unwrap_or(0)
+        self.tail(guard, slot, 0).map_or(0, <[u8]>::len)
     }
 
     /// Asks the processor to fetch the cache line at an offset of a slot. Only a hint.

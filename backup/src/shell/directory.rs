@@ -125,20 +125,10 @@ pub fn boot_id() -> io::Result<BootId> {
 }
 
 fn parse_boot_id(text: &str) -> Option<BootId> {
-    let digits: Vec<u32> = text
-        .trim()
-        .chars()
-        .filter(|c| *c != '-')
-        .map(|c| c.to_digit(16))
-        .collect::<Option<_>>()?;
-    let (pairs, []) = digits.as_chunks::<2>() else {
-        return None;
-    };
-    let bytes: Vec<u8> = pairs
-        .iter()
-        .map(|[high, low]| (high << 4 | low) as u8)
-        .collect();
-    bytes.try_into().ok().map(BootId)
+    let digits = text.trim().replace('-', "");
+    let is_uuid = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let number = u128::from_str_radix(&digits, 16).ok()?;
+    is_uuid.then(|| BootId(number.to_be_bytes()))
 }
 
 /// The frames in a directory, if there are any.
@@ -162,7 +152,7 @@ pub(super) fn open(
     check_role(directory, &path)?;
     let lock = lock(directory)?;
     if path.try_exists().map_err(at(&path))? {
-        judge(&path, geometry)?;
+        validate(&path, geometry)?;
     } else {
         create(directory, geometry, boot)?;
     }
@@ -212,7 +202,7 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), Open
 }
 
 /// Validates an existing file before it is mapped or extended.
-fn judge(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
+fn validate(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
     let mut file = File::open(path).map_err(at(path))?;
     let found = file.metadata().map_err(at(path))?.len();
     let mut area = Vec::with_capacity(SUPERBLOCK_AREA);

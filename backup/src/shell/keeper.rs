@@ -2,8 +2,8 @@
 //! prepares the few frames that are needed next. The other fills a larger stock at low priority.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ struct Preparing {
 
 /// A thread's handle to the backup, and the channel that wakes the thread.
 struct Preparer {
-    core: Weak<Mutex<Backup<MappedStore>>>,
+    core: Arc<Mutex<Backup<MappedStore>>>,
     woken: Receiver<()>,
 }
 
@@ -96,7 +96,7 @@ impl Preparing {
     ) -> io::Result<Self> {
         let (wake, woken) = sync_channel(1);
         let preparer = Preparer {
-            core: Arc::downgrade(core),
+            core: Arc::clone(core),
             woken,
         };
         let thread = thread::Builder::new()
@@ -141,18 +141,13 @@ impl Preparer {
 }
 
 /// Prepares one frame without the lock; false when no more are wanted, or there is no memory.
-fn prepare_one(core: &Weak<Mutex<Backup<MappedStore>>>, wanted: usize) -> bool {
-    let Some(mut spare) = core
-        .upgrade()
-        .and_then(|core| core.lock().lend_spare(wanted))
-    else {
+fn prepare_one(core: &Mutex<Backup<MappedStore>>, wanted: usize) -> bool {
+    let Some(mut spare) = core.lock().lend_spare(wanted) else {
         return false;
     };
     spare.prepare(thread::yield_now);
     let prepared = spare.is_prepared();
-    if let Some(core) = core.upgrade() {
-        core.lock().give_back(spare);
-    }
+    core.lock().give_back(spare);
     prepared
 }
 

@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
-use ramkeep_wire::coordinator::BackupStats;
+use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::{ClusterId, Micros, ServerId};
 
 use super::directory::{self, DirectoryLock, OpenError};
 use super::keeper::{Keeper, Stock};
 use crate::core::Backup;
-use crate::frames::FramesError;
 use crate::layout::Geometry;
 use crate::mapped::MappedStore;
 
@@ -79,38 +77,6 @@ impl BackupService {
     #[must_use]
     pub fn core(&self) -> Arc<Mutex<Backup<MappedStore>>> {
         Arc::clone(&self.shared.core)
-    }
-
-    /// The server whose frames these were; enlistment names it.
-    #[must_use]
-    pub fn replaces(&self) -> Option<ServerId> {
-        self.shared.core.lock().replaces()
-    }
-
-    /// The cluster the frames belong to, unless they are new.
-    #[must_use]
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.shared.core.lock().cluster()
-    }
-
-    /// Enlistment is done. Until then everything is refused.
-    ///
-    /// # Errors
-    /// [`FramesError`] if the frames hold another cluster's replicas, or the disk fails. The
-    /// process can't go on.
-    pub fn assign(
-        &self,
-        cluster: ClusterId,
-        server: ServerId,
-        lease_us: u32,
-    ) -> Result<(), FramesError> {
-        self.shared.core.lock().assign(cluster, server, lease_us)
-    }
-
-    /// What is reported to the coordinator.
-    #[must_use]
-    pub fn stats(&self) -> BackupStats {
-        self.shared.core.lock().stats()
     }
 }
 

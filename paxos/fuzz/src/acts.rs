@@ -24,9 +24,7 @@ impl GroupWorld {
             if self.finding.is_some() {
                 return;
             }
-            let Some(peer) = self.peers.get_mut(&id) else {
-                return;
-            };
+            let peer = self.peers.get_mut(&id).expect("peers are never removed");
             let Some(node) = &mut peer.node else { return };
             let Some(action) = node.poll_action() else {
                 break;
@@ -76,17 +74,13 @@ impl GroupWorld {
         if !maybe_decided {
             self.never.insert(token);
         }
-        let peer = self.peers.get_mut(&id);
-        let waits = peer.and_then(|peer| peer.proposals.remove(&token));
-        if let Some((client, sequence)) = waits {
+        if let Some((client, sequence)) = self.peer(id).proposals.remove(&token) {
             self.lost(client, sequence);
         }
     }
 
     fn persist(&mut self, id: PeerId, seq: u64, records: Vec<Record>) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let decided = &self.truth.decided;
         let kept = peer.write_keeps_promise(&records, |slot| decided.contains_key(&slot));
         peer.disk.write(seq, PendingWrite::Records(records));
@@ -109,17 +103,14 @@ impl GroupWorld {
             let detail = format!("the snapshot of peer {id} is not slot {}'s", snapshot.slot);
             self.fail(Check::Agreement, detail);
         }
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disk
-                .write(seq, PendingWrite::Snapshot(snapshot, records));
-        }
+        self.peer(id)
+            .disk
+            .write(seq, PendingWrite::Snapshot(snapshot, records));
         self.start_sync(id);
     }
 
     fn start_sync(&mut self, id: PeerId) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if peer.disk_busy || peer.disk.waiting() == 0 {
             return;
         }
@@ -132,9 +123,7 @@ impl GroupWorld {
     }
 
     pub(crate) fn sync(&mut self, id: PeerId, life: u32) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if !peer.is_up() || peer.life != life {
             return;
         }
@@ -157,9 +146,7 @@ impl GroupWorld {
     }
 
     pub(crate) fn synced(&mut self, id: PeerId, life: u32, seq: u64) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
+        let peer = &self.peers[&id];
         if peer.life != life {
             return;
         }
@@ -180,9 +167,7 @@ impl GroupWorld {
             truth.is_some_and(|truth| truth.1 == machine.history),
             machine.slot == slot.0,
         );
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let forward = slot.0 > peer.machine.slot;
         if peer.machine.slot > 0 {
             self.counts.installs += 1;
@@ -206,9 +191,7 @@ impl GroupWorld {
     fn apply(&mut self, id: PeerId, slot: Slot, entry: &Entry, tokens: &[u64]) {
         self.trace(|_| format!("{id} applies {slot} {}", brief_entry(entry)));
         let digest = digest(entry);
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if slot.0 != peer.machine.slot + 1 {
             let detail = format!("peer {id} applies {slot} after {}", peer.machine.slot);
             return self.fail(Check::Order, detail);
@@ -244,11 +227,11 @@ impl GroupWorld {
                 let detail = format!("{command:?} in slot {slot} was said never to be decided");
                 self.fail(Check::LostIsLost, detail);
             }
-            self.settle_command(id, tokens.get(at), command, outcome);
+            self.check_and_answer(id, tokens.get(at), command, outcome);
         }
     }
 
-    fn settle_command(
+    fn check_and_answer(
         &mut self,
         id: PeerId,
         token: Option<&u64>,
@@ -262,8 +245,7 @@ impl GroupWorld {
                 self.fail(Check::ExactlyOnce, detail);
             }
             WriteResult::Version(version) => {
-                let peer = self.peers.get_mut(&id);
-                let waits = token.and_then(|token| peer?.proposals.remove(token));
+                let waits = token.and_then(|token| self.peer(id).proposals.remove(token));
                 if let Some((client, sequence)) = waits {
                     self.answer(client, sequence, command.key, version);
                 }
@@ -278,17 +260,13 @@ impl GroupWorld {
 
     /// Checks that the leader has every command that was acknowledged to a client.
     pub(crate) fn check_durability(&mut self, id: PeerId) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
-        let has = |client: u32| peer.machine.last.get(client as usize).copied().unwrap_or(0);
-        let lost = self.clients.iter().find(|c| has(c.number) < c.known);
-        if let Some(client) = lost {
+        let peer = &self.peers[&id];
+        let has = |client: usize| peer.machine.last.get(client).copied().unwrap_or(0);
+        let mut known = self.clients.iter().map(|client| client.known).enumerate();
+        if let Some((client, known)) = known.find(|&(client, known)| has(client) < known) {
             let detail = format!(
-                "peer {id} has command {} of client {}, which was told that {} is done",
-                has(client.number),
-                client.number,
-                client.known
+                "peer {id} has command {} of client {client}, which was told that {known} is done",
+                has(client)
             );
             self.fail(Check::Durability, detail);
         }
@@ -307,24 +285,17 @@ impl GroupWorld {
     }
 
     fn save_when_due(&mut self, id: PeerId) {
-        let padding = self.dice_padding();
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if peer.machine.slot < peer.snapshot_at + self.plan.snapshot_every {
             return;
         }
         // The state must be that of exactly this slot, so save it at once.
         let slot = Slot(peer.machine.slot);
         peer.snapshot_at = slot.0;
-        let state = peer.machine.save(padding);
+        let state = peer.machine.save(self.plan.snapshot_padding);
         if let Some(node) = &mut peer.node {
             node.save_snapshot(slot, state);
         }
-    }
-
-    fn dice_padding(&self) -> usize {
-        self.plan.snapshot_padding
     }
 
     fn send(&mut self, id: PeerId, envelope: Envelope) {
@@ -352,12 +323,9 @@ impl GroupWorld {
 
     /// Whether the sender knows the receiver's address.
     fn is_found(&self, envelope: &Envelope) -> bool {
-        let sender = self.peers.get(&envelope.from);
         let at = SimulatedPeer::address(envelope.to);
         let knows = |node: &Node| node.addresses_of(envelope.to).contains(&at.as_str());
-        sender
-            .and_then(|peer| peer.node.as_ref())
-            .is_some_and(knows)
+        self.peers[&envelope.from].node.as_ref().is_some_and(knows)
     }
 
     fn delay(&mut self) -> u64 {
@@ -371,9 +339,7 @@ impl GroupWorld {
 
     /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&mut self, id: PeerId, envelope: &Envelope) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
+        let peer = &self.peers[&id];
         let (view, life) = (&peer.disk.view, peer.life);
         let decided = peer.node.as_ref().map_or(Slot(0), Node::decided);
         let covered = match &envelope.body {

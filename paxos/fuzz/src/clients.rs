@@ -8,9 +8,8 @@ use crate::machine::{KEYS, WriteAttempt};
 use crate::plan::MILLI;
 use crate::world::{GroupEvent, GroupWorld};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Proposer {
-    pub(crate) number: u32,
     /// The last sequence whose result it has.
     pub(crate) known: u64,
     /// Whether the next one is under way.
@@ -22,17 +21,6 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    pub(crate) fn new(number: u32) -> Self {
-        Self {
-            number,
-            known: 0,
-            waits: false,
-            key: 0,
-            target: None,
-            retry_at: 0,
-        }
-    }
-
     /// Whether it has all its results, and at least one.
     pub(crate) fn rests(&self) -> bool {
         !self.waits && self.known > 0
@@ -60,7 +48,7 @@ impl GroupWorld {
         let target = client.target.filter(|id| up.contains(id));
         let target = target.or_else(|| self.dice.pick(&up));
         let patience = match target {
-            Some(id) => self.propose(&mut client, id),
+            Some(id) => self.propose(number, &mut client, id),
             None => 50 * MILLI,
         };
         client.retry_at = now + patience;
@@ -74,11 +62,11 @@ impl GroupWorld {
     }
 
     /// Proposes the client's next command. Returns how long the client waits before a retry.
-    fn propose(&mut self, client: &mut Proposer, id: PeerId) -> u64 {
+    fn propose(&mut self, number: u32, client: &mut Proposer, id: PeerId) -> u64 {
         let now = self.now;
         self.attempts += 1;
         let command = WriteAttempt {
-            client: client.number,
+            client: number,
             key: client.key,
             sequence: client.known + 1,
             attempt: self.attempts,
@@ -87,13 +75,9 @@ impl GroupWorld {
         let bytes = command.encode(padding);
         let token = self.attempts;
         let mut outcome = Err(ProposeError::NotLeader(None));
-        if let Some(peer) = self
-            .peers
-            .get_mut(&id)
-            .filter(|peer| peer.paused_until <= now)
-        {
-            peer.proposals
-                .insert(token, (client.number, command.sequence));
+        let peer = self.peer(id);
+        if peer.paused_until <= now {
+            peer.proposals.insert(token, (number, command.sequence));
             let time = peer.clock(now);
             if let Some(node) = &mut peer.node {
                 outcome = node.propose(time, bytes, token);
@@ -156,9 +140,7 @@ impl GroupWorld {
         self.after(every, GroupEvent::Read);
         let ids: Vec<PeerId> = self.up().collect();
         for id in ids {
-            let Some(peer) = self.peers.get(&id) else {
-                continue;
-            };
+            let peer = &self.peers[&id];
             let until = peer.node.as_ref().and_then(Node::lease_until);
             let Some(until) = until else { continue };
             if peer.clock(self.now) >= until {

@@ -26,36 +26,9 @@ pub(crate) struct DurableView {
     pub(crate) accepted: BTreeMap<Slot, (Ballot, u64)>,
     pub(crate) decided: Slot,
     pub(crate) snapshot: Slot,
-    pub(crate) begun: bool,
 }
 
 impl DurableView {
-    fn record(&mut self, record: &Record) {
-        self.begun = true;
-        match record {
-            Record::Group(_) => {}
-            Record::Promised(ballot) => self.promised = self.promised.max(*ballot),
-            Record::Accepted {
-                slot,
-                ballot,
-                entry,
-            } => {
-                self.accepted.insert(*slot, (*ballot, digest(entry)));
-            }
-            Record::Decided(slot) => self.decided = self.decided.max(*slot),
-        }
-    }
-
-    fn snapshot(&mut self, snapshot: &Snapshot, records: &[Record]) {
-        *self = Self {
-            snapshot: snapshot.slot,
-            ..Self::default()
-        };
-        for record in records {
-            self.record(record);
-        }
-    }
-
     /// The last slot that is recorded as decided.
     pub(crate) fn known(&self) -> Slot {
         self.decided.max(self.snapshot)
@@ -101,34 +74,35 @@ impl FaultyDisk {
     }
 
     fn keep(&mut self, write: PendingWrite) {
-        match write {
-            PendingWrite::Records(records) => {
-                for record in &records {
-                    self.vote(record);
-                    self.view.record(record);
-                }
-                self.durable.records.extend(records);
-            }
+        let records = match write {
+            PendingWrite::Records(records) => records,
             PendingWrite::Snapshot(snapshot, records) => {
-                for record in &records {
-                    self.vote(record);
-                }
-                self.view.snapshot(&snapshot, &records);
+                self.view = DurableView {
+                    snapshot: snapshot.slot,
+                    ..DurableView::default()
+                };
                 self.durable.snapshot = Some(snapshot);
-                self.durable.records = records;
+                self.durable.records.clear();
+                records
+            }
+        };
+        for record in &records {
+            match record {
+                Record::Group(_) => {}
+                Record::Promised(ballot) => self.view.promised = self.view.promised.max(*ballot),
+                Record::Accepted {
+                    slot,
+                    ballot,
+                    entry,
+                } => {
+                    let digest = digest(entry);
+                    self.votes.push((*slot, *ballot, digest));
+                    self.view.accepted.insert(*slot, (*ballot, digest));
+                }
+                Record::Decided(slot) => self.view.decided = self.view.decided.max(*slot),
             }
         }
-    }
-
-    fn vote(&mut self, record: &Record) {
-        if let Record::Accepted {
-            slot,
-            ballot,
-            entry,
-        } = record
-        {
-            self.votes.push((*slot, *ballot, digest(entry)));
-        }
+        self.durable.records.extend(records);
     }
 
     /// Power is lost.

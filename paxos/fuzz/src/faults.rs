@@ -21,8 +21,7 @@ impl GroupWorld {
         let every = self.plan.fault_every;
         let next = self.dice.between(every / 4, every * 2);
         self.after(next, GroupEvent::Fault);
-        let faults = self.plan.faults.clone();
-        let Some(fault) = self.dice.pick(&faults) else {
+        let Some(fault) = self.dice.pick(&self.plan.faults) else {
             return;
         };
         self.trace(|_| format!("fault: {fault:?}"));
@@ -43,9 +42,7 @@ impl GroupWorld {
             }
             GroupFault::CrashMidway => {
                 let after = self.dice.below(30);
-                if let Some(peer) = self.peers.get_mut(&any) {
-                    peer.dies_after = Some(after);
-                }
+                self.peer(any).dies_after = Some(after);
             }
             GroupFault::Pause => self.pause(any),
             GroupFault::PauseLeader => self.pause(leader),
@@ -68,9 +65,7 @@ impl GroupWorld {
             GroupFault::SlowDisk => {
                 self.counts.slowdowns += 1;
                 let until = self.now + self.dice.between(100, 800) * MILLI;
-                if let Some(peer) = self.peers.get_mut(&any) {
-                    peer.slow_disk_until = until;
-                }
+                self.peer(any).slow_disk_until = until;
             }
             GroupFault::SlowNetwork => {
                 self.counts.slowdowns += 1;
@@ -91,9 +86,7 @@ impl GroupWorld {
     }
 
     fn crash_for(&mut self, id: PeerId, longest: u64) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if !peer.is_up() {
             return;
         }
@@ -114,9 +107,7 @@ impl GroupWorld {
     fn pause(&mut self, id: PeerId) {
         self.counts.pauses += 1;
         let pause = self.dice.between(10, 900) * MILLI;
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.paused_until = self.now + pause;
-        }
+        self.peer(id).paused_until = self.now + pause;
         self.after(pause, GroupEvent::Resume(id));
     }
 
@@ -158,10 +149,8 @@ impl GroupWorld {
 
     fn lacks(&self, group: &Group, lost: PeerId) -> usize {
         let lacking = group.members.iter().filter(|member| {
-            let peer = self.peers.get(&member.id);
-            let there =
-                peer.is_some_and(|peer| !peer.gone && peer.incarnation == member.incarnation);
-            !there || member.id == lost
+            let peer = &self.peers[&member.id];
+            peer.gone || peer.incarnation != member.incarnation || member.id == lost
         });
         lacking.count()
     }
@@ -193,10 +182,8 @@ impl GroupWorld {
         self.crash(id);
         self.counts.wipes += 1;
         let incarnation = Incarnation(self.dice.bytes());
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disk.wipe();
-            peer.incarnation = incarnation;
-        }
+        self.peer(id).disk.wipe();
+        self.peer(id).incarnation = incarnation;
         self.trace(|_| format!("{id} is wiped"));
     }
 
@@ -214,9 +201,7 @@ impl GroupWorld {
         };
         if self.dice.chance(500) && self.can_lose(out) {
             self.trace(|_| format!("{out} is gone for good"));
-            if let Some(peer) = self.peers.get_mut(&out) {
-                peer.gone = true;
-            }
+            self.peer(out).gone = true;
             self.crash(out);
         }
         let by = PeerId(self.peers.keys().last().map_or(1, |id| id.0 + 1));
@@ -224,8 +209,7 @@ impl GroupWorld {
             .iter()
             .map(|id| (*id, SimulatedPeer::address(*id)))
             .collect();
-        let mut peer = SimulatedPeer::new(by, named, &mut self.dice);
-        peer.replaces = Some(out);
+        let peer = SimulatedPeer::new(by, named, &mut self.dice);
         self.replacing_by = peer.incarnation;
         self.peers.insert(by, peer);
         self.replacing = Some((out, by));
@@ -239,11 +223,7 @@ impl GroupWorld {
             return;
         };
         let Some(leader) = self.leader() else { return };
-        let paused = self
-            .peers
-            .get(&leader)
-            .is_none_or(|p| p.paused_until > self.now);
-        if paused {
+        if self.peers[&leader].paused_until > self.now {
             return;
         }
         let mut outcome = None;
@@ -258,9 +238,7 @@ impl GroupWorld {
             self.replacing = None;
             // Some are never told to stop.
             if self.dice.chance(500) {
-                if let Some(peer) = self.peers.get_mut(&out) {
-                    peer.gone = true;
-                }
+                self.peer(out).gone = true;
                 self.crash(out);
             }
         }

@@ -4,7 +4,7 @@
 //! 1. The state is a function of the entries applied.
 //! 2. A client has one command under way, so its commands must take effect in sequence.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use paxos::sessions::{Admission, Sessions};
 use paxos::{Entry, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -33,14 +33,12 @@ impl WriteAttempt {
         bytes.into()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let u32_at = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-        let u64_at = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            client: u32_at(0)?,
-            key: u32_at(4)?,
-            sequence: u64_at(8)?,
-            attempt: u64_at(16)?,
+            client: bytes.try_get_u32_le().ok()?,
+            key: bytes.try_get_u32_le().ok()?,
+            sequence: bytes.try_get_u64_le().ok()?,
+            attempt: bytes.try_get_u64_le().ok()?,
         })
     }
 }

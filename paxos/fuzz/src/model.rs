@@ -21,7 +21,7 @@ use std::time::Duration;
 use paxos::limits::Timing;
 use paxos::{
     Action, Ballot, Body, Envelope, Group, GroupId, Incarnation, Member, Node, PeerId, Record,
-    Setup, Slot, Snapshot, Stored, Time,
+    Setup, Slot, Stored, Time,
 };
 
 use crate::machine::digest;
@@ -42,7 +42,7 @@ pub struct Bounds {
 }
 
 /// How far an exploration came.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Explored {
     /// Different states.
     pub states: usize,
@@ -59,17 +59,11 @@ pub struct Explored {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum ModelWrite {
-    Records(Vec<Record>),
-    Snapshot(Snapshot, Vec<Record>),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Process {
     node: Node,
     now: Time,
     durable: Vec<Record>,
-    queue: VecDeque<(u64, ModelWrite)>,
+    queue: VecDeque<(u64, Vec<Record>)>,
     /// Digests of what this life has applied.
     applied: Vec<u64>,
 }
@@ -139,12 +133,8 @@ fn group() -> Group {
 #[must_use]
 pub fn explore(bounds: Bounds, most: usize) -> Explored {
     let mut explored = Explored {
-        states: 0,
-        steps: 0,
-        depth: 0,
         complete: true,
-        deciding: 0,
-        broken: None,
+        ..Explored::default()
     };
     let first = match ModelState::first(bounds) {
         Ok(first) => first,
@@ -285,8 +275,8 @@ impl ModelState {
                 if matches!(envelope.body, Body::Prepare { .. } | Body::PreVote { .. }) {
                     peer.now.0 += 2;
                 }
-                let now = peer.now;
-                peer.node.handle_message(now, Envelope::clone(&envelope));
+                peer.node
+                    .handle_message(peer.now, Envelope::clone(&envelope));
                 next.carry_out(at)?;
                 if next.peers[at].0 == self.peers[at].0
                     && next.messages.len() <= self.messages.len()
@@ -298,8 +288,7 @@ impl ModelState {
             Transition::Sync(at) => {
                 let seq = next.sync(at);
                 let peer = next.peer(at);
-                let now = peer.now;
-                peer.node.handle_persisted(now, seq);
+                peer.node.handle_persisted(peer.now, seq);
                 next.carry_out(at)?;
             }
             Transition::Crash(at, kept) => {
@@ -322,8 +311,7 @@ impl ModelState {
                 let peer = next.peer(at);
                 let due = peer.node.next_timeout().unwrap_or(peer.now);
                 peer.now = peer.now.max(due);
-                let now = peer.now;
-                peer.node.handle_timeout(now);
+                peer.node.handle_timeout(peer.now);
                 next.carry_out(at)?;
             }
             Transition::Propose(at) => {
@@ -341,10 +329,9 @@ impl ModelState {
     /// Makes the oldest write durable, and returns its sequence number.
     fn sync(&mut self, at: usize) -> u64 {
         let id = PeerId(at as u32 + 1);
-        let Some((seq, write)) = self.peer(at).queue.pop_front() else {
+        let Some((seq, records)) = self.peer(at).queue.pop_front() else {
             return 0;
         };
-        let (ModelWrite::Records(records) | ModelWrite::Snapshot(_, records)) = write;
         for record in &records {
             if let Record::Accepted {
                 slot,
@@ -367,21 +354,15 @@ impl ModelState {
                     self.messages.insert(hash(&envelope), Rc::new(envelope));
                 }
                 Action::Persist { seq, records } => {
-                    let write = ModelWrite::Records(records);
-                    self.peer(at).queue.push_back((seq, write));
+                    self.peer(at).queue.push_back((seq, records));
                     if !self.left.slow_disks {
                         let seq = self.sync(at);
                         let peer = self.peer(at);
                         peer.node.handle_persisted(peer.now, seq);
                     }
                 }
-                Action::SaveSnapshot {
-                    seq,
-                    snapshot,
-                    records,
-                } => {
-                    let write = ModelWrite::Snapshot(snapshot, records);
-                    self.peer(at).queue.push_back((seq, write));
+                Action::SaveSnapshot { seq, records, .. } => {
+                    self.peer(at).queue.push_back((seq, records));
                 }
                 Action::Apply { slot, entry, .. } => self.apply(at, slot, digest(&entry))?,
                 _ => {}

@@ -12,7 +12,7 @@ use crate::plan::Micros;
 /// How much a clock may run fast, in parts per million. Two clocks differ by less than 1 %.
 pub(crate) const FASTEST: u64 = 9_900;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SimulatedPeer {
     pub(crate) id: PeerId,
     pub(crate) incarnation: Incarnation,
@@ -33,8 +33,6 @@ pub(crate) struct SimulatedPeer {
     pub(crate) dies_after: Option<usize>,
     /// Will never run again.
     pub(crate) gone: bool,
-    /// Of the first member it was, if it came to replace one.
-    pub(crate) replaces: Option<PeerId>,
     /// The client and sequence number of each open proposal, by token.
     pub(crate) proposals: BTreeMap<u64, (u32, u64)>,
     /// The last promise that was written, synced or not.
@@ -47,22 +45,8 @@ impl SimulatedPeer {
             id,
             incarnation: Incarnation(dice.bytes()),
             named,
-            life: 0,
-            node: None,
-            disk: FaultyDisk::default(),
-            machine: ToyMachine::default(),
-            snapshot_at: 0,
             rate: 1_000_000 + dice.between(0, FASTEST),
-            offset: 0,
-            paused_until: 0,
-            tick_at: None,
-            disk_busy: false,
-            slow_disk_until: 0,
-            dies_after: None,
-            gone: false,
-            replaces: None,
-            proposals: BTreeMap::new(),
-            written: paxos::Ballot::default(),
+            ..Self::default()
         }
     }
 

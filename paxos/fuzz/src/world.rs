@@ -4,8 +4,7 @@
 //! 1. A seed makes one run, always the same.
 //! 2. No fault beyond the model: see the crate's documentation.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::{Envelope, Incarnation, Node, PeerId, Setup};
 
@@ -36,25 +35,6 @@ pub(crate) enum GroupEvent {
     Judge,
 }
 
-struct Queued(Micros, u64, GroupEvent);
-
-impl PartialEq for Queued {
-    fn eq(&self, other: &Self) -> bool {
-        (self.0, self.1) == (other.0, other.1)
-    }
-}
-impl Eq for Queued {}
-impl PartialOrd for Queued {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Queued {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.0, self.1).cmp(&(other.0, other.1))
-    }
-}
-
 pub(crate) struct GroupWorld {
     pub(crate) now: Micros,
     pub(crate) dice: Dice,
@@ -81,7 +61,8 @@ pub(crate) struct GroupWorld {
     pub(crate) ignored: &'static [Check],
     converged: bool,
     trace: bool,
-    queue: BinaryHeap<Reverse<Queued>>,
+    /// Future events, by time and then in the order in which they were scheduled.
+    queue: BTreeMap<(Micros, u64), GroupEvent>,
     order: u64,
 }
 
@@ -89,10 +70,6 @@ impl GroupWorld {
     pub(crate) fn new(seed: u64, trace: bool) -> Self {
         let mut dice = Dice::new(seed);
         let plan = SeedPlan::new(&mut dice);
-        Self::with_plan(plan, dice, trace)
-    }
-
-    pub(crate) fn with_plan(plan: SeedPlan, dice: Dice, trace: bool) -> Self {
         let mut world = Self {
             now: 0,
             dice,
@@ -112,7 +89,7 @@ impl GroupWorld {
             ignored: &[],
             converged: false,
             trace,
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             order: 0,
             plan,
         };
@@ -131,7 +108,7 @@ impl GroupWorld {
             self.after(at, GroupEvent::Start(*id));
         }
         for number in 0..self.plan.clients {
-            self.clients.push(Proposer::new(number));
+            self.clients.push(Proposer::default());
             let at = self.dice.between(0, 300 * MILLI);
             self.after(at, GroupEvent::Client(number));
         }
@@ -144,7 +121,7 @@ impl GroupWorld {
     /// Runs to the end, or to the first finding.
     pub(crate) fn run(&mut self) {
         while self.finding.is_none() && !self.converged {
-            let Some(Reverse(Queued(at, _, event))) = self.queue.pop() else {
+            let Some(((at, _), event)) = self.queue.pop_first() else {
                 return self.fail(Check::Progress, "nothing is left to happen".to_owned());
             };
             self.now = at;
@@ -153,10 +130,13 @@ impl GroupWorld {
         }
     }
 
+    pub(crate) fn peer(&mut self, id: PeerId) -> &mut SimulatedPeer {
+        self.peers.get_mut(&id).expect("peers are never removed")
+    }
+
     pub(crate) fn after(&mut self, delay: Micros, event: GroupEvent) {
         self.order += 1;
-        let queued = Queued(self.now + delay, self.order, event);
-        self.queue.push(Reverse(queued));
+        self.queue.insert((self.now + delay, self.order), event);
     }
 
     pub(crate) fn trace(&self, line: impl FnOnce(&Self) -> String) {
@@ -181,11 +161,7 @@ impl GroupWorld {
             GroupEvent::Synced(id, life, seq) => self.synced(id, life, seq),
             GroupEvent::Start(id) => self.start(id),
             GroupEvent::Resume(id) => {
-                if self
-                    .peers
-                    .get(&id)
-                    .is_some_and(|peer| peer.paused_until <= self.now)
-                {
+                if self.peers[&id].paused_until <= self.now {
                     self.input(id, |node, now| node.handle_timeout(now));
                 }
             }
@@ -204,9 +180,7 @@ impl GroupWorld {
     /// Gives a peer an input, and performs the resulting actions.
     pub(crate) fn input(&mut self, id: PeerId, input: impl FnOnce(&mut Node, paxos::Time)) {
         let now = self.now;
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peer(id);
         let time = peer.clock(now);
         let Some(node) = &mut peer.node else { return };
         let before = node.stats().elections;
@@ -215,64 +189,38 @@ impl GroupWorld {
         self.carry_out(id);
     }
 
-    /// The peer, if it can take an input now; else when it can.
-    fn ready(&self, id: PeerId, life: Option<u32>) -> Result<(), Option<Micros>> {
-        let peer = self.peers.get(&id).ok_or(None)?;
-        if !peer.is_up() || life.is_some_and(|life| life != peer.life) {
-            return Err(None);
-        }
-        if peer.paused_until > self.now {
-            return Err(Some(peer.paused_until - self.now));
-        }
-        Ok(())
-    }
-
     fn deliver(&mut self, envelope: Envelope) {
-        match self.ready(envelope.to, None) {
-            Ok(()) => {
-                self.trace(|_| {
-                    let Envelope { from, to, body, .. } = &envelope;
-                    format!("{from} -> {to} {}", crate::acts::brief(body))
-                });
-                let id = envelope.to;
-                self.input(id, |node, now| node.handle_message(now, envelope));
-            }
-            Err(Some(later)) => {
-                let jitter = self.dice.between(0, 500);
-                self.after(later + jitter, GroupEvent::Deliver(Box::new(envelope)));
-            }
-            Err(None) => self.counts.lost += 1,
+        let (from, to) = (envelope.from, envelope.to);
+        let peer = &self.peers[&to];
+        if !peer.is_up() {
+            self.counts.lost += 1;
+        } else if peer.paused_until > self.now {
+            let later = peer.paused_until - self.now + self.dice.between(0, 500);
+            self.after(later, GroupEvent::Deliver(Box::new(envelope)));
+        } else {
+            self.trace(|_| format!("{from} -> {to} {}", crate::acts::brief(&envelope.body)));
+            self.input(to, |node, now| node.handle_message(now, envelope));
         }
     }
 
     fn tick(&mut self, id: PeerId, life: u32) {
-        match self.ready(id, Some(life)) {
-            Ok(()) => {
-                let now = self.now;
-                let Some(peer) = self.peers.get_mut(&id) else {
-                    return;
-                };
-                if peer.tick_at != Some(now) {
-                    return;
-                }
-                peer.tick_at = None;
-                self.input(id, |node, now| node.handle_timeout(now));
-            }
-            Err(Some(_)) => {
-                // The peer handles the timeout when it resumes.
-                if let Some(peer) = self.peers.get_mut(&id) {
-                    peer.tick_at = None;
-                }
-            }
-            Err(None) => {}
+        let now = self.now;
+        let peer = self.peer(id);
+        if !peer.is_up() || peer.life != life {
+            return;
+        }
+        if peer.paused_until > now {
+            // The peer handles the timeout when it resumes.
+            peer.tick_at = None;
+        } else if peer.tick_at == Some(now) {
+            peer.tick_at = None;
+            self.input(id, |node, now| node.handle_timeout(now));
         }
     }
 
     pub(crate) fn schedule_tick(&mut self, id: PeerId) {
         let now = self.now;
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peer(id);
         let due = peer.node.as_ref().and_then(Node::next_timeout);
         let Some(due) = due else { return };
         let at = peer.when(due).max(now + 1);
@@ -285,9 +233,7 @@ impl GroupWorld {
 
     /// Starts a peer's process from its disk.
     fn start(&mut self, id: PeerId) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if peer.is_up() || peer.gone {
             return;
         }
@@ -316,9 +262,7 @@ impl GroupWorld {
             Ok(node) => {
                 let kept = node.promised() >= promised;
                 let decided = node.decided() >= known;
-                if let Some(peer) = self.peers.get_mut(&id) {
-                    peer.node = Some(node);
-                }
+                self.peer(id).node = Some(node);
                 if !kept {
                     let detail = format!("peer {id} restarts without its promise {promised}");
                     self.fail(Check::PromiseKept, detail);
@@ -368,8 +312,8 @@ impl GroupWorld {
         let Some(leader) = leaders.last() else {
             return Some("nobody leads".to_owned());
         };
-        if let Some(client) = self.clients.iter().find(|client| !client.rests()) {
-            return Some(format!("client {} waits", client.number));
+        if let Some(client) = self.clients.iter().position(|client| !client.rests()) {
+            return Some(format!("client {client} waits"));
         }
         if self.replacing.is_some() {
             return Some("a member is not replaced".to_owned());

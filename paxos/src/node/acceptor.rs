@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use super::disk::Deferred;
 use super::{Grant, Node, NodeRole};
 use crate::message::{Body, Reported};
 use crate::mutants;
@@ -53,7 +52,7 @@ impl Acceptor {
     }
 
     /// One page of what was accepted from `from` on, and where the next begins.
-    fn report(&self, from: Slot, page_bytes: usize) -> (Vec<Reported>, Option<Slot>) {
+    pub(super) fn report(&self, from: Slot, page_bytes: usize) -> (Vec<Reported>, Option<Slot>) {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for (slot, accepted) in self.log.range(from..) {
             bytes += accepted.entry.size();
@@ -99,8 +98,7 @@ impl Node {
             next,
             trimmed: self.acceptor.trimmed,
         };
-        let envelope = self.envelope(from, body);
-        self.after_disk(Deferred::Send(envelope));
+        self.send_after_disk(from, body);
     }
 
     pub(super) fn promise_ballot(&mut self, ballot: Ballot) {
@@ -164,8 +162,7 @@ impl Node {
                 stamp,
                 decided: self.told_decided(),
             };
-            let envelope = self.envelope(from, body);
-            self.after_disk(Deferred::Send(envelope));
+            self.send_after_disk(from, body);
         }
     }
 
@@ -175,6 +172,11 @@ impl Node {
         if slot <= self.learning.decided || there.is_some_and(|there| there.ballot == ballot) {
             return;
         }
+        self.store_entry(slot, ballot, entry);
+    }
+
+    /// Puts an entry into the log and the journal.
+    pub(super) fn store_entry(&mut self, slot: Slot, ballot: Ballot, entry: Entry) {
         self.record(Record::Accepted {
             slot,
             ballot,
@@ -203,7 +205,6 @@ impl Node {
             stamp,
             decided: self.told_decided(),
         };
-        let envelope = self.envelope(from, body);
-        self.after_promise(envelope);
+        self.send_after_promise(from, body);
     }
 }

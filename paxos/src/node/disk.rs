@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use super::{Action, Node};
-use crate::message::Envelope;
+use crate::message::{Body, Envelope};
 use crate::mutants;
 use crate::record::{Record, Snapshot};
-use crate::types::{Ballot, Slot};
+use crate::types::{Ballot, PeerId, Slot};
 
 /// A step that waits for the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -88,12 +88,17 @@ impl Node {
 
     /// Sends a message that depends only on the promise. It usually leaves at once, even on a slow
     /// disk.
-    pub(super) fn after_promise(&mut self, envelope: Envelope) {
+    pub(super) fn send_after_promise(&mut self, to: PeerId, body: Body) {
         if self.disk.promised <= self.disk.durable {
-            self.actions.push_back(Action::Send(envelope));
+            self.send(to, body);
         } else {
-            self.after_disk(Deferred::Send(envelope));
+            self.send_after_disk(to, body);
         }
+    }
+
+    /// Sends a message once all records so far are durable.
+    pub(super) fn send_after_disk(&mut self, to: PeerId, body: Body) {
+        self.after_disk(Deferred::Send(self.envelope(to, body)));
     }
 
     pub(super) fn seq_of_all(&self) -> u64 {
@@ -122,7 +127,6 @@ impl Node {
         self.flush_records();
         self.learning.saving = self.learning.saving.max(snapshot.slot);
         self.disk.written += 1;
-        self.stats.snapshots += 1;
         let from = if install {
             // Entries accepted below the snapshot may never have been decided.
             snapshot.slot.next()
@@ -157,25 +161,18 @@ impl Node {
     /// Performs the deferred steps whose records are durable. Returns whether there were any.
     pub(super) fn release(&mut self) -> bool {
         let mut any = false;
-        while let Some(deferred) = self.released() {
+        let durable = self.disk.durable;
+        // The queue is in write order, so later steps never wait for less.
+        while let Some((_, deferred)) = self.disk.deferred.pop_front_if(|(seq, _)| *seq <= durable)
+        {
             any = true;
             match deferred {
                 Deferred::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
                 Deferred::Ballot(ballot) => self.ballot_durable(ballot),
-                Deferred::Vote(ballot, slot) => self.vote_durable(ballot, slot),
+                Deferred::Vote(ballot, slot) => self.accepted(self.setup.me, ballot, slot, slot),
                 Deferred::Snapshot(snapshot, install) => self.snapshot_durable(snapshot, install),
             }
         }
         any
-    }
-
-    /// Takes the first deferred step if its records are durable. The queue is in write order.
-    fn released(&mut self) -> Option<Deferred> {
-        let durable = self.disk.durable;
-        let first = self.disk.deferred.front()?;
-        if first.0 > durable {
-            return None;
-        }
-        self.disk.deferred.pop_front().map(|(_, deferred)| deferred)
     }
 }

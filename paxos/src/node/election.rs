@@ -67,9 +67,8 @@ impl Node {
     /// Becomes or stays a follower.
     pub(super) fn become_follower(&mut self, leader: Option<PeerId>) {
         if let NodeRole::Leading(old) = &mut self.role {
-            let led = old.leads;
             let lost = old.lost();
-            if led {
+            if old.leads {
                 self.actions.push_back(Action::Deposed);
             }
             let lost = lost.into_iter().map(|(token, maybe_decided)| Action::Lost {
@@ -152,9 +151,7 @@ impl Node {
             ahead: (self.learning.decided, self.setup.me),
         });
         self.reset_election_timer();
-        for peer in self.others() {
-            self.send(peer, Body::PreVote { ballot });
-        }
+        self.broadcast(&Body::PreVote { ballot });
         self.count_poll();
     }
 
@@ -219,7 +216,8 @@ impl Node {
 
     pub(super) fn ballot_durable(&mut self, ballot: Ballot) {
         let me = self.setup.me;
-        let report = self.own_report();
+        let from = self.learning.decided.next();
+        let (report, _) = self.acceptor.report(from, usize::MAX);
         if let NodeRole::Leading(leader) = &mut self.role
             && leader.ballot == ballot
         {
@@ -229,16 +227,6 @@ impl Node {
             leader.retry_due = self.now + self.setup.timing.retry;
             self.ask_promises();
         }
-    }
-
-    fn own_report(&self) -> Vec<Reported> {
-        let log = self.acceptor.log.range(self.learning.decided.next()..);
-        let report = log.map(|(slot, accepted)| Reported {
-            slot: *slot,
-            ballot: accepted.ballot,
-            entry: accepted.entry.clone(),
-        });
-        report.collect()
     }
 
     /// Sends `Prepare` to each member whose report is incomplete.

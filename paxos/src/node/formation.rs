@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use super::disk::Deferred;
 use super::{Action, Node, NodeRole};
 use crate::message::Body;
 use crate::record::Record;
@@ -59,9 +58,7 @@ impl Node {
             address: self.setup.address.clone(),
             decided: self.learning.decided,
         };
-        for peer in self.others() {
-            self.send(peer, body.clone());
-        }
+        self.broadcast(&body);
     }
 
     /// Founds the group if this peer is the founder and no other peer has a group.
@@ -93,15 +90,9 @@ impl Node {
         if !group.is_valid() {
             return;
         }
-        self.adopt(group.clone());
+        self.adopt(group);
         for peer in others {
-            let envelope = self.envelope(
-                peer,
-                Body::Grouped {
-                    group: group.clone(),
-                },
-            );
-            self.after_disk(Deferred::Send(envelope));
+            self.tell_group(peer);
         }
         self.election_due = Some(self.now);
     }
@@ -143,8 +134,7 @@ impl Node {
 
     pub(super) fn tell_group(&mut self, to: PeerId) {
         if let Some(group) = self.group.clone() {
-            let envelope = self.envelope(to, Body::Grouped { group });
-            self.after_disk(Deferred::Send(envelope));
+            self.send_after_disk(to, Body::Grouped { group });
         }
     }
 
@@ -187,9 +177,7 @@ impl Node {
     /// Handles the loss of membership. If the group has this id with another incarnation (a late
     /// message can cause that), the peer asks to join again. Otherwise it leaves.
     pub(super) fn lose_place(&mut self) {
-        let group = self.group.as_ref();
-        let named = group.is_some_and(|group| group.member(self.setup.me).is_some());
-        if !named {
+        if self.member(self.setup.me).is_none() {
             return self.leave();
         }
         self.become_follower(None);

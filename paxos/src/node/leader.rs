@@ -40,7 +40,7 @@ pub(super) struct MemberProgress {
 }
 
 /// The state of a peer that asks for promises, and leads once it has them.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
     pub(super) ballot: Ballot,
     /// When the ballot began. Moved forward after a pause of the process.
@@ -73,20 +73,10 @@ impl Leader {
         Self {
             ballot,
             since: now,
-            usable: false,
-            reports: BTreeMap::new(),
-            reported: BTreeMap::new(),
             next,
-            in_flight: BTreeMap::new(),
-            barrier: None,
-            opening: None,
-            leads: false,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            change: None,
-            progress: BTreeMap::new(),
             heartbeat_due: now,
             retry_due: now,
+            ..Self::default()
         }
     }
 

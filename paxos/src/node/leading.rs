@@ -1,13 +1,11 @@
 //! Leading: proposing, counting votes, deciding, and keeping the lease.
 
-use super::acceptor::Accepted;
 use super::disk::Deferred;
 use super::leader::InFlight;
 use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;
 use crate::mutants;
-use crate::record::Record;
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
 impl Node {
@@ -15,31 +13,11 @@ impl Node {
     pub(super) fn flush_proposals(&mut self) {
         let mut slots = Vec::new();
         while let Some((slot, entry, tokens)) = self.next_proposal() {
-            self.vote_for(slot, &entry, tokens);
+            self.vote_for(slot, entry, tokens);
             slots.push(slot);
         }
-        let Some(ballot) = self.own_ballot().filter(|_| !slots.is_empty()) else {
-            return;
-        };
-        for (first, entries) in self.runs(slots.into_iter()) {
-            let body = Body::Accept {
-                ballot,
-                first,
-                entries,
-                commit: self.learning.decided,
-                stamp: self.now,
-            };
-            for peer in self.others() {
-                self.stats.accepts_sent += 1;
-                self.send(peer, body.clone());
-            }
-        }
-    }
-
-    fn own_ballot(&self) -> Option<Ballot> {
-        match &self.role {
-            NodeRole::Leading(leader) => Some(leader.ballot),
-            _ => None,
+        for body in self.accept_messages(slots.into_iter()) {
+            self.stats.accepts_sent += self.broadcast(&body);
         }
     }
 
@@ -85,7 +63,7 @@ impl Node {
     }
 
     /// Accepts an entry of its own. The vote counts when the disk has it.
-    fn vote_for(&mut self, slot: Slot, entry: &Entry, tokens: Vec<Token>) {
+    fn vote_for(&mut self, slot: Slot, entry: Entry, tokens: Vec<Token>) {
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
@@ -93,18 +71,8 @@ impl Node {
         let votes = std::collections::BTreeSet::new();
         leader.in_flight.insert(slot, InFlight { votes, tokens });
         self.stats.slots_proposed += 1;
-        self.record(Record::Accepted {
-            slot,
-            ballot,
-            entry: entry.clone(),
-        });
-        let entry = entry.clone();
-        self.acceptor.log.insert(slot, Accepted { ballot, entry });
+        self.store_entry(slot, ballot, entry);
         self.after_disk(Deferred::Vote(ballot, slot));
-    }
-
-    pub(super) fn vote_durable(&mut self, ballot: Ballot, slot: Slot) {
-        self.accepted(self.setup.me, ballot, slot, slot);
     }
 
     /// A member has accepted these slots.
@@ -270,14 +238,10 @@ impl Node {
     }
 
     fn send_heartbeats(&mut self) {
-        let NodeRole::Leading(leader) = &self.role else {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
             return;
         };
-        let usable = self
-            .group
-            .as_ref()
-            .is_some_and(|group| leader.prepared(group));
-        if !usable {
+        if !leader.prepared(group) {
             return;
         }
         let body = Body::Heartbeat {
@@ -285,10 +249,7 @@ impl Node {
             commit: self.learning.decided,
             stamp: self.now,
         };
-        for peer in self.others() {
-            self.stats.heartbeats += 1;
-            self.send(peer, body.clone());
-        }
+        self.stats.heartbeats += self.broadcast(&body);
     }
 
     /// Resends unanswered `Prepare` and `Accept` messages.
@@ -303,25 +264,32 @@ impl Node {
         if !leader.prepared(group) {
             return self.ask_promises();
         }
-        let ballot = leader.ballot;
         let mut again = Vec::new();
         for peer in others {
             let missing = leader.in_flight.iter();
             let missing = missing.filter(|(_, slot)| !slot.votes.contains(&peer));
-            let runs = self.runs(missing.map(|(slot, _)| *slot));
-            again.extend(runs.into_iter().map(|run| (peer, run)));
+            let bodies = self.accept_messages(missing.map(|(slot, _)| *slot));
+            again.extend(bodies.into_iter().map(|body| (peer, body)));
         }
-        for (peer, (first, entries)) in again {
+        for (peer, body) in again {
             self.stats.accepts_resent += 1;
-            let body = Body::Accept {
-                ballot,
-                first,
-                entries,
-                commit: self.learning.decided,
-                stamp: self.now,
-            };
             self.send(peer, body);
         }
+    }
+
+    /// The `Accept` messages that propose `slots` under this leader's ballot.
+    fn accept_messages(&self, slots: impl Iterator<Item = Slot>) -> Vec<Body> {
+        let NodeRole::Leading(leader) = &self.role else {
+            return Vec::new();
+        };
+        let accept = |(first, entries)| Body::Accept {
+            ballot: leader.ballot,
+            first,
+            entries,
+            commit: self.learning.decided,
+            stamp: self.now,
+        };
+        self.runs(slots).into_iter().map(accept).collect()
     }
 
     /// Splits slots into consecutive runs that each fit one message.

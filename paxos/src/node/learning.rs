@@ -7,11 +7,10 @@
 
 use bytes::Bytes;
 
-use super::acceptor::Accepted;
 use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
 use crate::mutants;
-use crate::record::{Record, Snapshot};
+use crate::record::Snapshot;
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
 /// Largest snapshot that is taken from another peer.
@@ -34,7 +33,7 @@ pub(super) struct Learning {
     /// The peer to fetch from.
     source: Option<PeerId>,
     /// When to fetch next.
-    fetch_due: Option<Time>,
+    pub(super) fetch_due: Option<Time>,
     partial: Option<Partial>,
     /// Slot of the snapshot being saved, or saved.
     pub(super) saving: Slot,
@@ -44,10 +43,6 @@ pub(super) struct Learning {
 }
 
 impl Learning {
-    pub(super) fn due(&self) -> Option<Time> {
-        self.fetch_due
-    }
-
     pub(super) fn keep(&mut self, snapshot: Snapshot) {
         self.saved_crc = crc32c::crc32c(&snapshot.state);
         self.saved = Some(snapshot);
@@ -243,12 +238,7 @@ impl Node {
         let mut slot = first;
         for (ballot, entry) in entries {
             if slot == self.learning.decided.next() {
-                self.record(Record::Accepted {
-                    slot,
-                    ballot,
-                    entry: entry.clone(),
-                });
-                self.acceptor.log.insert(slot, Accepted { ballot, entry });
+                self.store_entry(slot, ballot, entry);
                 self.apply(slot, Vec::new());
             }
             slot = slot.next();
@@ -301,12 +291,7 @@ impl Node {
             self.acceptor.log = self.acceptor.log.split_off(&decided.next());
             self.acceptor.trimmed = decided;
         }
-        let oldest = self
-            .groups
-            .range(..=slot)
-            .next_back()
-            .map(|(slot, _)| *slot);
-        if let Some(oldest) = oldest {
+        if let Some((&oldest, _)) = self.groups.range(..=slot).next_back() {
             self.groups = self.groups.split_off(&oldest);
         }
         let saved = self.learning.saved.as_ref();

@@ -68,10 +68,6 @@ pub enum ReplaceError {
     Busy,
 }
 
-fn since(now: Time, then: Time) -> Duration {
-    Duration::from_micros(now.0.saturating_sub(then.0))
-}
-
 impl Node {
     /// Replaces `out` by the learner `by`, with effect once that is decided. Idempotent. `out` may
     /// be stopped for good once [`Node::is_settled`] is true as well.
@@ -148,7 +144,7 @@ impl Node {
             self.remember_caller(from, incarnation, address);
             return self.tell_group(from);
         };
-        let member = self.group.as_ref().and_then(|group| group.member(from));
+        let member = self.member(from);
         let wiped = member.is_some_and(|member| member.incarnation != incarnation);
         if wiped && !self.is_silent(from) {
             // The member still answers with its disk. So the message is late, or from another
@@ -312,7 +308,7 @@ impl Node {
                 .map(|progress| progress.decided)
                 .or(own.then_some(self.learning.decided)),
             silent: progress
-                .map(|progress| since(self.now, progress.heard))
+                .map(|progress| self.now.since(progress.heard))
                 .or(own.then_some(Duration::ZERO)),
         }
     }
@@ -324,7 +320,7 @@ impl Node {
             id: *id,
             address: learner.address.clone(),
             decided: learner.decided,
-            silent: since(self.now, learner.heard),
+            silent: self.now.since(learner.heard),
         });
         learners.collect()
     }

@@ -27,7 +27,7 @@ use crate::limits::{Sizes, Timing};
 use crate::message::{Body, Envelope};
 use crate::record::{Record, Snapshot};
 use crate::rng::SplitMix;
-use crate::types::{Ballot, Entry, Group, Incarnation, PeerId, Slot, Time};
+use crate::types::{Ballot, Entry, Group, Incarnation, Member, PeerId, Slot, Time};
 
 use acceptor::Acceptor;
 use disk::Persistence;
@@ -139,8 +139,6 @@ pub struct Stats {
     pub accepts_answered: u64,
     /// Writes to the journal, each with one sync.
     pub persists: u64,
-    /// Snapshots saved.
-    pub snapshots: u64,
     /// Heartbeats sent.
     pub heartbeats: u64,
     /// Elections started.
@@ -246,7 +244,7 @@ impl Node {
             self.formation.due,
             self.election_due,
             self.leading_due(),
-            self.learning.due(),
+            self.learning.fetch_due,
         ];
         due.into_iter().flatten().min()
     }
@@ -362,14 +360,13 @@ impl Node {
     #[must_use]
     pub fn addresses_of<'a>(&'a self, peer: PeerId) -> Vec<&'a str> {
         let learner = self.learners.get(&peer).map(|l| l.address.as_str());
-        let named = self.setup.peers.iter().find(|(id, _)| *id == peer);
         let has = |group: &'a Option<Group>| Some(group.as_ref()?.member(peer)?.address.as_str());
         let caller = self.callers.get(&peer).map(|(_, address)| address.as_str());
         let known = [
             learner,
             has(&self.newer),
             has(&self.group),
-            named.map(|(_, address)| address.as_str()),
+            self.named(peer),
             caller,
         ];
         let mut addresses: Vec<&str> = Vec::new();
@@ -395,6 +392,19 @@ impl Node {
     fn send(&mut self, to: PeerId, body: Body) {
         let envelope = self.envelope(to, body);
         self.actions.push_back(Action::Send(envelope));
+    }
+
+    /// Sends a message to all other members, and returns their number.
+    fn broadcast(&mut self, body: &Body) -> u64 {
+        let others = self.others();
+        for peer in &others {
+            self.send(*peer, body.clone());
+        }
+        others.len() as u64
+    }
+
+    fn member(&self, peer: PeerId) -> Option<&Member> {
+        self.group.as_ref()?.member(peer)
     }
 
     fn envelope(&self, to: PeerId, body: Body) -> Envelope {
@@ -445,7 +455,7 @@ impl Node {
         }
         match body {
             Body::Join { address, decided } => {
-                self.handle_join(from, incarnation, address, decided)
+                self.handle_join(from, incarnation, address, decided);
             }
             Body::Moved { address } => self.hear_move(from, incarnation, address),
             Body::Called { member, address } => {

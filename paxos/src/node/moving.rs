@@ -14,7 +14,7 @@ use crate::types::{Incarnation, Member, PeerId};
 
 impl Node {
     /// The address of `peer` in this peer's configuration.
-    fn named(&self, peer: PeerId) -> Option<&str> {
+    pub(super) fn named(&self, peer: PeerId) -> Option<&str> {
         let named = self.setup.peers.iter().find(|(id, _)| *id == peer);
         named.map(|(_, address)| address.as_str())
     }
@@ -41,18 +41,13 @@ impl Node {
         let Some(address) = self.has_moved_to().map(str::to_owned) else {
             return false;
         };
-        for peer in self.others() {
-            let address = address.clone();
-            self.send(peer, Body::Moved { address });
-        }
+        self.broadcast(&Body::Moved { address });
         true
     }
 
     /// Handles a member's announcement of a new address.
     pub(super) fn hear_move(&mut self, from: PeerId, of: Incarnation, address: String) {
-        let group = self.group.as_ref();
-        let member = group.and_then(|group| group.member(from));
-        let Some(member) = member.filter(|member| member.incarnation == of) else {
+        let Some(member) = self.member(from).filter(|member| member.incarnation == of) else {
             return;
         };
         if address.len() > MAX_ADDRESS || member.address == address {
@@ -91,8 +86,7 @@ impl Node {
 
     /// Proposes a member's new address. If that is not possible now, the member announces it again.
     fn record_move(&mut self, peer: PeerId, address: String) {
-        let group = self.group.as_ref();
-        let Some(member) = group.and_then(|group| group.member(peer)) else {
+        let Some(member) = self.member(peer) else {
             return;
         };
         let moved = Member {

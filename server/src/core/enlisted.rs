@@ -161,7 +161,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         };
         self.pass_on_requests(now, plane.master(), outlet);
         self.recover(now, plane.master(), outlet);
-        if self.heals_again(now) {
+        if self.next_healing().is_some_and(|due| due <= now) {
             self.pump(now, outlet);
         }
     }
@@ -169,11 +169,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn pump(&mut self, now: Micros, outlet: &mut Outlet) {
         self.pumped = now;
         outlet.pump();
-    }
-
-    /// Whether the next step of re-replication is due.
-    fn heals_again(&self, now: Micros) -> bool {
-        self.next_healing().is_some_and(|due| due <= now)
     }
 
     fn next_healing(&self) -> Option<Micros> {

@@ -90,8 +90,8 @@ impl Fetches {
         master: &Master,
         backup: Option<&parking_lot::Mutex<Backup<S>>>,
     ) -> bool {
-        let mut found = self.expire(now, master);
-        found |= self.scrub(now, master);
+        let mut pump = self.expire(now, master);
+        pump |= self.scrub(now, master);
         let mut left = OWN_AT_A_TIME;
         loop {
             self.poll_asks(now, master);
@@ -103,28 +103,32 @@ impl Fetches {
                 break;
             };
             let Some(backup) = backup else {
-                found |= self.lose(now, master, by);
+                pump |= self.lose(now, master, by);
                 continue;
             };
             let mut backup = backup.lock();
             let answered = backup.handle_request(now, Party::server(self.me), request);
             let answered = (answered.response, answered.bytes);
-            found |= self.answer(now, master, by, Some(answered));
+            pump |= self.answer(now, master, by, Some(answered));
         }
         self.close_idle_wires(master);
-        found
+        pump
     }
 
     /// Closes the connections on which a request has timed out.
     fn expire(&mut self, now: Micros, master: &Master) -> bool {
-        let mut found = false;
+        let mut pump = false;
         for (server, by) in self.calls.handle_tick(now) {
-            found |= self.lose(now, master, by);
-            for by in self.calls.forget(&server) {
-                found |= self.lose(now, master, by);
-            }
+            pump |= self.disconnect(now, master, server, by);
         }
-        found
+        pump
+    }
+
+    /// Closes the connection on which request `by` failed, and reports all its requests as lost.
+    fn disconnect(&mut self, now: Micros, master: &Master, server: ServerId, by: FetchFor) -> bool {
+        let pump = self.lose(now, master, by);
+        let others = self.calls.forget(&server).into_iter();
+        others.fold(pump, |pump, by| pump | self.lose(now, master, by))
     }
 
     /// Sends the next scrub request, if it is due.
@@ -184,11 +188,7 @@ impl Fetches {
             Ok(read) => self.answer(now, master, by, Some(read)),
             Err(error) => {
                 tracing::debug!(backup = %server, %error, "a backup's answer can't be read");
-                let mut found = self.lose(now, master, by);
-                for by in self.calls.forget(&server) {
-                    found |= self.lose(now, master, by);
-                }
-                found
+                self.disconnect(now, master, server, by)
             }
         }
     }
@@ -208,7 +208,7 @@ impl Fetches {
             tracing::debug!(backup = %ended.key, %end, "a backup did not answer");
         }
         let lost = ended.calls.into_iter();
-        lost.fold(false, |found, by| found | self.lose(now, master, by))
+        lost.fold(false, |pump, by| pump | self.lose(now, master, by))
     }
 
     /// Reports a request as lost.

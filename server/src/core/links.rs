@@ -182,9 +182,7 @@ impl<C: LinkCarrier> LinkSink<'_, C> {
             self.lost.push(found.number);
         }
     }
-}
 
-impl<C: LinkCarrier> LinkSink<'_, C> {
     fn ask(&mut self, to: ServerId, request: &BackupRequest) {
         self.send(Kind::BackupRequest, to, |out| {
             out.extend_from_slice(&postcards::encode(request));

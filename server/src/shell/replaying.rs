@@ -72,7 +72,7 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
             Driven::Finished(_) => {
                 shell.wake_timer();
                 plane.pump(clock::now());
-                return spent.tell();
+                return spent.log();
             }
             Driven::Ended => return shell.wake_timer(),
         }
@@ -125,28 +125,20 @@ impl ReplayTimes {
         }
     }
 
-    /// Returns the time since the last call.
+    /// Adds the time since the last call to the field that `to` selects.
     fn add(&mut self, to: impl FnOnce(&mut Self) -> &mut Duration) {
         let now = Instant::now();
         let passed = now - std::mem::replace(&mut self.since, now);
         *to(self) += passed;
     }
 
-    fn tell(&self) {
-        let whole = self.begun.elapsed();
-        let Self {
-            working,
-            sending,
-            durable,
-            fetching,
-            ..
-        } = self;
+    fn log(&self) {
         tracing::info!(
-            ?whole,
-            ?working,
-            ?sending,
-            ?durable,
-            ?fetching,
+            whole = ?self.begun.elapsed(),
+            working = ?self.working,
+            sending = ?self.sending,
+            durable = ?self.durable,
+            fetching = ?self.fetching,
             "a replay is done"
         );
     }

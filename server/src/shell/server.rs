@@ -17,7 +17,7 @@ use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 use super::threads::Threads;
 use super::{cleaning, memory};
@@ -70,8 +70,7 @@ pub struct ServerShell {
     sleeps_until: AtomicU64,
     /// Whether acknowledgements have arrived that still need a pump.
     acknowledged: AtomicBool,
-    joined: tokio::sync::OnceCell<ServerId>,
-    adopted: Notify,
+    joined: SetOnce<ServerId>,
     ended: Mutex<Option<ServerEnd>>,
 }
 
@@ -129,8 +128,7 @@ impl ServerShell {
             timer: Notify::new(),
             sleeps_until: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),
-            joined: tokio::sync::OnceCell::new(),
-            adopted: Notify::new(),
+            joined: SetOnce::new(),
             ended: Mutex::new(None),
         }))
     }
@@ -174,13 +172,7 @@ impl ServerShell {
 
     /// Waits until the server is enlisted, and returns its id.
     pub async fn joined(&self) -> ServerId {
-        loop {
-            let adopted = self.adopted.notified();
-            if let Some(server) = self.joined.get() {
-                return *server;
-            }
-            adopted.await;
-        }
+        *self.joined.wait().await
     }
 
     /// The data plane, once the server is enlisted and if it has a master.
@@ -239,7 +231,6 @@ impl ServerShell {
                 }
                 // The core emits `Adopt` only once.
                 drop(self.joined.set(server));
-                self.adopted.notify_waiters();
             }
             ServerOutput::StartReplay(id, replayer) => me.start_replay(id, *replayer),
             ServerOutput::Pump => return true,
