@@ -298,8 +298,8 @@ fn a_snapshot_comes_in_pages_and_what_follows_it_too() {
     assert!(lab.node(3).decided() >= slot);
 }
 
-#[test]
-fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart() {
+/// Three peers with pages of 1,000 bytes, led by peer 1.
+fn lab_with_small_pages() -> Lab {
     let mut lab = Lab::new(3);
     lab.sizes.page_bytes = 1_000;
     lab.run(|_| true);
@@ -309,6 +309,12 @@ fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart()
     lab.pass(200, &[1, 2, 3], |_| true);
     lab.elect(1);
     lab.pass(50, &[1, 2, 3], |_| true);
+    lab
+}
+
+#[test]
+fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart() {
+    let mut lab = lab_with_small_pages();
     let ballot = lab.node(1).leads().unwrap();
     let last = lab.node(3).decided();
     // Peer 3 takes a snapshot up to two slots on; its disk is slow.

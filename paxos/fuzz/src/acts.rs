@@ -7,16 +7,7 @@ use crate::disk::PendingWrite;
 use crate::machine::{ToyMachine, WriteResult, digest};
 use crate::peer::SimulatedPeer;
 use crate::plan::MILLI;
-use crate::world::{GroupEvent, GroupWorld};
-
-/// A message in a line of a trace.
-pub(crate) fn brief(body: &Body) -> String {
-    let mut text = format!("{body:?}");
-    if let Some((at, _)) = text.char_indices().nth(300) {
-        text.truncate(at);
-    }
-    text
-}
+use crate::world::{GroupEvent, GroupWorld, brief};
 
 impl GroupWorld {
     pub(crate) fn carry_out(&mut self, id: PeerId) {

@@ -6,26 +6,8 @@ use paxos::{Node, PeerId, ProposeError};
 use crate::check::Check;
 use crate::machine::{KEYS, WriteAttempt};
 use crate::plan::MILLI;
+use crate::proposer::Proposer;
 use crate::world::{GroupEvent, GroupWorld};
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Proposer {
-    /// The last sequence whose result it has.
-    pub(crate) known: u64,
-    /// Whether the next one is under way.
-    pub(crate) waits: bool,
-    key: u32,
-    target: Option<PeerId>,
-    /// When it tries again.
-    retry_at: u64,
-}
-
-impl Proposer {
-    /// Whether it has all its results, and at least one.
-    pub(crate) fn rests(&self) -> bool {
-        !self.waits && self.known > 0
-    }
-}
 
 impl GroupWorld {
     pub(crate) fn client(&mut self, number: u32) {

@@ -43,6 +43,7 @@ mod machine;
 mod model;
 mod peer;
 mod plan;
+mod proposer;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::{Envelope, Incarnation, Node, PeerId, Setup};
+use paxos::{Body, Envelope, Incarnation, Node, PeerId, Setup};
 
 use crate::check::{Check, Counts, FailedCheck, Truth};
-use crate::clients::Proposer;
 use crate::dice::Dice;
 use crate::machine::{KEYS, ToyMachine};
 use crate::peer::SimulatedPeer;
 use crate::plan::{MILLI, Micros, SeedPlan};
+use crate::proposer::Proposer;
 
 #[derive(Debug)]
 pub(crate) enum GroupEvent {
@@ -198,7 +198,7 @@ impl GroupWorld {
             let later = peer.paused_until - self.now + self.dice.between(0, 500);
             self.after(later, GroupEvent::Deliver(Box::new(envelope)));
         } else {
-            self.trace(|_| format!("{from} -> {to} {}", crate::acts::brief(&envelope.body)));
+            self.trace(|_| format!("{from} -> {to} {}", brief(&envelope.body)));
             self.input(to, |node, now| node.handle_message(now, envelope));
         }
     }
@@ -339,4 +339,13 @@ impl GroupWorld {
         }
         None
     }
+}
+
+/// A message in a line of a trace.
+pub(crate) fn brief(body: &Body) -> String {
+    let mut text = format!("{body:?}");
+    if let Some((at, _)) = text.char_indices().nth(300) {
+        text.truncate(at);
+    }
+    text
 }

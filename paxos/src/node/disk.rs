@@ -1,43 +1,11 @@
 //! Persist before send: defers messages and votes until their records are durable.
 
-use std::collections::VecDeque;
-
+use super::state::Deferred;
 use super::{Action, Node};
-use crate::message::{Body, Envelope};
+use crate::message::Body;
 use crate::mutants;
 use crate::record::{Record, Snapshot};
-use crate::types::{Ballot, PeerId, Slot};
-
-/// A step that waits for the disk.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Deferred {
-    /// A message that depends on the records.
-    Send(Envelope),
-    /// Prepare messages of this ballot may leave, and this peer's own promise counts.
-    Ballot(Ballot),
-    /// This leader's own vote.
-    Vote(Ballot, Slot),
-    /// A snapshot; whether the state machine is set to it.
-    Snapshot(Snapshot, bool),
-}
-
-/// What was written and what is durable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Persistence {
-    /// Sequence of the last `Persist` or `SaveSnapshot`.
-    written: u64,
-    /// Up to which they are durable.
-    pub(super) durable: u64,
-    /// The records that the current input has produced.
-    pending: Vec<Record>,
-    /// The last `Decided` written.
-    decided: Slot,
-    /// The sequence number of the write with the last promise.
-    pub(super) promised: u64,
-    /// The sequence number of the write that records the last group change as decided.
-    pub(super) regrouped: u64,
-    deferred: VecDeque<(u64, Deferred)>,
-}
+use crate::types::{PeerId, Slot};
 
 impl Node {
     pub(super) fn record(&mut self, record: Record) {

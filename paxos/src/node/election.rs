@@ -10,22 +10,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::disk::Deferred;
 use super::leader::{Leader, PromiseProgress, quorum};
+use super::state::{Deferred, Poll};
 use super::{Action, Node, NodeRole};
 use crate::limits::MAX_JUMP;
 use crate::message::{Body, Reported};
 use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Slot};
-
-/// A pre-vote in progress.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Poll {
-    ballot: Ballot,
-    yes: BTreeSet<PeerId>,
-    /// The highest decided slot among the voters, and the peer that has it.
-    ahead: (Slot, PeerId),
-}
 
 impl Node {
     /// A random delay of one to two election timeouts.

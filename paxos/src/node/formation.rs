@@ -6,22 +6,10 @@
 //!    must first tell its current incarnation that they have no group. So a founder with a wiped
 //!    disk learns of any group that has decided something.
 
-use std::collections::BTreeMap;
-
 use super::{Action, Node, NodeRole};
 use crate::message::Body;
 use crate::record::Record;
-use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot, Time};
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Formation {
-    /// When to ask again.
-    pub(super) due: Option<Time>,
-    /// The peers that answered that they have no group, with their incarnations.
-    fresh: BTreeMap<PeerId, Incarnation>,
-    /// The peers to which this peer answered that it has no group.
-    told: BTreeMap<PeerId, Incarnation>,
-}
+use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot};
 
 impl Node {
     pub(super) fn formation_timeout(&mut self) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ProposeError, Token};
+use super::interface::{ProposeError, Token};
 use crate::limits::{MAX_BATCH, MAX_BATCH_BYTES, MAX_COMMAND, MAX_WAITING, MAX_WAITING_BYTES};
 use crate::message::Reported;
 use crate::mutants;

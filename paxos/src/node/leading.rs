@@ -1,7 +1,7 @@
 //! Leading: proposing, counting votes, deciding, and keeping the lease.
 
-use super::disk::Deferred;
 use super::leader::InFlight;
+use super::state::Deferred;
 use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;

@@ -7,52 +7,15 @@
 
 use bytes::Bytes;
 
+use super::state::Partial;
 use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
 use crate::mutants;
 use crate::record::Snapshot;
-use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
+use crate::types::{Ballot, Entry, Group, PeerId, Slot};
 
 /// Largest snapshot that is taken from another peer.
 const MAX_SNAPSHOT: u64 = 1 << 30;
-
-/// A partly received snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Partial {
-    slot: Slot,
-    total: u64,
-    crc: u32,
-    bytes: Vec<u8>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Learning {
-    pub(super) decided: Slot,
-    /// The highest slot known to be decided, here or on another peer.
-    pub(super) known: Slot,
-    /// The peer to fetch from.
-    source: Option<PeerId>,
-    /// When to fetch next.
-    pub(super) fetch_due: Option<Time>,
-    partial: Option<Partial>,
-    /// Slot of the snapshot being saved, or saved.
-    pub(super) saving: Slot,
-    /// The last snapshot on the disk.
-    pub(super) saved: Option<Snapshot>,
-    saved_crc: u32,
-}
-
-impl Learning {
-    pub(super) fn keep(&mut self, snapshot: Snapshot) {
-        self.saved_crc = crc32c::crc32c(&snapshot.state);
-        self.saved = Some(snapshot);
-    }
-
-    pub(super) fn saved_slot(&self) -> Slot {
-        let saved = self.saved.as_ref().map(|snapshot| snapshot.slot);
-        saved.unwrap_or_default().max(self.saving)
-    }
-}
 
 impl Node {
     /// The leader of `ballot` says that all slots up to `commit` are decided.

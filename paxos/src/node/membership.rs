@@ -3,23 +3,12 @@
 use std::time::Duration;
 
 use super::leader::quorum;
+use super::state::Learner;
 use super::{Node, NodeRole};
 use crate::limits::{MAX_ADDRESS, MAX_LEARNERS};
 use crate::message::Body;
 use crate::mutants;
 use crate::types::{Group, Incarnation, Member, PeerId, Slot, Time};
-
-/// A peer that learns decisions without being a member.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Learner {
-    pub(super) incarnation: Incarnation,
-    pub(super) address: String,
-    pub(super) decided: Slot,
-    pub(super) heard: Time,
-    /// Whether it is meant to join: it is a member that lost its disk, or [`Node::replace`] named
-    /// it.
-    wanted: bool,
-}
 
 /// A member, as the leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]

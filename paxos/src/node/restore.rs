@@ -8,9 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::acceptor::{Accepted, Acceptor};
-use super::disk::Persistence;
-use super::formation::Formation;
-use super::learning::Learning;
+use super::state::{Formation, Learning, Persistence};
 use super::{Action, Grant, Node, NodeRole, Setup, Stats};
 use crate::limits::Sizes;
 use crate::mutants;

@@ -1,0 +1,117 @@
+//! The types at a peer's boundary: its configuration, its actions and its counters.
+
+use crate::limits::Timing;
+use crate::message::Envelope;
+use crate::record::{Record, Snapshot};
+use crate::types::{Ballot, Entry, Incarnation, PeerId, Slot};
+
+/// The caller's name for a proposal.
+pub type Token = u64;
+
+/// A peer's identity and configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Setup {
+    /// Its number.
+    pub me: PeerId,
+    /// The incarnation of its disk.
+    pub incarnation: Incarnation,
+    /// Where others reach it.
+    pub address: String,
+    /// The founding peers, including this one. For a peer that joins: members of the existing
+    /// group.
+    pub peers: Vec<(PeerId, String)>,
+    /// The group's times.
+    pub timing: Timing,
+    /// Whether this peer founds a group if its disk is empty and so are those of all others. Else
+    /// it waits until one of them has a group, and joins that.
+    pub founds: bool,
+    /// Random bytes. They become the id of a new group, and seed the election timeouts.
+    pub seed: [u8; 16],
+}
+
+/// An effect that the caller must perform. Actions are performed in order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Action {
+    /// Send a message; it may be lost.
+    Send(Envelope),
+    /// Write records and sync, then call
+    /// [`Node::handle_persisted`](crate::Node::handle_persisted).
+    /// In order with `SaveSnapshot`.
+    Persist {
+        /// The write's sequence number, for `handle_persisted`.
+        seq: u64,
+        /// What to write.
+        records: Vec<Record>,
+    },
+    /// Save a snapshot, then begin a new journal with `records`, then call
+    /// [`Node::handle_persisted`](crate::Node::handle_persisted).
+    /// If it ends half-way, the old snapshot and journal still count.
+    SaveSnapshot {
+        /// The write's sequence number, for `handle_persisted`.
+        seq: u64,
+        /// Replaces the previous snapshot.
+        snapshot: Snapshot,
+        /// The records of the old journal that are still needed.
+        records: Vec<Record>,
+    },
+    /// Set the state machine to a snapshot.
+    Restore(Snapshot),
+    /// Apply a decided entry to the state machine.
+    Apply {
+        /// The slot after the last one applied or restored.
+        slot: Slot,
+        /// The decided entry.
+        entry: Entry,
+        /// For commands proposed here, in their order; else empty.
+        tokens: Vec<Token>,
+    },
+    /// This peer leads: it may propose, and read while
+    /// [`Node::lease_until`](crate::Node::lease_until) lasts.
+    Leads(Ballot),
+    /// This peer no longer leads.
+    Deposed,
+    /// A proposal is abandoned. No further action will name its token.
+    Lost {
+        /// The proposal's token.
+        token: Token,
+        /// Whether it may be decided yet; if not, it never will be.
+        maybe_decided: bool,
+    },
+    /// This peer is no member any more: another took its place.
+    Removed,
+}
+
+/// Why a command is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum ProposeError {
+    /// This peer does not lead. Holds the leader, if known.
+    #[error("this peer does not lead")]
+    NotLeader(Option<PeerId>),
+    /// The queue of commands is full.
+    #[error("too many commands wait")]
+    Full,
+    /// The command is too long.
+    #[error("a command has at most {} bytes", crate::limits::MAX_COMMAND)]
+    TooLong,
+}
+
+/// Counters since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Stats {
+    /// Slots proposed as leader.
+    pub slots_proposed: u64,
+    /// Commands of its own that were decided.
+    pub commands_decided: u64,
+    /// Accept messages sent for the first time.
+    pub accepts_sent: u64,
+    /// Accept messages sent again.
+    pub accepts_resent: u64,
+    /// Accept messages answered.
+    pub accepts_answered: u64,
+    /// Writes to the journal, each with one sync.
+    pub persists: u64,
+    /// Heartbeats sent.
+    pub heartbeats: u64,
+    /// Elections started.
+    pub elections: u64,
+}
