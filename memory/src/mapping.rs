@@ -1,7 +1,8 @@
 //! One anonymous private mapping: where its bytes are, and how its pages go back to the system.
 //!
 //! # Invariants
-//! 1. The base is page aligned; `base .. base + len` stays mapped, readable and writable until drop.
+//! 1. The base is page aligned; `base .. base + len` stays mapped, readable and writable until
+//!    drop.
 //! 2. Every byte is initialised from the start: the system hands out zeroed pages.
 
 #![allow(unsafe_code)]
@@ -23,19 +24,15 @@ pub(crate) struct Mapping {
 }
 
 impl Mapping {
-    /// Reserves `len` bytes of address space (at least one page), asking for huge pages if wanted.
-    pub(crate) fn reserve(len: usize, huge_pages: bool) -> io::Result<Self> {
+    /// Reserves `len` bytes of address space (at least one page), asking for huge pages.
+    pub(crate) fn reserve(len: usize) -> io::Result<Self> {
         let map = MmapOptions::new()
             .len(len.max(PAGE))
             .no_reserve_swap()
             .map_anon()?;
+        // Only a hint: a system without transparent huge pages refuses it and works as well.
         #[cfg(target_os = "linux")]
-        if huge_pages {
-            // Only a hint: a system without transparent huge pages refuses it and works as well.
-            let _refused = map.advise(memmap2::Advice::HugePage);
-        }
-        #[cfg(not(target_os = "linux"))]
-        let _ = huge_pages;
+        let _refused = map.advise(memmap2::Advice::HugePage);
         Ok(Self {
             raw: MmapRaw::from(map),
             len,
@@ -46,13 +43,14 @@ impl Mapping {
         self.len
     }
 
-    /// The first byte. Reading or writing through it is the caller's unsafe business.
+    /// A pointer to the first byte. The caller must justify each access through it.
     pub(crate) fn base(&self) -> *mut u8 {
         self.raw.as_mut_ptr()
     }
 
     /// Makes the pages of `range` resident, as far as the system can; contents stay. What was not
-    /// populated costs a fault at its first touch: milliseconds for a huge page in a virtual machine.
+    /// populated costs a fault at its first touch: milliseconds for a huge page in a virtual
+    /// machine.
     pub(crate) fn populate(&self, range: Range<usize>) {
         debug_assert!(range.end <= self.len, "populate past the end of a mapping");
         #[cfg(target_os = "linux")]

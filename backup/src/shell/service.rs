@@ -1,19 +1,17 @@
-//! The backup as a service: envelopes in, acknowledgements out, one lock for all of one read.
+//! The backup as an RPC service. It takes its lock once for each batch of envelopes.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
-use ramkeep_wire::coordinator::BackupStats;
+use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::{ClusterId, Micros, ServerId};
 
 use super::directory::{self, DirectoryLock, OpenError};
 use super::keeper::{Keeper, Stock};
 use crate::core::Backup;
-use crate::frames::FramesError;
 use crate::layout::Geometry;
 use crate::mapped::MappedStore;
 
@@ -23,8 +21,7 @@ pub struct BackupService {
     shared: Arc<BackupState>,
 }
 
-/// In the order in which they go: no thread is left when the frames are unmapped, and they are
-/// unmapped when the lock goes.
+/// The fields drop in this order: the threads end, the frames are unmapped, the lock is released.
 #[derive(Debug)]
 struct BackupState {
     keeper: Keeper,
@@ -36,7 +33,7 @@ impl BackupService {
     /// Opens the frames in `directory` at `now`, or makes them. The directory may be in tmpfs.
     ///
     /// # Errors
-    /// [`OpenError`], when the directory is in use or what is in it is not ours to use.
+    /// [`OpenError`] if the directory is in use, or its contents are foreign or damaged.
     pub fn open(directory: &Path, geometry: Geometry, now: Micros) -> Result<Self, OpenError> {
         Self::open_with(directory, geometry, now, Stock::WhenQuiet)
     }
@@ -76,42 +73,10 @@ impl BackupService {
         })
     }
 
-    /// The backup itself, for who fences and asks it beside what comes over connections.
+    /// The backup's core, which the server core calls directly.
     #[must_use]
     pub fn core(&self) -> Arc<Mutex<Backup<MappedStore>>> {
         Arc::clone(&self.shared.core)
-    }
-
-    /// The server whose frames these were; enlistment names it.
-    #[must_use]
-    pub fn replaces(&self) -> Option<ServerId> {
-        self.shared.core.lock().replaces()
-    }
-
-    /// The cluster the frames belong to, unless they are new.
-    #[must_use]
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.shared.core.lock().cluster()
-    }
-
-    /// Enlistment is done. Until then everything is refused.
-    ///
-    /// # Errors
-    /// [`FramesError`] if the frames hold another cluster's replicas, or the disk fails. The
-    /// process can't go on.
-    pub fn assign(
-        &self,
-        cluster: ClusterId,
-        server: ServerId,
-        lease_us: u32,
-    ) -> Result<(), FramesError> {
-        self.shared.core.lock().assign(cluster, server, lease_us)
-    }
-
-    /// What is reported to the coordinator.
-    #[must_use]
-    pub fn stats(&self) -> BackupStats {
-        self.shared.core.lock().stats()
     }
 }
 
@@ -128,7 +93,7 @@ fn warn_of_room(core: &Backup<MappedStore>) {
     let frames = core.stats().frames;
     tracing::warn!(
         frames,
-        "the file system of --data has no room for more frames than that"
+        "the file system of --data has no room for more frames: free space there"
     );
 }
 

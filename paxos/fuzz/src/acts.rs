@@ -1,4 +1,4 @@
-//! Carrying out what a peer wants, and looking at each step whether it may want it.
+//! Performs the actions of a peer, and checks that each one is allowed.
 
 use paxos::{Action, Body, Entry, Envelope, Node, PeerId, Record, Slot, Snapshot};
 
@@ -7,16 +7,7 @@ use crate::disk::PendingWrite;
 use crate::machine::{ToyMachine, WriteResult, digest};
 use crate::peer::SimulatedPeer;
 use crate::plan::MILLI;
-use crate::world::{GroupEvent, GroupWorld};
-
-/// A message in a line of a trace.
-pub(crate) fn brief(body: &Body) -> String {
-    let mut text = format!("{body:?}");
-    if let Some((at, _)) = text.char_indices().nth(300) {
-        text.truncate(at);
-    }
-    text
-}
+use crate::world::{GroupEvent, GroupWorld, brief};
 
 impl GroupWorld {
     pub(crate) fn carry_out(&mut self, id: PeerId) {
@@ -24,9 +15,7 @@ impl GroupWorld {
             if self.finding.is_some() {
                 return;
             }
-            let Some(peer) = self.peers.get_mut(&id) else {
-                return;
-            };
+            let peer = self.peers.get_mut(&id).expect("peers are never removed");
             let Some(node) = &mut peer.node else { return };
             let Some(action) = node.poll_action() else {
                 break;
@@ -76,17 +65,13 @@ impl GroupWorld {
         if !maybe_decided {
             self.never.insert(token);
         }
-        let peer = self.peers.get_mut(&id);
-        let waits = peer.and_then(|peer| peer.proposals.remove(&token));
-        if let Some((client, sequence)) = waits {
+        if let Some((client, sequence)) = self.peer(id).proposals.remove(&token) {
             self.lost(client, sequence);
         }
     }
 
     fn persist(&mut self, id: PeerId, seq: u64, records: Vec<Record>) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let decided = &self.truth.decided;
         let kept = peer.write_keeps_promise(&records, |slot| decided.contains_key(&slot));
         peer.disk.write(seq, PendingWrite::Records(records));
@@ -109,17 +94,14 @@ impl GroupWorld {
             let detail = format!("the snapshot of peer {id} is not slot {}'s", snapshot.slot);
             self.fail(Check::Agreement, detail);
         }
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disk
-                .write(seq, PendingWrite::Snapshot(snapshot, records));
-        }
+        self.peer(id)
+            .disk
+            .write(seq, PendingWrite::Snapshot(snapshot, records));
         self.start_sync(id);
     }
 
     fn start_sync(&mut self, id: PeerId) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if peer.disk_busy || peer.disk.waiting() == 0 {
             return;
         }
@@ -132,9 +114,7 @@ impl GroupWorld {
     }
 
     pub(crate) fn sync(&mut self, id: PeerId, life: u32) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if !peer.is_up() || peer.life != life {
             return;
         }
@@ -157,9 +137,7 @@ impl GroupWorld {
     }
 
     pub(crate) fn synced(&mut self, id: PeerId, life: u32, seq: u64) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
+        let peer = &self.peers[&id];
         if peer.life != life {
             return;
         }
@@ -180,9 +158,7 @@ impl GroupWorld {
             truth.is_some_and(|truth| truth.1 == machine.history),
             machine.slot == slot.0,
         );
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let forward = slot.0 > peer.machine.slot;
         if peer.machine.slot > 0 {
             self.counts.installs += 1;
@@ -206,9 +182,7 @@ impl GroupWorld {
     fn apply(&mut self, id: PeerId, slot: Slot, entry: &Entry, tokens: &[u64]) {
         self.trace(|_| format!("{id} applies {slot} {}", brief_entry(entry)));
         let digest = digest(entry);
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if slot.0 != peer.machine.slot + 1 {
             let detail = format!("peer {id} applies {slot} after {}", peer.machine.slot);
             return self.fail(Check::Order, detail);
@@ -217,7 +191,7 @@ impl GroupWorld {
         let history = peer.machine.history;
         if !self.truth.decided.contains_key(&slot) {
             if self.truth.groups.is_empty() {
-                // Of all that were founded, the one that decides is the group.
+                // Several groups may have been founded. The first one that decides is the real one.
                 let group = peer.node.as_ref().and_then(Node::group).cloned();
                 self.truth
                     .groups
@@ -244,11 +218,11 @@ impl GroupWorld {
                 let detail = format!("{command:?} in slot {slot} was said never to be decided");
                 self.fail(Check::LostIsLost, detail);
             }
-            self.settle_command(id, tokens.get(at), command, outcome);
+            self.check_and_answer(id, tokens.get(at), command, outcome);
         }
     }
 
-    fn settle_command(
+    fn check_and_answer(
         &mut self,
         id: PeerId,
         token: Option<&u64>,
@@ -262,8 +236,7 @@ impl GroupWorld {
                 self.fail(Check::ExactlyOnce, detail);
             }
             WriteResult::Version(version) => {
-                let peer = self.peers.get_mut(&id);
-                let waits = token.and_then(|token| peer?.proposals.remove(token));
+                let waits = token.and_then(|token| self.peer(id).proposals.remove(token));
                 if let Some((client, sequence)) = waits {
                     self.answer(client, sequence, command.key, version);
                 }
@@ -276,25 +249,21 @@ impl GroupWorld {
         }
     }
 
-    /// Who leads has all that any client was told is done.
+    /// Checks that the leader has every command that was acknowledged to a client.
     pub(crate) fn check_durability(&mut self, id: PeerId) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
-        let has = |client: u32| peer.machine.last.get(client as usize).copied().unwrap_or(0);
-        let lost = self.clients.iter().find(|c| has(c.number) < c.known);
-        if let Some(client) = lost {
+        let peer = &self.peers[&id];
+        let has = |client: usize| peer.machine.last.get(client).copied().unwrap_or(0);
+        let mut known = self.clients.iter().map(|client| client.known).enumerate();
+        if let Some((client, known)) = known.find(|&(client, known)| has(client) < known) {
             let detail = format!(
-                "peer {id} has command {} of client {}, which was told that {} is done",
-                has(client.number),
-                client.number,
-                client.known
+                "peer {id} has command {} of client {client}, which was told that {known} is done",
+                has(client)
             );
             self.fail(Check::Durability, detail);
         }
     }
 
-    /// What is applied for the first time is on the disks of a quorum.
+    /// Checks that an entry is on a quorum of disks when it is first applied.
     fn check_quorum(&mut self, id: PeerId, slot: Slot, digest: u64) {
         let Some(group) = self.truth.group_of(slot).cloned() else {
             return self.fail(Check::Agreement, format!("no group decides slot {slot}"));
@@ -307,24 +276,17 @@ impl GroupWorld {
     }
 
     fn save_when_due(&mut self, id: PeerId) {
-        let padding = self.dice_padding();
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if peer.machine.slot < peer.snapshot_at + self.plan.snapshot_every {
             return;
         }
-        // The state must be of that very slot: nothing may wait between.
+        // The state must be that of exactly this slot, so save it at once.
         let slot = Slot(peer.machine.slot);
         peer.snapshot_at = slot.0;
-        let state = peer.machine.save(padding);
+        let state = peer.machine.save(self.plan.snapshot_padding);
         if let Some(node) = &mut peer.node {
             node.save_snapshot(slot, state);
         }
-    }
-
-    fn dice_padding(&self) -> usize {
-        self.plan.snapshot_padding
     }
 
     fn send(&mut self, id: PeerId, envelope: Envelope) {
@@ -350,14 +312,11 @@ impl GroupWorld {
         self.after(delay, GroupEvent::Deliver(Box::new(envelope)));
     }
 
-    /// Whether who sends it knows where its receiver is.
+    /// Whether the sender knows the receiver's address.
     fn is_found(&self, envelope: &Envelope) -> bool {
-        let sender = self.peers.get(&envelope.from);
         let at = SimulatedPeer::address(envelope.to);
         let knows = |node: &Node| node.addresses_of(envelope.to).contains(&at.as_str());
-        sender
-            .and_then(|peer| peer.node.as_ref())
-            .is_some_and(knows)
+        self.peers[&envelope.from].node.as_ref().is_some_and(knows)
     }
 
     fn delay(&mut self) -> u64 {
@@ -369,11 +328,9 @@ impl GroupWorld {
         self.dice.between(50, 700)
     }
 
-    /// What a message says must be on the disk of who says it.
+    /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&mut self, id: PeerId, envelope: &Envelope) {
-        let Some(peer) = self.peers.get(&id) else {
-            return;
-        };
+        let peer = &self.peers[&id];
         let (view, life) = (&peer.disk.view, peer.life);
         let decided = peer.node.as_ref().map_or(Slot(0), Node::decided);
         let covered = match &envelope.body {

@@ -6,38 +6,8 @@ use paxos::{Node, PeerId, ProposeError};
 use crate::check::Check;
 use crate::machine::{KEYS, WriteAttempt};
 use crate::plan::MILLI;
+use crate::proposer::Proposer;
 use crate::world::{GroupEvent, GroupWorld};
-
-#[derive(Clone, Debug)]
-pub(crate) struct Proposer {
-    pub(crate) number: u32,
-    /// The last sequence whose result it has.
-    pub(crate) known: u64,
-    /// Whether the next one is under way.
-    pub(crate) waits: bool,
-    key: u32,
-    target: Option<PeerId>,
-    /// When it tries again.
-    retry_at: u64,
-}
-
-impl Proposer {
-    pub(crate) fn new(number: u32) -> Self {
-        Self {
-            number,
-            known: 0,
-            waits: false,
-            key: 0,
-            target: None,
-            retry_at: 0,
-        }
-    }
-
-    /// Whether it has all its results, and at least one.
-    pub(crate) fn rests(&self) -> bool {
-        !self.waits && self.known > 0
-    }
-}
 
 impl GroupWorld {
     pub(crate) fn client(&mut self, number: u32) {
@@ -45,7 +15,7 @@ impl GroupWorld {
         let (now, calm) = (self.now, self.calm);
         let mut client = self.clients[at].clone();
         if !client.waits {
-            // In the end each needs one command to be decided, and no more.
+            // After the faults end, a client stops once it has one result.
             if calm && client.known > 0 {
                 return;
             }
@@ -60,7 +30,7 @@ impl GroupWorld {
         let target = client.target.filter(|id| up.contains(id));
         let target = target.or_else(|| self.dice.pick(&up));
         let patience = match target {
-            Some(id) => self.propose(&mut client, id),
+            Some(id) => self.propose(number, &mut client, id),
             None => 50 * MILLI,
         };
         client.retry_at = now + patience;
@@ -73,12 +43,12 @@ impl GroupWorld {
         up.map(|peer| peer.id)
     }
 
-    /// How long the client waits before it tries again.
-    fn propose(&mut self, client: &mut Proposer, id: PeerId) -> u64 {
+    /// Proposes the client's next command. Returns how long the client waits before a retry.
+    fn propose(&mut self, number: u32, client: &mut Proposer, id: PeerId) -> u64 {
         let now = self.now;
         self.attempts += 1;
         let command = WriteAttempt {
-            client: client.number,
+            client: number,
             key: client.key,
             sequence: client.known + 1,
             attempt: self.attempts,
@@ -87,13 +57,9 @@ impl GroupWorld {
         let bytes = command.encode(padding);
         let token = self.attempts;
         let mut outcome = Err(ProposeError::NotLeader(None));
-        if let Some(peer) = self
-            .peers
-            .get_mut(&id)
-            .filter(|peer| peer.paused_until <= now)
-        {
-            peer.proposals
-                .insert(token, (client.number, command.sequence));
+        let peer = self.peer(id);
+        if peer.paused_until <= now {
+            peer.proposals.insert(token, (number, command.sequence));
             let time = peer.clock(now);
             if let Some(node) = &mut peer.node {
                 outcome = node.propose(time, bytes, token);
@@ -116,7 +82,7 @@ impl GroupWorld {
         }
     }
 
-    /// A peer has the result of a command proposed there.
+    /// Sends the result of a command to its client. The reply may be lost.
     pub(crate) fn answer(&mut self, client: u32, sequence: u64, key: u32, version: u64) {
         if self.dice.chance(self.plan.loss) {
             return;
@@ -139,7 +105,7 @@ impl GroupWorld {
         self.after(think, GroupEvent::Client(number));
     }
 
-    /// A proposal's fate is open: its client tries elsewhere, soon.
+    /// The outcome of a proposal is unknown, so its client soon retries at a random peer.
     pub(crate) fn lost(&mut self, number: u32, sequence: u64) {
         let (now, soon) = (self.now, self.dice.between(1, 20) * MILLI);
         let client = &mut self.clients[number as usize];
@@ -150,15 +116,13 @@ impl GroupWorld {
         }
     }
 
-    /// Reads at everybody who may: the state first, then the clock, perhaps much later.
+    /// Reads at every peer that holds a lease, and checks that the read is not stale.
     pub(crate) fn read(&mut self) {
         let every = self.dice.between(2 * MILLI, 20 * MILLI);
         self.after(every, GroupEvent::Read);
         let ids: Vec<PeerId> = self.up().collect();
         for id in ids {
-            let Some(peer) = self.peers.get(&id) else {
-                continue;
-            };
+            let peer = &self.peers[&id];
             let until = peer.node.as_ref().and_then(Node::lease_until);
             let Some(until) = until else { continue };
             if peer.clock(self.now) >= until {

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Writes become durable in order. A crash keeps a prefix of those that were not synced, and of
 //!    the next one a prefix of its records; a snapshot it keeps or not.
-//! 2. `view` says what `durable` says.
+//! 2. `view` is always a summary of `durable`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,56 +12,30 @@ use paxos::{Ballot, Record, Slot, Snapshot, Stored};
 use crate::dice::Dice;
 use crate::machine::digest;
 
-/// What was handed out to be written.
+/// A write that is not synced yet.
 #[derive(Clone, Debug)]
 pub(crate) enum PendingWrite {
     Records(Vec<Record>),
     Snapshot(Snapshot, Vec<Record>),
 }
 
-/// What the durable records say.
+/// A summary of the durable records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DurableView {
     pub(crate) promised: Ballot,
     pub(crate) accepted: BTreeMap<Slot, (Ballot, u64)>,
     pub(crate) decided: Slot,
     pub(crate) snapshot: Slot,
-    pub(crate) begun: bool,
 }
 
 impl DurableView {
-    fn record(&mut self, record: &Record) {
-        self.begun = true;
-        match record {
-            Record::Group(_) => {}
-            Record::Promised(ballot) => self.promised = self.promised.max(*ballot),
-            Record::Accepted {
-                slot,
-                ballot,
-                entry,
-            } => {
-                self.accepted.insert(*slot, (*ballot, digest(entry)));
-            }
-            Record::Decided(slot) => self.decided = self.decided.max(*slot),
-        }
-    }
-
-    fn snapshot(&mut self, snapshot: &Snapshot, records: &[Record]) {
-        *self = Self {
-            snapshot: snapshot.slot,
-            ..Self::default()
-        };
-        for record in records {
-            self.record(record);
-        }
-    }
-
-    /// The last slot that it says is decided.
+    /// The last slot that is recorded as decided.
     pub(crate) fn known(&self) -> Slot {
         self.decided.max(self.snapshot)
     }
 
-    /// Whether it stands behind a vote for `slot` under `ballot`: it may have voted higher since.
+    /// Whether the disk backs a vote for `slot` under `ballot`. A higher vote or a decision also
+    /// does.
     pub(crate) fn covers(&self, slot: Slot, ballot: Ballot) -> bool {
         let accepted = self.accepted.get(&slot);
         slot <= self.known() || accepted.is_some_and(|(under, _)| *under >= ballot)
@@ -86,7 +60,7 @@ impl FaultyDisk {
         self.queue.len()
     }
 
-    /// Syncs the oldest writes; up to which.
+    /// Syncs the oldest `count` writes. Returns the sequence number of the last one.
     pub(crate) fn sync(&mut self, count: usize) -> Option<u64> {
         let mut last = None;
         for _ in 0..count {
@@ -100,34 +74,35 @@ impl FaultyDisk {
     }
 
     fn keep(&mut self, write: PendingWrite) {
-        match write {
-            PendingWrite::Records(records) => {
-                for record in &records {
-                    self.vote(record);
-                    self.view.record(record);
-                }
-                self.durable.records.extend(records);
-            }
+        let records = match write {
+            PendingWrite::Records(records) => records,
             PendingWrite::Snapshot(snapshot, records) => {
-                for record in &records {
-                    self.vote(record);
-                }
-                self.view.snapshot(&snapshot, &records);
+                self.view = DurableView {
+                    snapshot: snapshot.slot,
+                    ..DurableView::default()
+                };
                 self.durable.snapshot = Some(snapshot);
-                self.durable.records = records;
+                self.durable.records.clear();
+                records
+            }
+        };
+        for record in &records {
+            match record {
+                Record::Group(_) => {}
+                Record::Promised(ballot) => self.view.promised = self.view.promised.max(*ballot),
+                Record::Accepted {
+                    slot,
+                    ballot,
+                    entry,
+                } => {
+                    let digest = digest(entry);
+                    self.votes.push((*slot, *ballot, digest));
+                    self.view.accepted.insert(*slot, (*ballot, digest));
+                }
+                Record::Decided(slot) => self.view.decided = self.view.decided.max(*slot),
             }
         }
-    }
-
-    fn vote(&mut self, record: &Record) {
-        if let Record::Accepted {
-            slot,
-            ballot,
-            entry,
-        } = record
-        {
-            self.votes.push((*slot, *ballot, digest(entry)));
-        }
+        self.durable.records.extend(records);
     }
 
     /// Power is lost.

@@ -1,8 +1,8 @@
-//! Faults, within the model, and whoever looks after the group.
+//! Injects the faults of the model, and plays the operator who replaces members.
 //!
 //! # Invariants
-//! 1. Of no group that may still decide does more than a minority lack the disk it is known by,
-//!    or stay away for good.
+//! 1. In every group that may still decide, at most a minority has lost its disk or stopped for
+//!    good.
 
 use paxos::{Group, Incarnation, Node, PeerId, ReplaceError};
 
@@ -10,7 +10,7 @@ use crate::peer::SimulatedPeer;
 use crate::plan::{GroupFault, MILLI};
 use crate::world::{GroupEvent, GroupWorld};
 
-/// New peers come in at most so often.
+/// The most peers in one run, including replacements.
 const MAX_PEERS: usize = 12;
 
 impl GroupWorld {
@@ -21,8 +21,7 @@ impl GroupWorld {
         let every = self.plan.fault_every;
         let next = self.dice.between(every / 4, every * 2);
         self.after(next, GroupEvent::Fault);
-        let faults = self.plan.faults.clone();
-        let Some(fault) = self.dice.pick(&faults) else {
+        let Some(fault) = self.dice.pick(&self.plan.faults) else {
             return;
         };
         self.trace(|_| format!("fault: {fault:?}"));
@@ -43,9 +42,7 @@ impl GroupWorld {
             }
             GroupFault::CrashMidway => {
                 let after = self.dice.below(30);
-                if let Some(peer) = self.peers.get_mut(&any) {
-                    peer.dies_after = Some(after);
-                }
+                self.peer(any).dies_after = Some(after);
             }
             GroupFault::Pause => self.pause(any),
             GroupFault::PauseLeader => self.pause(leader),
@@ -56,7 +53,7 @@ impl GroupWorld {
                 self.cuts.extend([(leader, any), (any, leader)]);
             }
             GroupFault::CrashFollowers => {
-                // All who granted the lease begin anew at once, and don't hear the leader.
+                // All peers that granted the lease restart at once, cut off from the leader.
                 self.cut(leader);
                 for id in ids.into_iter().filter(|id| *id != leader) {
                     self.crash_for(id, 20 * MILLI);
@@ -68,9 +65,7 @@ impl GroupWorld {
             GroupFault::SlowDisk => {
                 self.counts.slowdowns += 1;
                 let until = self.now + self.dice.between(100, 800) * MILLI;
-                if let Some(peer) = self.peers.get_mut(&any) {
-                    peer.slow_disk_until = until;
-                }
+                self.peer(any).slow_disk_until = until;
             }
             GroupFault::SlowNetwork => {
                 self.counts.slowdowns += 1;
@@ -84,16 +79,14 @@ impl GroupWorld {
         leaders.map(|peer| peer.id).next()
     }
 
-    /// A process dies, with what its disk has not synced, and begins anew unless it is gone.
+    /// Kills a process, which may lose unsynced writes. It restarts unless it is gone for good.
     pub(crate) fn crash(&mut self, id: PeerId) {
         let soon = self.dice.chance(500);
         self.crash_for(id, if soon { 20 * MILLI } else { 1_000 * MILLI });
     }
 
     fn crash_for(&mut self, id: PeerId, longest: u64) {
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
+        let peer = self.peers.get_mut(&id).expect("peers are never removed");
         if !peer.is_up() {
             return;
         }
@@ -114,9 +107,7 @@ impl GroupWorld {
     fn pause(&mut self, id: PeerId) {
         self.counts.pauses += 1;
         let pause = self.dice.between(10, 900) * MILLI;
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.paused_until = self.now + pause;
-        }
+        self.peer(id).paused_until = self.now + pause;
         self.after(pause, GroupEvent::Resume(id));
     }
 
@@ -137,7 +128,7 @@ impl GroupWorld {
         }
     }
 
-    /// Groups that may still decide: the last, and those that a member has not got beyond.
+    /// The groups that may still decide: the last one, and older ones that a member is still in.
     fn groups_that_count(&self) -> Vec<&Group> {
         let Some(last) = self.truth.last_group() else {
             return Vec::new();
@@ -158,18 +149,16 @@ impl GroupWorld {
 
     fn lacks(&self, group: &Group, lost: PeerId) -> usize {
         let lacking = group.members.iter().filter(|member| {
-            let peer = self.peers.get(&member.id);
-            let there =
-                peer.is_some_and(|peer| !peer.gone && peer.incarnation == member.incarnation);
-            !there || member.id == lost
+            let peer = &self.peers[&member.id];
+            peer.gone || peer.incarnation != member.incarnation || member.id == lost
         });
         lacking.count()
     }
 
-    /// Whether the group can bear the loss of this disk.
+    /// Whether the group survives the loss of this peer's disk.
     fn can_lose(&self, id: PeerId) -> bool {
         if self.truth.groups.is_empty() {
-            // Whatever is being founded, this many are the minority of it.
+            // No group has decided yet, so allow a minority of the founding peers.
             return self.counts.wipes < u64::from(self.plan.peers.saturating_sub(1) / 2);
         }
         let bears = |group: &Group| self.lacks(group, id) <= (group.members.len() - 1) / 2;
@@ -193,10 +182,8 @@ impl GroupWorld {
         self.crash(id);
         self.counts.wipes += 1;
         let incarnation = Incarnation(self.dice.bytes());
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disk.wipe();
-            peer.incarnation = incarnation;
-        }
+        self.peer(id).disk.wipe();
+        self.peer(id).incarnation = incarnation;
         self.trace(|_| format!("{id} is wiped"));
     }
 
@@ -214,9 +201,7 @@ impl GroupWorld {
         };
         if self.dice.chance(500) && self.can_lose(out) {
             self.trace(|_| format!("{out} is gone for good"));
-            if let Some(peer) = self.peers.get_mut(&out) {
-                peer.gone = true;
-            }
+            self.peer(out).gone = true;
             self.crash(out);
         }
         let by = PeerId(self.peers.keys().last().map_or(1, |id| id.0 + 1));
@@ -224,26 +209,21 @@ impl GroupWorld {
             .iter()
             .map(|id| (*id, SimulatedPeer::address(*id)))
             .collect();
-        let mut peer = SimulatedPeer::new(by, named, &mut self.dice);
-        peer.replaces = Some(out);
+        let peer = SimulatedPeer::new(by, named, &mut self.dice);
         self.replacing_by = peer.incarnation;
         self.peers.insert(by, peer);
         self.replacing = Some((out, by));
         self.after(0, GroupEvent::Start(by));
     }
 
-    /// Has members replaced, and takes away those that were.
+    /// Asks the leader for the pending replacement, and may stop the replaced peer afterwards.
     pub(crate) fn operate(&mut self) {
         self.after(50 * MILLI, GroupEvent::Operate);
         let Some((out, by)) = self.replacing else {
             return;
         };
         let Some(leader) = self.leader() else { return };
-        let paused = self
-            .peers
-            .get(&leader)
-            .is_none_or(|p| p.paused_until > self.now);
-        if paused {
+        if self.peers[&leader].paused_until > self.now {
             return;
         }
         let mut outcome = None;
@@ -258,9 +238,7 @@ impl GroupWorld {
             self.replacing = None;
             // Some are never told to stop.
             if self.dice.chance(500) {
-                if let Some(peer) = self.peers.get_mut(&out) {
-                    peer.gone = true;
-                }
+                self.peer(out).gone = true;
                 self.crash(out);
             }
         }
@@ -273,7 +251,7 @@ impl GroupWorld {
             && group.is_some_and(|group| group.member(out).is_none() && group.member(by).is_some())
     }
 
-    /// Faults stop; what was away comes back.
+    /// Ends all faults.
     pub(crate) fn calm_down(&mut self) {
         self.trace(|_| "calm".to_owned());
         self.calm = true;

@@ -1,10 +1,10 @@
-//! The state machine on top: registers that count their writes, and who has written what.
+//! The replicated state machine: registers that count their writes, and each client's last write.
 //!
 //! # Invariants
 //! 1. The state is a function of the entries applied.
-//! 2. A client has one command under way: of its effects each must be the next.
+//! 2. A client has one command under way, so its commands must take effect in sequence.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use paxos::sessions::{Admission, Sessions};
 use paxos::{Entry, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -33,14 +33,12 @@ impl WriteAttempt {
         bytes.into()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let u32_at = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-        let u64_at = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            client: u32_at(0)?,
-            key: u32_at(4)?,
-            sequence: u64_at(8)?,
-            attempt: u64_at(16)?,
+            client: bytes.try_get_u32_le().ok()?,
+            key: bytes.try_get_u32_le().ok()?,
+            sequence: bytes.try_get_u64_le().ok()?,
+            attempt: bytes.try_get_u64_le().ok()?,
         })
     }
 }
@@ -48,11 +46,11 @@ impl WriteAttempt {
 /// What a command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteResult {
-    /// It ran, now or before, and this was its number among the writes of its register.
+    /// The command ran, now or earlier, and gave its register this version.
     Version(u64),
-    /// Its client has the result.
+    /// The client already has the result.
     Stale,
-    /// It ran although it, or a later one, had run: what a check looks for.
+    /// The command was admitted out of sequence. This is a bug.
     Again,
 }
 
@@ -61,7 +59,7 @@ pub(crate) enum WriteResult {
 pub(crate) struct ToyMachine {
     /// The last slot applied.
     pub(crate) slot: u64,
-    /// Of all entries applied, in order.
+    /// A hash of all entries applied, in order.
     pub(crate) history: u64,
     pub(crate) versions: [u64; KEYS],
     /// By client: the last sequence that took effect.
@@ -70,7 +68,7 @@ pub(crate) struct ToyMachine {
 }
 
 impl ToyMachine {
-    /// Applies a slot; what became of each of its commands.
+    /// Applies a slot, and returns the result of each command.
     pub(crate) fn apply(
         &mut self,
         slot: u64,
@@ -132,7 +130,7 @@ pub(crate) fn mix(state: u64, value: u64) -> u64 {
     z.wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
-/// Of an entry's contents.
+/// A hash of an entry's contents.
 pub(crate) fn digest(entry: &Entry) -> u64 {
     let fold = |seed: u64, bytes: &[u8]| {
         bytes

@@ -6,11 +6,11 @@
 //! - *Time*: a peer's clock stands still but for its own timeouts, which come at any moment, in any
 //!   number up to the bound, and for one tick before a request to promise. The lease has no length,
 //!   so that a grant runs until the granter's clock next moves: leases are for the seeds.
-//! - *Founding*: the group is there.
+//! - *Founding*: the group already exists.
 //!
 //! # Invariants
-//! 1. A state is explored once. States differ also in what ever became durable, so that a choice
-//!    is seen that nobody learns of.
+//! 1. A state is explored once. A state includes every vote that ever became durable, so the check
+//!    also sees a chosen entry that no peer learns.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -21,12 +21,12 @@ use std::time::Duration;
 use paxos::limits::Timing;
 use paxos::{
     Action, Ballot, Body, Envelope, Group, GroupId, Incarnation, Member, Node, PeerId, Record,
-    Setup, Slot, Snapshot, Stored, Time,
+    Setup, Slot, Stored, Time,
 };
 
 use crate::machine::digest;
 
-/// How much may happen on one way.
+/// The most events of each kind on one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// Timeouts of each peer.
@@ -42,26 +42,20 @@ pub struct Bounds {
 }
 
 /// How far an exploration came.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Explored {
     /// Different states.
     pub states: usize,
     /// Steps tried.
     pub steps: u64,
-    /// Longest way.
+    /// The length of the longest path.
     pub depth: usize,
     /// Whether these are all states.
     pub complete: bool,
     /// States in which a slot is decided.
     pub deciding: u64,
-    /// What was found broken, and the way there.
+    /// The first violation, and the path to it.
     pub broken: Option<(String, Vec<String>)>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum ModelWrite {
-    Records(Vec<Record>),
-    Snapshot(Snapshot, Vec<Record>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -69,7 +63,7 @@ struct Process {
     node: Node,
     now: Time,
     durable: Vec<Record>,
-    queue: VecDeque<(u64, ModelWrite)>,
+    queue: VecDeque<(u64, Vec<Record>)>,
     /// Digests of what this life has applied.
     applied: Vec<u64>,
 }
@@ -78,10 +72,10 @@ struct Process {
 struct ModelState {
     /// Shared between states, each with its hash.
     peers: Vec<(u64, Rc<Process>)>,
-    /// Under way, by hash.
+    /// The messages in flight, by hash.
     messages: BTreeMap<u64, Rc<Envelope>>,
     left: Bounds,
-    /// Slot, ballot, digest, peer: what ever became durable.
+    /// Every vote that ever became durable: slot, ballot, digest, peer.
     votes: Rc<BTreeSet<(Slot, Ballot, u64, PeerId)>>,
     decided: Vec<u64>,
 }
@@ -90,7 +84,7 @@ struct ModelState {
 enum Transition {
     Deliver(u64, bool),
     Sync(usize),
-    /// So many writes survive.
+    /// The peer, and how many of its unsynced writes survive.
     Crash(usize, usize),
     Timeout(usize),
     Propose(usize),
@@ -139,12 +133,8 @@ fn group() -> Group {
 #[must_use]
 pub fn explore(bounds: Bounds, most: usize) -> Explored {
     let mut explored = Explored {
-        states: 0,
-        steps: 0,
-        depth: 0,
         complete: true,
-        deciding: 0,
-        broken: None,
+        ..Explored::default()
     };
     let first = match ModelState::first(bounds) {
         Ok(first) => first,
@@ -267,7 +257,7 @@ impl ModelState {
         steps
     }
 
-    /// The state after a step; none when it changes nothing that counts.
+    /// The state after a step; `None` if the step has no effect.
     fn step(&self, step: &Transition) -> Result<Option<Self>, String> {
         let mut next = self.clone();
         match *step {
@@ -285,8 +275,8 @@ impl ModelState {
                 if matches!(envelope.body, Body::Prepare { .. } | Body::PreVote { .. }) {
                     peer.now.0 += 2;
                 }
-                let now = peer.now;
-                peer.node.handle_message(now, Envelope::clone(&envelope));
+                peer.node
+                    .handle_message(peer.now, Envelope::clone(&envelope));
                 next.carry_out(at)?;
                 if next.peers[at].0 == self.peers[at].0
                     && next.messages.len() <= self.messages.len()
@@ -298,8 +288,7 @@ impl ModelState {
             Transition::Sync(at) => {
                 let seq = next.sync(at);
                 let peer = next.peer(at);
-                let now = peer.now;
-                peer.node.handle_persisted(now, seq);
+                peer.node.handle_persisted(peer.now, seq);
                 next.carry_out(at)?;
             }
             Transition::Crash(at, kept) => {
@@ -322,8 +311,7 @@ impl ModelState {
                 let peer = next.peer(at);
                 let due = peer.node.next_timeout().unwrap_or(peer.now);
                 peer.now = peer.now.max(due);
-                let now = peer.now;
-                peer.node.handle_timeout(now);
+                peer.node.handle_timeout(peer.now);
                 next.carry_out(at)?;
             }
             Transition::Propose(at) => {
@@ -338,13 +326,12 @@ impl ModelState {
         Ok(Some(next))
     }
 
-    /// The oldest write becomes durable; which.
+    /// Makes the oldest write durable, and returns its sequence number.
     fn sync(&mut self, at: usize) -> u64 {
         let id = PeerId(at as u32 + 1);
-        let Some((seq, write)) = self.peer(at).queue.pop_front() else {
+        let Some((seq, records)) = self.peer(at).queue.pop_front() else {
             return 0;
         };
-        let (ModelWrite::Records(records) | ModelWrite::Snapshot(_, records)) = write;
         for record in &records {
             if let Record::Accepted {
                 slot,
@@ -367,21 +354,15 @@ impl ModelState {
                     self.messages.insert(hash(&envelope), Rc::new(envelope));
                 }
                 Action::Persist { seq, records } => {
-                    let write = ModelWrite::Records(records);
-                    self.peer(at).queue.push_back((seq, write));
+                    self.peer(at).queue.push_back((seq, records));
                     if !self.left.slow_disks {
                         let seq = self.sync(at);
                         let peer = self.peer(at);
                         peer.node.handle_persisted(peer.now, seq);
                     }
                 }
-                Action::SaveSnapshot {
-                    seq,
-                    snapshot,
-                    records,
-                } => {
-                    let write = ModelWrite::Snapshot(snapshot, records);
-                    self.peer(at).queue.push_back((seq, write));
+                Action::SaveSnapshot { seq, records, .. } => {
+                    self.peer(at).queue.push_back((seq, records));
                 }
                 Action::Apply { slot, entry, .. } => self.apply(at, slot, digest(&entry))?,
                 _ => {}
@@ -433,7 +414,7 @@ impl ModelState {
         Ok(())
     }
 
-    /// What a message promises is durable.
+    /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&self, at: usize, envelope: &Envelope) -> Result<(), String> {
         let durable = &self.peers[at].1.durable;
         let holds = match &envelope.body {

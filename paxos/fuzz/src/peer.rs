@@ -9,10 +9,10 @@ use crate::disk::FaultyDisk;
 use crate::machine::ToyMachine;
 use crate::plan::Micros;
 
-/// Fastest clock beside a true one, parts in a million: two differ by less than one part in 100.
+/// How much a clock may run fast, in parts per million. Two clocks differ by less than 1 %.
 pub(crate) const FASTEST: u64 = 9_900;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SimulatedPeer {
     pub(crate) id: PeerId,
     pub(crate) incarnation: Incarnation,
@@ -21,7 +21,7 @@ pub(crate) struct SimulatedPeer {
     pub(crate) node: Option<Node>,
     pub(crate) disk: FaultyDisk,
     pub(crate) machine: ToyMachine,
-    /// Digest of every entry applied in this life.
+    /// The slot of the last snapshot that was saved or restored.
     pub(crate) snapshot_at: u64,
     rate: u64,
     offset: Micros,
@@ -33,11 +33,9 @@ pub(crate) struct SimulatedPeer {
     pub(crate) dies_after: Option<usize>,
     /// Will never run again.
     pub(crate) gone: bool,
-    /// Of the first member it was, if it came to replace one.
-    pub(crate) replaces: Option<PeerId>,
-    /// Proposals of this life: who waits for it.
+    /// The client and sequence number of each open proposal, by token.
     pub(crate) proposals: BTreeMap<u64, (u32, u64)>,
-    /// Of the records handed out, for the rule of promises.
+    /// The last promise that was written, synced or not.
     pub(crate) written: paxos::Ballot,
 }
 
@@ -47,26 +45,12 @@ impl SimulatedPeer {
             id,
             incarnation: Incarnation(dice.bytes()),
             named,
-            life: 0,
-            node: None,
-            disk: FaultyDisk::default(),
-            machine: ToyMachine::default(),
-            snapshot_at: 0,
             rate: 1_000_000 + dice.between(0, FASTEST),
-            offset: 0,
-            paused_until: 0,
-            tick_at: None,
-            disk_busy: false,
-            slow_disk_until: 0,
-            dies_after: None,
-            gone: false,
-            replaces: None,
-            proposals: BTreeMap::new(),
-            written: paxos::Ballot::default(),
+            ..Self::default()
         }
     }
 
-    /// Every life's clock begins somewhere.
+    /// Gives the clock a new random offset, at each start.
     pub(crate) fn new_clock(&mut self, dice: &mut Dice) {
         self.offset = dice.between(0, 1 << 40);
     }
@@ -75,7 +59,7 @@ impl SimulatedPeer {
         Time(self.offset + (u128::from(now) * u128::from(self.rate) / 1_000_000) as u64)
     }
 
-    /// When its clock shows `time`.
+    /// The global time at which this peer's clock shows `time`.
     pub(crate) fn when(&self, time: Time) -> Micros {
         let passed = u128::from(time.0.saturating_sub(self.offset));
         (passed * 1_000_000).div_ceil(u128::from(self.rate)) as u64

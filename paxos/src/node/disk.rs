@@ -1,59 +1,27 @@
-//! Persist before send: what leaves only when the disk has what it depends on.
+//! Persist before send: defers messages and votes until their records are durable.
 
-use std::collections::VecDeque;
-
+use super::state::Deferred;
 use super::{Action, Node};
-use crate::message::Envelope;
+use crate::message::Body;
 use crate::mutants;
 use crate::record::{Record, Snapshot};
-use crate::types::{Ballot, Slot};
-
-/// What waits for the disk.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Deferred {
-    /// A message that promises what the records say.
-    Send(Envelope),
-    /// Prepare messages of this ballot may leave, and this peer's own promise counts.
-    Ballot(Ballot),
-    /// This leader's own vote.
-    Vote(Ballot, Slot),
-    /// A snapshot; whether the state machine is set to it.
-    Snapshot(Snapshot, bool),
-}
-
-/// What was written and what is durable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Persistence {
-    /// Sequence of the last `Persist` or `SaveSnapshot`.
-    written: u64,
-    /// Up to which they are durable.
-    pub(super) durable: u64,
-    /// Records of this input.
-    pending: Vec<Record>,
-    /// The last `Decided` written.
-    decided: Slot,
-    /// With which sequence the promise was written.
-    pub(super) promised: u64,
-    /// With which it was written that the last change of the group is decided.
-    pub(super) regrouped: u64,
-    deferred: VecDeque<(u64, Deferred)>,
-}
+use crate::types::{PeerId, Slot};
 
 impl Node {
     pub(super) fn record(&mut self, record: Record) {
         self.disk.pending.push(record);
     }
 
-    /// A change of the group is known for good only when the disk has it: those who decided it may
-    /// be gone then.
+    /// Records at once that a group change is decided. After a restart, the members that decided it
+    /// may be gone.
     pub(super) fn record_regrouped(&mut self, slot: Slot) {
         self.disk.decided = slot;
         self.record(Record::Decided(slot));
         self.disk.regrouped = self.seq_of_all();
     }
 
-    /// The last decided slot as it is told to a leader: a change of the group not before the disk
-    /// has it.
+    /// The last decided slot to report to a leader. A group change is reported only once it is
+    /// durable.
     pub(super) fn told_decided(&self) -> Slot {
         let changed = self.groups.last_key_value().map(|(slot, _)| *slot);
         match changed {
@@ -64,8 +32,8 @@ impl Node {
         }
     }
 
-    /// Forgets what loading would have written again.
-    pub(super) fn nothing_to_write(&mut self) {
+    /// Discards the records that replaying the journal produced: the disk already has them.
+    pub(super) fn discard_replayed_records(&mut self) {
         self.disk.pending.clear();
         self.disk.regrouped = 0;
     }
@@ -86,21 +54,27 @@ impl Node {
         self.disk.deferred.push_back((seq, deferred));
     }
 
-    /// Sends what depends on the promise only: at once, usually, however slow the disk is.
-    pub(super) fn after_promise(&mut self, envelope: Envelope) {
+    /// Sends a message that depends only on the promise. It usually leaves at once, even on a slow
+    /// disk.
+    pub(super) fn send_after_promise(&mut self, to: PeerId, body: Body) {
         if self.disk.promised <= self.disk.durable {
-            self.actions.push_back(Action::Send(envelope));
+            self.send(to, body);
         } else {
-            self.after_disk(Deferred::Send(envelope));
+            self.send_after_disk(to, body);
         }
+    }
+
+    /// Sends a message once all records so far are durable.
+    pub(super) fn send_after_disk(&mut self, to: PeerId, body: Body) {
+        self.after_disk(Deferred::Send(self.envelope(to, body)));
     }
 
     pub(super) fn seq_of_all(&self) -> u64 {
         self.disk.written + u64::from(!self.disk.pending.is_empty())
     }
 
-    /// Hands the records of this input out. What is decided is written beside others only: it can
-    /// be learned again.
+    /// Emits the pending records as one `Persist`. `Decided` is written only together with other
+    /// records, because a decision can be learned again.
     pub(super) fn flush_records(&mut self) {
         if self.disk.pending.is_empty() {
             return;
@@ -116,14 +90,13 @@ impl Node {
         self.actions.push_back(Action::Persist { seq, records });
     }
 
-    /// Has a snapshot saved; `install` sets the state machine to it then.
+    /// Asks the caller to save a snapshot. With `install`, the state machine is then set to it.
     pub(super) fn save(&mut self, snapshot: Snapshot, install: bool) {
         self.flush_records();
         self.learning.saving = self.learning.saving.max(snapshot.slot);
         self.disk.written += 1;
-        self.stats.snapshots += 1;
         let from = if install {
-            // What was accepted below was perhaps never decided.
+            // Entries accepted below the snapshot may never have been decided.
             snapshot.slot.next()
         } else {
             self.acceptor
@@ -138,7 +111,7 @@ impl Node {
         self.after_disk(Deferred::Snapshot(snapshot, install));
     }
 
-    /// All records that count beside `snapshot`, with the entries from slot `from` on.
+    /// The records to keep beside `snapshot`, with the entries from slot `from` on.
     fn retained(&self, snapshot: &Snapshot, from: Slot) -> Vec<Record> {
         let mut records = vec![Record::Promised(self.acceptor.promised)];
         for (slot, accepted) in self.acceptor.log.range(from..) {
@@ -153,28 +126,21 @@ impl Node {
         records
     }
 
-    /// Carries out what waited and waits no longer. Whether there was anything.
+    /// Performs the deferred steps whose records are durable. Returns whether there were any.
     pub(super) fn release(&mut self) -> bool {
         let mut any = false;
-        while let Some(deferred) = self.released() {
+        let durable = self.disk.durable;
+        // The queue is in write order, so later steps never wait for less.
+        while let Some((_, deferred)) = self.disk.deferred.pop_front_if(|(seq, _)| *seq <= durable)
+        {
             any = true;
             match deferred {
                 Deferred::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
                 Deferred::Ballot(ballot) => self.ballot_durable(ballot),
-                Deferred::Vote(ballot, slot) => self.vote_durable(ballot, slot),
+                Deferred::Vote(ballot, slot) => self.accepted(self.setup.me, ballot, slot, slot),
                 Deferred::Snapshot(snapshot, install) => self.snapshot_durable(snapshot, install),
             }
         }
         any
-    }
-
-    /// The next that waits no longer: later ones never wait for less.
-    fn released(&mut self) -> Option<Deferred> {
-        let durable = self.disk.durable;
-        let first = self.disk.deferred.front()?;
-        if first.0 > durable {
-            return None;
-        }
-        self.disk.deferred.pop_front().map(|(_, deferred)| deferred)
     }
 }

@@ -1,45 +1,23 @@
 //! Leading: proposing, counting votes, deciding, and keeping the lease.
 
-use super::acceptor::Accepted;
-use super::disk::Deferred;
 use super::leader::InFlight;
+use super::state::Deferred;
 use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;
 use crate::mutants;
-use crate::record::Record;
 use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
 
 impl Node {
-    /// Proposes what may be proposed.
+    /// Proposes as many slots as possible.
     pub(super) fn flush_proposals(&mut self) {
         let mut slots = Vec::new();
         while let Some((slot, entry, tokens)) = self.next_proposal() {
-            self.vote_for(slot, &entry, tokens);
+            self.vote_for(slot, entry, tokens);
             slots.push(slot);
         }
-        let Some(ballot) = self.own_ballot().filter(|_| !slots.is_empty()) else {
-            return;
-        };
-        for (first, entries) in self.runs(slots.into_iter()) {
-            let body = Body::Accept {
-                ballot,
-                first,
-                entries,
-                commit: self.learning.decided,
-                stamp: self.now,
-            };
-            for peer in self.others() {
-                self.stats.accepts_sent += 1;
-                self.send(peer, body.clone());
-            }
-        }
-    }
-
-    fn own_ballot(&self) -> Option<Ballot> {
-        match &self.role {
-            NodeRole::Leading(leader) => Some(leader.ballot),
-            _ => None,
+        for body in self.accept_messages(slots.into_iter()) {
+            self.stats.accepts_sent += self.broadcast(&body);
         }
     }
 
@@ -85,7 +63,7 @@ impl Node {
     }
 
     /// Accepts an entry of its own. The vote counts when the disk has it.
-    fn vote_for(&mut self, slot: Slot, entry: &Entry, tokens: Vec<Token>) {
+    fn vote_for(&mut self, slot: Slot, entry: Entry, tokens: Vec<Token>) {
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
@@ -93,18 +71,8 @@ impl Node {
         let votes = std::collections::BTreeSet::new();
         leader.in_flight.insert(slot, InFlight { votes, tokens });
         self.stats.slots_proposed += 1;
-        self.record(Record::Accepted {
-            slot,
-            ballot,
-            entry: entry.clone(),
-        });
-        let entry = entry.clone();
-        self.acceptor.log.insert(slot, Accepted { ballot, entry });
+        self.store_entry(slot, ballot, entry);
         self.after_disk(Deferred::Vote(ballot, slot));
-    }
-
-    pub(super) fn vote_durable(&mut self, ballot: Ballot, slot: Slot) {
-        self.accepted(self.setup.me, ballot, slot, slot);
     }
 
     /// A member has accepted these slots.
@@ -143,7 +111,7 @@ impl Node {
         }
     }
 
-    /// The leader's first own slot is decided: whatever was decided before is known.
+    /// Starts to lead if `slot` is the opening slot: all earlier decisions are then known.
     fn opened(&mut self, slot: Slot) {
         let me = self.setup.me;
         if let NodeRole::Leading(leader) = &mut self.role
@@ -170,7 +138,7 @@ impl Node {
         }
     }
 
-    /// A member grants the lease, as of when what it answers was sent.
+    /// Records a member's lease grant. It counts from `stamp`, when the leader sent the request.
     pub(super) fn granted(&mut self, from: PeerId, ballot: Ballot, stamp: Time, decided: Slot) {
         let now = self.now;
         let NodeRole::Leading(leader) = &mut self.role else {
@@ -199,7 +167,7 @@ impl Node {
 
     pub(super) fn leading_timeout(&mut self) {
         let (now, timing) = (self.now, self.setup.timing);
-        self.note_sleep();
+        self.discount_pause();
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
@@ -212,11 +180,11 @@ impl Node {
             leader.retry_due = now + timing.retry;
         }
         if self.is_alone() {
-            // Nobody answers: others may decide without it, and can't while it holds its ballot.
-            return self.follow(None);
+            // No quorum answers. Step down, so that the others can elect a leader.
+            return self.become_follower(None);
         }
         if beat {
-            self.beat();
+            self.send_heartbeats();
         }
         if retry {
             self.ask_again();
@@ -224,8 +192,8 @@ impl Node {
         }
     }
 
-    /// Who does not answer may know an older group, or have lost its disk: then it hears this peer, and does
-    /// not know where that is.
+    /// Sends the group to silent members. A member with an older group or a lost disk may hear this
+    /// leader but not know its address.
     fn tell_the_silent(&mut self) {
         let changed = (self.group.as_ref()).is_some_and(|group| group.generation > 0);
         let is_silent = |peer: &PeerId| self.is_silent(*peer);
@@ -235,7 +203,7 @@ impl Node {
         }
     }
 
-    /// Whether this leader has heard nothing of a member for as long as a leader may be silent.
+    /// Whether this leader has not heard from a member for an election timeout.
     pub(super) fn is_silent(&self, member: PeerId) -> bool {
         let NodeRole::Leading(leader) = &self.role else {
             return false;
@@ -245,9 +213,8 @@ impl Node {
         self.now >= heard + self.setup.timing.election
     }
 
-    /// While it did not run it could hear nobody: that is no silence of the others. Its lease runs
-    /// out all the same.
-    fn note_sleep(&mut self) {
+    /// Does not count a pause of this process as silence of the others. The lease still expires.
+    fn discount_pause(&mut self) {
         let (NodeRole::Leading(leader), Some(group)) = (&mut self.role, &self.group) else {
             return;
         };
@@ -270,15 +237,11 @@ impl Node {
         self.now >= lease.max(leader.since) + patience
     }
 
-    fn beat(&mut self) {
-        let NodeRole::Leading(leader) = &self.role else {
+    fn send_heartbeats(&mut self) {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
             return;
         };
-        let usable = self
-            .group
-            .as_ref()
-            .is_some_and(|group| leader.prepared(group));
-        if !usable {
+        if !leader.prepared(group) {
             return;
         }
         let body = Body::Heartbeat {
@@ -286,13 +249,10 @@ impl Node {
             commit: self.learning.decided,
             stamp: self.now,
         };
-        for peer in self.others() {
-            self.stats.heartbeats += 1;
-            self.send(peer, body.clone());
-        }
+        self.stats.heartbeats += self.broadcast(&body);
     }
 
-    /// Sends again what was not answered.
+    /// Resends unanswered `Prepare` and `Accept` messages.
     fn ask_again(&mut self) {
         let others = self.others();
         let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
@@ -304,28 +264,35 @@ impl Node {
         if !leader.prepared(group) {
             return self.ask_promises();
         }
-        let ballot = leader.ballot;
         let mut again = Vec::new();
         for peer in others {
             let missing = leader.in_flight.iter();
             let missing = missing.filter(|(_, slot)| !slot.votes.contains(&peer));
-            let runs = self.runs(missing.map(|(slot, _)| *slot));
-            again.extend(runs.into_iter().map(|run| (peer, run)));
+            let bodies = self.accept_messages(missing.map(|(slot, _)| *slot));
+            again.extend(bodies.into_iter().map(|body| (peer, body)));
         }
-        for (peer, (first, entries)) in again {
+        for (peer, body) in again {
             self.stats.accepts_resent += 1;
-            let body = Body::Accept {
-                ballot,
-                first,
-                entries,
-                commit: self.learning.decided,
-                stamp: self.now,
-            };
             self.send(peer, body);
         }
     }
 
-    /// Cuts slots into runs that follow each other and fit a message.
+    /// The `Accept` messages that propose `slots` under this leader's ballot.
+    fn accept_messages(&self, slots: impl Iterator<Item = Slot>) -> Vec<Body> {
+        let NodeRole::Leading(leader) = &self.role else {
+            return Vec::new();
+        };
+        let accept = |(first, entries)| Body::Accept {
+            ballot: leader.ballot,
+            first,
+            entries,
+            commit: self.learning.decided,
+            stamp: self.now,
+        };
+        self.runs(slots).into_iter().map(accept).collect()
+    }
+
+    /// Splits slots into consecutive runs that each fit one message.
     fn runs(&self, slots: impl Iterator<Item = Slot>) -> Vec<(Slot, Vec<Entry>)> {
         let mut runs: Vec<(Slot, Vec<Entry>)> = Vec::new();
         let mut bytes = 0;
@@ -351,9 +318,9 @@ impl Node {
     }
 }
 
-/// What was reported, unless it changes another group than this one: whoever proposed that did not
-/// know of a change in a slot below, so it was never decided. Adopted, it would bring back members
-/// that have been replaced.
+/// Replaces a reported entry by a no-op if it changes a group other than `group`. Its proposer
+/// missed a change in a lower slot, so it was never decided. Adopting it would bring back replaced
+/// members.
 fn fitting(entry: Entry, group: &Group) -> Entry {
     match entry {
         Entry::Reconfigure(next) if next.generation != group.generation + 1 => Entry::Noop,

@@ -2,62 +2,20 @@
 //!
 //! # Invariants
 //! 1. `decided` grows by one slot, or to the slot of a snapshot that is on the disk.
-//! 2. A commit index decides only what was accepted under the ballot of the leader who says it.
-//! 3. The log below the snapshot on the disk, and nothing above it, is trimmed.
+//! 2. A commit index decides only entries that were accepted under its sender's ballot.
+//! 3. Only entries that a durable snapshot covers are trimmed.
 
 use bytes::Bytes;
 
-use super::acceptor::Accepted;
+use super::state::Partial;
 use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
 use crate::mutants;
-use crate::record::{Record, Snapshot};
-use crate::types::{Ballot, Entry, Group, PeerId, Slot, Time};
+use crate::record::Snapshot;
+use crate::types::{Ballot, Entry, Group, PeerId, Slot};
 
 /// Largest snapshot that is taken from another peer.
 const MAX_SNAPSHOT: u64 = 1 << 30;
-
-/// A snapshot on its way here.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Partial {
-    slot: Slot,
-    total: u64,
-    crc: u32,
-    bytes: Vec<u8>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Learning {
-    pub(super) decided: Slot,
-    /// Known to be decided, though perhaps not here.
-    pub(super) known: Slot,
-    /// Whom to ask.
-    source: Option<PeerId>,
-    /// When to ask.
-    fetch_due: Option<Time>,
-    partial: Option<Partial>,
-    /// Slot of the snapshot being saved, or saved.
-    pub(super) saving: Slot,
-    /// The last snapshot on the disk.
-    pub(super) saved: Option<Snapshot>,
-    saved_crc: u32,
-}
-
-impl Learning {
-    pub(super) fn due(&self) -> Option<Time> {
-        self.fetch_due
-    }
-
-    pub(super) fn keep(&mut self, snapshot: Snapshot) {
-        self.saved_crc = crc32c::crc32c(&snapshot.state);
-        self.saved = Some(snapshot);
-    }
-
-    pub(super) fn saved_slot(&self) -> Slot {
-        let saved = self.saved.as_ref().map(|snapshot| snapshot.slot);
-        saved.unwrap_or_default().max(self.saving)
-    }
-}
 
 impl Node {
     /// The leader of `ballot` says that all slots up to `commit` are decided.
@@ -76,12 +34,12 @@ impl Node {
             self.apply(next, Vec::new());
         }
         if self.learning.decided < self.learning.known && self.learning.fetch_due.is_none() {
-            // What is missing may just be late.
+            // The missing entries may only be late, so wait a little.
             self.learning.fetch_due = Some(self.now + self.setup.timing.retry / 4);
         }
     }
 
-    /// A slot is decided as it stands in the log.
+    /// Marks a slot as decided, and applies its entry from the log.
     pub(super) fn apply(&mut self, slot: Slot, tokens: Vec<Token>) {
         let accepted = self.acceptor.log.get(&slot);
         let entry = accepted.map(|accepted| accepted.entry.clone());
@@ -132,7 +90,7 @@ impl Node {
         if self.leader.is_some_and(|leader| leader != self.setup.me) {
             self.learning.source = self.leader;
         } else {
-            // Nobody leads: anybody may have it.
+            // No leader is known, so ask a random member.
             let others = self.others();
             let at = self.rng.below(others.len() as u64) as usize;
             self.learning.source = others.get(at).copied().or(self.learning.source);
@@ -140,7 +98,7 @@ impl Node {
         self.fetch();
     }
 
-    /// Somebody wants to learn.
+    /// Answers `Learn` with decided entries, or with a part of the snapshot.
     pub(super) fn learn(&mut self, from: PeerId, slot: Slot, progress: Option<(Slot, u64)>) {
         let decided = self.learning.decided;
         if slot > self.acceptor.trimmed {
@@ -194,7 +152,7 @@ impl Node {
         entries
     }
 
-    /// Whether this peer was asked for what is decided.
+    /// Whether this peer fetches decided entries from `peer`.
     pub(super) fn learns_from(&self, peer: PeerId) -> bool {
         self.learning.source == Some(peer)
     }
@@ -243,12 +201,7 @@ impl Node {
         let mut slot = first;
         for (ballot, entry) in entries {
             if slot == self.learning.decided.next() {
-                self.record(Record::Accepted {
-                    slot,
-                    ballot,
-                    entry: entry.clone(),
-                });
-                self.acceptor.log.insert(slot, Accepted { ballot, entry });
+                self.store_entry(slot, ballot, entry);
                 self.apply(slot, Vec::new());
             }
             slot = slot.next();
@@ -288,8 +241,8 @@ impl Node {
         }
     }
 
-    /// A snapshot is on the disk: the state machine is set to it when it came from another peer,
-    /// and what it has may be trimmed.
+    /// Handles a snapshot that became durable: installs it if it came from another peer, and trims
+    /// the log.
     pub(super) fn snapshot_durable(&mut self, snapshot: Snapshot, install: bool) {
         let slot = snapshot.slot;
         if install && slot > self.learning.decided {
@@ -301,12 +254,7 @@ impl Node {
             self.acceptor.log = self.acceptor.log.split_off(&decided.next());
             self.acceptor.trimmed = decided;
         }
-        let oldest = self
-            .groups
-            .range(..=slot)
-            .next_back()
-            .map(|(slot, _)| *slot);
-        if let Some(oldest) = oldest {
+        if let Some((&oldest, _)) = self.groups.range(..=slot).next_back() {
             self.groups = self.groups.split_off(&oldest);
         }
         let saved = self.learning.saved.as_ref();
@@ -317,7 +265,7 @@ impl Node {
 
     fn install(&mut self, snapshot: &Snapshot) {
         if matches!(self.role, NodeRole::Leading(_)) {
-            self.follow(None);
+            self.become_follower(None);
         }
         let slot = snapshot.slot;
         self.learning.decided = slot;
