@@ -3,11 +3,11 @@
 //! # Invariants
 //! 1. A command carries everything that its outcome depends on beside the state: random bytes are
 //!    drawn by the proposer, time never appears.
-//! 2. A command applied twice leaves what once leaves: enlistments and client leases are recognised
-//!    by their nonce, replication epochs and floors by their order, and what a client asks for
-//!    ([`Once`]) by the results that are kept with its lease.
+//! 2. Applying a command twice has the same effect as applying it once. Nonces identify enlistments
+//!    and client leases, replication epochs and floors only rise, and the results of client
+//!    requests ([`Once`]) are kept with the client's lease.
 //! 3. A command on behalf of a server decided crashed is refused (SAFETY 4).
-//! 4. A recovery's commands name the try they are about: those of one given up are refused.
+//! 4. A recovery command names its try. Commands for an abandoned try are refused.
 //!
 //! Variants are only ever appended: their order is in every journal.
 
@@ -21,19 +21,19 @@ use ramkeep_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Who wants a command, if rights count for it.
+/// The client that requests a command, for checking its rights.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
-    /// The name in its certificate; none: it may do everything.
+    /// The name in the client's certificate. `None`: the client has all rights.
     pub user: Option<String>,
-    /// It runs once.
+    /// Identifies the request, so that a retry does not run it again.
     pub once: Option<Once>,
 }
 
 /// An input of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A cluster comes into being: the first command of every journal.
+    /// Creates the cluster: the first command of every journal.
     Bootstrap {
         /// Random.
         cluster: ClusterId,
@@ -49,31 +49,31 @@ pub enum Command {
     },
     /// A server joins; the one it replaces is decided crashed.
     Enlist {
-        /// What it said.
+        /// The server's request.
         request: Enlist,
         /// Random: its certificate key, unless its nonce is known already.
         key: CertificateKey,
     },
     /// A server is dead.
     DeclareCrashed {
-        /// Which.
+        /// The dead server.
         server: ServerId,
     },
     /// A crashed server can neither read nor write any more.
     Fenced {
-        /// Which.
+        /// The crashed server.
         server: ServerId,
     },
     /// A server's first head is open on its backups (SAFETY 22), or it is a backup only.
     ServerReady {
-        /// Which.
+        /// The ready server.
         server: ServerId,
     },
     /// Make a table and give its tablets to the masters that are ready.
     CreateTable {
         /// Its name.
         name: String,
-        /// Who wants it.
+        /// The requesting client.
         by: Principal,
     },
     /// An owner serves tablets that it was given.
@@ -87,11 +87,11 @@ pub enum Command {
     DropTable {
         /// Its name.
         name: String,
-        /// Who wants it.
+        /// The requesting client.
         by: Principal,
     },
-    /// An owner serves nothing of a dropped table any more. In old journals: [`Command::TablesDropped`] has
-    /// taken its place.
+    /// An owner has stopped serving a dropped table. Only old journals have this command; new ones
+    /// have [`Command::TablesDropped`].
     TableDropped {
         /// The table.
         table: TableId,
@@ -100,7 +100,7 @@ pub enum Command {
     },
     /// The backups of a head from now on.
     RecordEpoch {
-        /// Whose head.
+        /// The master that owns the head.
         master: ServerId,
         /// Which segment.
         segment: SegmentId,
@@ -111,30 +111,30 @@ pub enum Command {
     },
     /// Open replicas below this never count any more (SAFETY 13).
     RaiseFloor {
-        /// Whose log.
+        /// The master that owns the log.
         master: ServerId,
         /// Segment of the floor.
         segment: SegmentId,
         /// Its replication epoch.
         epoch: ReplicationEpoch,
     },
-    /// A client takes a lease. Renewals are the leader's own business: it measures silence, and a
-    /// new leader starts to measure afresh, so only the end of a lease is a command.
+    /// Opens a client lease. Renewals are not commands: the leader tracks them in memory, and a new
+    /// leader restarts all timers.
     OpenClientLease {
         /// Recognises a retry.
         nonce: [u8; 16],
-        /// The name in its certificate, if it is one of those that may hold only so many.
+        /// The name in the client's certificate, if the limit of leases per user applies.
         user: Option<String>,
     },
     /// A client's lease is over.
     ExpireClientLease {
-        /// Whose.
+        /// The lease's holder.
         client: ClientId,
     },
-    /// Where a crashed master's log ends, and who replays what of it. The end is decided once; a
-    /// master with very many tablets is planned in several commands with the same end.
+    /// Decides the end of a crashed master's log and its partitions. A master with very many
+    /// tablets needs several commands, all with the same end.
     PlanRecovery {
-        /// Who crashed.
+        /// The crashed master.
         master: ServerId,
         /// Where its log ends.
         end: LogEnd,
@@ -144,36 +144,36 @@ pub enum Command {
     },
     /// Another recovery master for a partition, or the same once more.
     AssignRecovery {
-        /// Who crashed.
+        /// The crashed master.
         master: ServerId,
         /// The try that is given up.
         attempt: u32,
-        /// Who tries next.
+        /// The next recovery master.
         by: ServerId,
     },
     /// A partition is replayed, and durable: its recovery master owns it.
     PartitionRecovered {
-        /// Who crashed.
+        /// The crashed master.
         master: ServerId,
         /// The try that succeeded.
         attempt: u32,
         /// Its recovery master.
         by: ServerId,
-        /// The tablets, with where its log stood when the replay began.
+        /// The tablets, each with the recovery master's log position at the start of the replay.
         taken: Vec<(TabletGrant, LogPosition)>,
     },
     /// An operator gives up what is missing of a crashed master's log.
     AcceptLoss(AcceptedLoss),
-    /// A plan is given up, since nobody holds the end any more that it has, and another can be proved.
+    /// Abandons a plan, because no backup holds its log end any more and another end can be proved.
     GiveUpPlan {
-        /// Who crashed.
+        /// The crashed master.
         master: ServerId,
         /// The end that is lost.
         end: LogEnd,
     },
-    /// A partition that does not fit where it was to be replayed: its tablets are planned anew.
+    /// Returns a partition that does not fit its recovery master. Its tablets are planned again.
     GiveBackPartition {
-        /// Who crashed.
+        /// The crashed master.
         master: ServerId,
         /// The try that is given up.
         attempt: u32,
@@ -189,12 +189,12 @@ pub enum Command {
     ChangeAccess {
         /// What changes.
         change: AccessChange,
-        /// Who wants it.
+        /// The requesting client.
         by: Principal,
     },
-    /// Certificates count no more, or count again.
+    /// Blocks or unblocks certificates.
     Block {
-        /// Whose.
+        /// The holder of the certificates.
         who: Holder,
         /// Whether they are blocked from now on.
         blocked: bool,
@@ -204,7 +204,7 @@ pub enum Command {
 /// What a command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// As it says.
+    /// The command succeeded and has no value to return.
     Done,
     /// The server has this id (from now on or since an earlier try).
     Server(ServerId),
@@ -214,5 +214,5 @@ pub enum Applied {
     Client(ClientId),
 }
 
-/// What came of a command.
+/// The result of a command.
 pub type CommandOutcome = Result<Applied, Refused>;

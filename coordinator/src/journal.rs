@@ -44,10 +44,10 @@ pub const HEADER_LEN: usize = 44;
 /// Bytes of a record before its payload.
 pub const RECORD_HEADER_LEN: usize = 16;
 const SNAPSHOT_HEADER_LEN: usize = 52;
-/// No journal gets so far: a file that says so is not believed, whatever its checksum.
+/// No journal reaches this index. A file that claims it is refused, even with a valid checksum.
 pub const MAX_INDEX: u64 = 1 << 62;
 
-/// Whose disk it is.
+/// The peer and directory that a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalOwner {
     /// Which peer.
@@ -56,13 +56,13 @@ pub struct JournalOwner {
     pub incarnation: [u8; 16],
 }
 
-/// Why bytes are not a journal or snapshot that can be gone on with.
+/// Why a journal or snapshot is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
-    /// Something else.
+    /// The file has another format.
     #[error("not a {0} of a coordinator")]
     Foreign(&'static str),
-    /// A build that is older or newer wrote it.
+    /// An older or newer build wrote the file.
     #[error(
         "another version of ramkeep wrote this {0}, and only that can read it: nothing was changed. Start that version \
          with this directory, and copy the data out with it"
@@ -74,22 +74,22 @@ pub enum JournalError {
     /// A record is damaged although whole ones follow.
     #[error("the journal is damaged at byte {at}: a whole record follows at byte {next}")]
     Damaged {
-        /// Where.
+        /// The offset of the damage.
         at: usize,
         /// Where the next whole record is.
         next: usize,
     },
-    /// A whole record, but not the one that must come.
+    /// A whole record has an unexpected index.
     #[error("at byte {at} of the journal is record {found} where record {expected} must be")]
     Order {
-        /// Where.
+        /// The record's offset.
         at: usize,
         /// Its index.
         found: u64,
         /// The index that follows.
         expected: u64,
     },
-    /// The record that it goes on after can't be.
+    /// The header's index is too large.
     #[error("the {what} goes on after record {index}, which no coordinator reaches")]
     Index {
         /// Journal or snapshot.
@@ -112,7 +112,7 @@ pub enum JournalError {
 /// A journal as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Journal {
-    /// Whose.
+    /// The journal's owner.
     pub owner: JournalOwner,
     /// The index before the first record.
     pub after: u64,
@@ -242,7 +242,7 @@ fn read_opening(
         return Err(foreign);
     }
     if bytes[..8] != magic {
-        // The last but one says the version.
+        // The second to last byte of the magic is the version.
         let is_ours = bytes[..6] == magic[..6] && bytes[7] == magic[7];
         return Err(match is_ours {
             true => JournalError::Version(what),
@@ -273,7 +273,7 @@ pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u
     Ok(bytes)
 }
 
-/// Reads a snapshot file: whose it is, after which record, and its payload.
+/// Reads a snapshot file. Returns its owner, its index and its payload.
 pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), JournalError> {
     let (owner, index) = read_opening(bytes, SNAPSHOT_MAGIC, "snapshot", SNAPSHOT_HEADER_LEN)?;
     let (head, payload) = bytes.split_at(SNAPSHOT_HEADER_LEN);

@@ -19,18 +19,18 @@ pub const CRASHED_KEPT: usize = 256;
 pub const MAX_EPOCHS_PER_MASTER: usize = 1_024;
 /// Client leases at once.
 pub const MAX_CLIENTS: usize = 65_536;
-/// Of those, with one certificate: it keeps nobody else from writing.
+/// Client leases of one certificate, so that one user can't keep others from writing.
 pub const MAX_CLIENTS_PER_USER: usize = MAX_CLIENTS / 4;
 
 /// Commands proposed and not decided; requests beyond are refused.
 pub const MAX_PROPOSALS: usize = 8_192;
 /// Bytes of the commands proposed and not decided; requests beyond are refused.
 pub const MAX_PROPOSED_BYTES: usize = 4 << 20;
-/// Bytes given to the disk and not on it; with more this peer takes no part.
+/// Bytes queued for the disk. Above this the peer drops Paxos messages.
 pub const MAX_UNWRITTEN_BYTES: usize = 8 << 20;
-/// Writes given to the disk and not on it; with more this peer takes no part.
+/// Writes queued for the disk. Above this the peer drops Paxos messages.
 pub const MAX_UNWRITTEN_JOBS: usize = 16_384;
-/// Client leases that end at one look.
+/// Client leases that one check may expire.
 pub const EXPIRED_AT_ONCE: usize = 1_024;
 /// Longest command: an owner took all tablets of the largest table.
 pub const MAX_COMMAND: usize = MAX_TABLETS_PER_TABLE * TABLET_BYTES + COMMAND_BYTES;
@@ -47,14 +47,14 @@ pub const MAX_WAITING: usize = 16_384;
 pub const MAX_PLANNED_TABLETS: usize = MAX_TABLETS_PER_TABLE;
 /// Partitions of one plan of a recovery.
 pub const MAX_PARTITIONS: usize = 64;
-/// Bytes of a crashed master's log for one recovery master, if there are enough of those: large, for each
-/// of them reads and proves all segments that have anything for it.
+/// The target size of a partition. It is large, because each recovery master reads and verifies
+/// every segment that has any of its data.
 pub const PARTITION_BYTES: u64 = 3 << 29;
-/// Objects for one recovery master, if there are enough of those.
+/// The target number of objects in a partition.
 pub const PARTITION_OBJECTS: u64 = 8 << 20;
 /// Accepted losses that are remembered beyond their recoveries.
 pub const LOSSES_KEPT: usize = 64;
-/// Crashed masters whose replicas are looked through at once.
+/// Searches for a log's end that run at once.
 pub const MAX_SEARCHES: usize = 4;
 /// Replicas that one backup may show of one crashed master.
 pub const MAX_LISTED: usize = 2 * MAX_SEGMENTS_PER_LOG;
@@ -65,27 +65,27 @@ pub const MAX_REPLACING: usize = 64;
 
 /// How long a client lease lasts without renewal.
 pub const CLIENT_LEASE: Duration = Duration::from_secs(60);
-/// How often client leases are looked through.
+/// How often client leases are checked for expiry.
 pub const LEASE_CHECK: Duration = Duration::from_secs(1);
 /// Between two probes of a suspected server.
 pub const PROBE_EVERY: Duration = Duration::from_millis(100);
-/// Probes without an answer before a suspected server can be decided crashed; and connections refused
-/// before its port counts as closed.
+/// Probes without an answer before a suspected server can be decided crashed; and connections
+/// refused before its port counts as closed.
 pub const MIN_PROBES: u32 = 3;
 /// A suspected server that answers no probe for so long is decided crashed.
 pub const CRASH_AFTER: Duration = Duration::from_secs(2);
-/// The same for one whose port refuses connections, time and again: no process is there, and
-/// whichever comes there next is another server. One that is slow does not refuse.
+/// The same for a server whose port keeps refusing connections. A slow server does not refuse, and
+/// the next process on that port is another server.
 pub const CLOSED_CRASH_AFTER: Duration = Duration::from_millis(150);
 /// Between two probes of a server whose connections close.
 pub const PROBE_CLOSED_EVERY: Duration = Duration::from_millis(50);
-/// What other servers say of one begins a suspicion at most so often.
+/// The shortest interval between suspicions of a server that other servers' reports start.
 pub const REPORT_SPACING: Duration = Duration::from_millis(100);
-/// A tick that comes so much later than it was asked for shows that the coordinator was starved: as
-/// much of others' silence was its own.
+/// A tick that is this late shows that the coordinator had no CPU. The delay is subtracted from the
+/// servers' silence.
 pub const STARVED: Duration = Duration::from_millis(20);
-/// Without any input or tick for so long the coordinator itself was asleep: all timers start
-/// afresh, since the silence was its own.
+/// This long without an input or tick means that the coordinator was paused. All silence timers
+/// restart.
 pub const PAUSE_SEEN: Duration = Duration::from_secs(1);
 /// First repetition of an unconfirmed order; doubles up to [`RETRY_MOST`].
 pub const RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -93,33 +93,35 @@ pub const RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const RETRY_MOST: Duration = Duration::from_secs(1);
 /// Between two server lists sent to one server.
 pub const UPDATE_SPACING: Duration = Duration::from_millis(10);
-/// Between two questions to a recovery master how far it is.
+/// The interval between progress polls of a recovery master.
 pub const RECOVER_POLL: Duration = Duration::from_millis(100);
-/// So many of the first come four times as often: a small log is replayed at once.
+/// This many first polls come four times as often, because a small log is replayed quickly.
 pub const RECOVER_SOON: u32 = 80;
-/// Until backups are asked again for what a recovery lacks, and until a recovery master that can't
-/// go on is asked again.
+/// The delay before a stuck recovery asks backups again, or a failed recovery master is polled
+/// again.
 pub const ASK_AGAIN: Duration = Duration::from_millis(300);
-/// The same for a recovery that lacks something time and again; at once whenever servers come or go, or an
-/// operator has accepted a loss.
+/// The longest retry delay of a stuck recovery. It retries at once when servers come or go, or an
+/// operator accepts a loss.
 pub const ASK_AT_LEAST: Duration = Duration::from_secs(5);
-/// How long it counts that a recovery master had less room than it reported.
+/// How long the leader remembers that a recovery master had less room than it reported.
 pub const REFUSAL_COUNTS: Duration = Duration::from_secs(30);
-/// How often it is looked whether who replays still has the backups for it.
+/// How often the leader checks that recovery masters still have backups.
 pub const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// How long a recovery master may lack backups, or frames on them, before one that lacks none replays instead.
+/// How long a recovery master may lack backups, or frames on them, before one that lacks none
+/// replays instead.
 pub const STARVED_WAIT: Duration = Duration::from_secs(3);
 /// Until a backup that was not reached, or that is not ready to answer, is asked again.
 pub const ASK_SOON: Duration = Duration::from_millis(50);
-/// How long the search for a log's end waits for backups that enlisted after its master had crashed: they
-/// hold what their directories brought, if anything. Whoever died meanwhile has been found dead by then;
-/// one that still shows nothing counts as not back yet.
+/// How long the search for a log's end waits for backups that enlisted after the crash. They hold
+/// only inherited replicas. A dead backup is detected within this time; a silent one counts as not
+/// back yet.
 pub const NEWCOMER_WAIT: Duration = Duration::from_secs(3);
-/// How long it waits for any other that lives and does not show what it holds. It is overloaded, or lies: an honest
-/// copy of a head that is open proves by itself that nothing came after it.
+/// How long the search waits for the inventory of any other living backup. Such a backup is
+/// overloaded or lies. Skipping it is safe: one honest open copy of a head proves that nothing came
+/// after it.
 pub const SILENT_WAIT: Duration = Duration::from_secs(10);
-/// How long a recovery may wait for masters that are joining, so that after a start of everything not
-/// the first of them gets all.
+/// How long a recovery waits for joining masters, so that the first master does not get all tablets
+/// after a cold start.
 pub const JOIN_WAIT: Duration = Duration::from_millis(500);
 /// How long a request waits for owners to confirm before it is refused.
 pub const WAIT_MOST: Duration = Duration::from_secs(30);
@@ -140,7 +142,7 @@ const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + 1_024 < MAX_PAYLOAD);
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);
 const _: () = assert!(CRASH_AFTER.as_millis() < NEWCOMER_WAIT.as_millis());
-// What a server confirms with one answer is one command.
+// One reply of a server fits one command.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * TABLET_BYTES + COMMAND_BYTES <= MAX_COMMAND);
 // What a request may bring fits a command, and a full batch of the longest ones fits a record.
 const _: () = assert!(MAX_ADDRESSES * (MAX_ADDRESS + 2) + COMMAND_BYTES <= MAX_COMMAND);

@@ -1,17 +1,17 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
-    /// Coordinator: who connected while it had no cluster is heard also if it is of another.
+    /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.
     KEEP_OLD_SESSIONS = "keep-old-sessions",
-    /// Coordinator: a living server is decided crashed by whoever has a copy of its directory.
+    /// Coordinator: a living server is decided crashed when a copy of its directory enlists.
     KILL_THE_ORIGINAL = "kill-the-original",
     /// Coordinator: a copy of a coordinator's directory takes part beside its original.
     START_COPIES = "start-copies",
-    /// Coordinator: a rescue leaves out what the last one had accepted.
+    /// Coordinator: a rescue omits the survivor's accepted but undecided slots.
     RESCUE_FORGETS = "rescue-forgets",
-    /// Coordinator: a rescue makes a group that those who were lost can outvote.
+    /// Coordinator: a rescue makes a group that the lost coordinators can outvote.
     RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
-    /// Coordinator: after a rescue it tells of lists and maps that look old to who heard the lost ones.
+    /// Coordinator: after a rescue, lists and maps look older than those of the lost coordinators.
     RESCUE_KEEPS_VERSIONS = "rescue-keeps-versions",
     /// Coordinator: an empty group makes a new cluster although nobody asked for one.
     FOUND_UNASKED = "found-unasked",
@@ -35,7 +35,7 @@ planted::mutants! {
     LOSE_QUESTIONS = "lose-questions",
     /// Coordinator: a request that a client sends again runs again.
     FORGET_ONCE = "forget-once",
-    /// Coordinator: a new leader takes the time before it led for silence of the servers.
+    /// Coordinator: a new leader counts the time before its election as silence of the servers.
     TIMERS_NOT_AFRESH = "timers-not-afresh",
     /// Coordinator: an open head counts whatever epoch is recorded.
     END_IGNORES_EPOCH = "end-ignores-epoch",
@@ -49,31 +49,32 @@ planted::mutants! {
     MISSING_SEGMENT_IGNORED = "missing-segment-ignored",
     /// Coordinator: a server that another takes for dead is declared crashed unverified.
     BELIEVE_PEERS = "believe-peers",
-    /// Coordinator: a partition is given to who had replayed it after it was given up.
+    /// Coordinator: gives a partition to the master of an abandoned try.
     TAKE_LATE_RECOVERED = "take-late-recovered",
     /// Coordinator: says that nothing of a crashed master is needed once its replay is planned.
     FREED_EARLY = "freed-early",
     /// Coordinator: a server that has just enlisted counts as one that has heard of no crash.
     NEWCOMERS_HAVE_HEARD_NOTHING = "newcomers-have-heard-nothing",
-    /// Coordinator: a segment is there when a backup says so, whoever could not prove it.
+    /// Coordinator: trusts an inventory even after a recovery master failed to verify the segment.
     BELIEVE_INVENTORIES = "believe-inventories",
-    /// Coordinator: of what is missing only that is named which was not given up before.
+    /// Coordinator: a reported loss omits segments that were given up earlier.
     NAME_WHAT_IS_NEW = "name-what-is-new",
-    /// Coordinator: what an earlier leader planned takes nobody knows what, until it is over.
+    /// Coordinator: never estimates the needs of an earlier leader's plan.
     PLANS_OF_OTHERS_ARE_UNKNOWN = "plans-of-others-are-unknown",
-    /// Coordinator: what nobody can replay takes frames all the same.
+    /// Coordinator: a stuck plan still reserves frames.
     STUCK_PLANS_TAKE_FRAMES = "stuck-plans-take-frames",
-    /// Coordinator: no recovery master is told that what it has replayed is wanted no more.
+    /// Coordinator: never tells a recovery master that its try was abandoned.
     UNWANTED_TRIES_STAY = "unwanted-tries-stay",
     /// Coordinator: a try is over as soon as another owner is decided, taken over or not.
     DECIDED_TRIES_ARE_OVER = "decided-tries-are-over",
     /// Coordinator: waits for ever for a backup that lives and does not show what it holds.
     WAIT_FOR_THE_SILENT = "wait-for-the-silent",
-    /// Coordinator: tells of the clients with the lowest ids only whether their leases have ended.
+    /// Coordinator: reports ended leases only for the clients with the lowest ids.
     FIRST_CLIENTS_ONLY = "first-clients-only",
     /// Coordinator: an order for which there is no room is lost, and repeated when its time comes.
     CROWDED_ORDERS_ARE_LOST = "crowded-orders-are-lost",
-    /// Coordinator: a tablet that its owner can't take counts as taken with the others of its order.
+    /// Coordinator: a tablet that its owner can't take counts as taken with the others of its
+    /// order.
     REFUSED_IS_TAKEN = "refused-is-taken",
     /// Coordinator: each tablet and each table is an order of its own.
     ORDERS_ONE_BY_ONE = "orders-one-by-one",

@@ -1,12 +1,13 @@
-//! The last one's way on when most coordinators are lost for good: a new group from what one directory
-//! has, and what may be lost with the others. Pure; `shell::rescue` has the files.
+//! Builds a new group from one surviving directory, when most coordinators are lost for good. This
+//! module is pure; `shell::rescue` handles the files.
 //!
 //! # Invariants
-//! 1. All that a quorum with this one in it has decided is in the new group's state: what this one accepted
-//!    counts as decided, whether or not it was. Only what the lost ones decided without it is gone.
-//! 2. The new group's generation is above any that the lost ones reached, and its ballots with it: servers
-//!    that have obeyed it obey the lost ones no more, who leave when they hear of it.
-//! 3. It is the same cluster: servers and clients go on with it.
+//! 1. The new state has every decision whose quorum included the survivor: all slots that the
+//!    survivor accepted count as decided. Only decisions made without the survivor are lost.
+//! 2. The new group's generation and ballots are above all that the lost coordinators reached. A
+//!    server that has obeyed the new group refuses the lost coordinators. These stop when they
+//!    learn of the new group.
+//! 3. The cluster stays the same, so servers and clients keep working.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ use crate::mutants;
 
 /// More changes of members than lost coordinators can have made without this one.
 const GENERATIONS: u32 = 1 << 10;
-/// Lists and maps that the lost ones may have told of without it.
+/// More list and map versions than the lost coordinators can have published without the survivor.
 const SKIPPED: u64 = 1 << 32;
 /// Bits of a ballot's round below the generation.
 const ROUND_BITS: u32 = 32;
@@ -29,57 +30,57 @@ const ROUND_BITS: u32 = 32;
 /// A coordinator of the new group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RescueSeat {
-    /// Its number, and its disk.
+    /// The coordinator's id and incarnation.
     pub owner: JournalOwner,
     /// Where it will be.
     pub address: String,
 }
 
-/// Why there is nothing to go on from.
+/// Why a rescue is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RescueError {
-    /// What the directory has makes no coordinator.
+    /// No coordinator can be restored from the directory.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// It never was one of a group that had made a cluster.
-    #[error("it has nothing of any cluster")]
+    /// The directory never belonged to a cluster.
+    #[error("the directory holds no cluster: use the directory of a surviving coordinator")]
     Nothing,
     /// The disk was never a member, or another took its place.
     #[error(
-        "it is no member of its group: it may lack what the members decided; use one of theirs"
+        "this coordinator is no member of its group and may lack decisions: use a member's directory"
     )]
     NoMember,
-    /// The new group can't be one.
+    /// The new group is invalid.
     #[error(
         "a group has 1, 3 or 5 coordinators, each with a number of its own and a short address"
     )]
     Group,
 }
 
-/// A group that goes on from one directory.
+/// A new group, built from one directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rescue {
     /// The cluster, which stays the same.
     pub cluster: ClusterId,
-    /// Who the members were.
+    /// The old group.
     pub was: Group,
     /// The last slot that is in the state.
     pub slot: u64,
-    /// How many of the last ones were accepted, and are not known to be decided.
+    /// How many of the last slots were accepted, but are not known to be decided.
     pub taken: u64,
-    /// Slots below the last that this one has nothing of.
+    /// Slots below the last for which the survivor has no entry.
     pub holes: Vec<u64>,
     /// Servers that were not decided crashed.
     pub servers: usize,
     /// The tables, by name.
     pub tables: Vec<String>,
-    /// What each coordinator of the new group has on its disk.
+    /// The snapshot for each coordinator of the new group.
     pub snapshot: Snapshot,
-    /// And beside it.
+    /// The journal records that go with the snapshot.
     pub records: Vec<Record>,
 }
 
-/// What was accepted since the snapshot, as a life of its own would load it.
+/// The slots accepted since the snapshot, as a normal restart would load them.
 #[derive(Default)]
 struct AcceptedTail {
     by_slot: BTreeMap<Slot, Ballot>,
@@ -121,10 +122,10 @@ impl AcceptedTail {
     }
 }
 
-/// A group of these coordinators, the first of which has what is stored.
+/// Builds a group of `places`. The first is the survivor, and `stored` is its data.
 ///
 /// # Errors
-/// When there is nothing to go on from, or that can't be a group.
+/// When the stored data is unusable, or the group is invalid.
 pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, RescueError> {
     let survivor = places.first().ok_or(RescueError::Group)?;
     let accepted = AcceptedTail::of(&stored);
@@ -152,7 +153,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
         return Err(RescueError::NoMember);
     }
     let group = new_group(places, was.id, was.generation, accepted.highest)?;
-    // Whoever leads by what the lost ones promise is below this.
+    // Every ballot that the lost coordinators can promise is below this one.
     let first = Ballot {
         round: u64::from(group.generation) << ROUND_BITS,
         peer: paxos::PeerId(0),
@@ -184,7 +185,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
     })
 }
 
-/// The coordinator as its disk has it; nothing of what it wants done is done.
+/// Restores the survivor's core. Its outputs are never carried out.
 fn load(survivor: &RescueSeat, stored: Stored) -> Result<Coordinator, RecoverError> {
     let config = Config {
         peer: survivor.owner.peer,
@@ -230,7 +231,7 @@ fn new_group(
     }
 }
 
-/// The members that the old group had beside this one.
+/// The members of the old group, except the survivor.
 #[must_use]
 pub fn lost(was: &Group, survivor: PeerId) -> Vec<(PeerId, String)> {
     let members = was

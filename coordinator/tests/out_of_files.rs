@@ -1,4 +1,4 @@
-//! A process that may open no more files. Alone in its process: the limit is everybody's.
+//! A process that can open no more files. The test runs alone, because the limit is per process.
 #![cfg(feature = "shell")]
 
 use std::fs::File;

@@ -1,8 +1,9 @@
-//! The audit log: who changed what in the cluster, and what came of it. For people, under a tracing target of its own.
+//! The audit log: administrative requests, their senders and their outcomes. It uses the tracing
+//! target `audit`.
 //!
 //! # Invariants
-//! 1. Each act that a leader is asked for leaves one line, when it is answered: also one that is refused.
-//! 2. Every kind of request says here whether it is an act.
+//! 1. The leader logs one line when it answers an audited request, even if it refuses the request.
+//! 2. `act` lists every kind of request, as audited or not.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use ramkeep_wire::coordinator::{Answer, Refused, Request};
 
 use crate::state::State;
 
-/// The acts without an answer yet, by token.
+/// The audited requests that have no answer yet, by token.
 #[derive(Debug, Default)]
 pub(super) struct Audit {
     acts: BTreeMap<u64, AuditedAct>,
@@ -25,7 +26,7 @@ struct AuditedAct {
 }
 
 impl Audit {
-    /// Somebody asks a leader for something.
+    /// Remembers a request, if its kind is audited.
     pub(super) fn begin(&mut self, token: u64, who: &Proved, request: &Request, state: &State) {
         if let Some(what) = act(request, state) {
             let who = match who {
@@ -38,7 +39,7 @@ impl Audit {
         }
     }
 
-    /// It is answered.
+    /// Logs an audited request with its answer.
     pub(super) fn end(&mut self, token: u64, answer: &Answer) {
         let Some(AuditedAct { who, what }) = self.acts.remove(&token) else {
             return;
@@ -50,12 +51,12 @@ impl Audit {
             Answer::Refused(why) => format!("refused: {why}"),
             _ => "done".to_owned(),
         };
-        // As values they can't break the line, whatever names are in them.
+        // Field values are escaped, so no name can break the line.
         tracing::info!(target: "audit", who, what, outcome);
     }
 }
 
-/// What is done by that, if it is an act; what servers and clients ask for all the time is none.
+/// Describes an audited request. Returns `None` for routine requests.
 fn act(request: &Request, state: &State) -> Option<String> {
     Some(match request {
         Request::ChangeAccess { change, .. } => access(change, state),

@@ -1,8 +1,8 @@
-//! What was given to the disk and is not on it yet.
+//! Disk writes that are queued but not durable yet.
 //!
 //! # Invariants
-//! 1. It is bounded: a peer whose disk is too far behind takes no part in the group, as one that is
-//!    cut off, and takes no requests that would need the disk.
+//! 1. The backlog is bounded. A peer with a full backlog drops Paxos messages, and refuses requests
+//!    that need the disk.
 
 use std::collections::VecDeque;
 

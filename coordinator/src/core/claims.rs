@@ -1,10 +1,12 @@
-//! Who says that it goes on with a living server's directory: refused while that server answers.
+//! Handles a new server that claims the directory of a living server. The claim is refused while
+//! the original answers.
 //!
 //! # Invariants
-//! 1. Nobody takes the identity of a server that still runs (SAFETY 30): it is asked where it was, and what
-//!    it says later than [`HEARD_LATER`] after the claim counts. Before, it may have said so and died.
-//! 2. A server that is not there any more holds up nobody: that nobody of its identity is at its addresses
-//!    is proof, those that the claimant has itself left aside; silence has the time that a suspicion has.
+//! 1. No server takes the identity of a running server (SAFETY 30). The leader probes the original.
+//!    Only a sign of life at least [`HEARD_LATER`] after the claim counts: the original may have
+//!    sent an earlier one just before it died.
+//! 2. A dead original does not block the claim. Its absence from its addresses (except those of the
+//!    claimant) proves its death. A silent original gets the usual time of a suspicion.
 
 use std::time::Duration;
 
@@ -13,31 +15,19 @@ use ramkeep_wire::limits::MAX_SERVERS;
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Micros, ServerId};
 
-use super::{Coordinator, CoreOutput};
+use super::{Coordinator, CoreOutput, DirectoryClaim};
 use crate::mutants;
 use crate::state::check_enlist;
 
-/// Claims that are looked into at the same time, each no larger than an enlistment may be: all may come back at once, each elsewhere.
+/// Most claims that are checked at once. All servers may restart together at new addresses.
 const MAX_CLAIMS: usize = MAX_SERVERS;
-/// Between two questions to a server whose identity is claimed.
+/// Interval between probes of a server whose identity is claimed.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// What a server sent before it died has come by then.
+/// The last messages of a dead server arrive within this time.
 const HEARD_LATER: Duration = Duration::from_millis(200);
 
-/// A server that says that it goes on with the directory of a living one.
-#[derive(Debug)]
-pub(super) struct DirectoryClaim {
-    pub(super) token: u64,
-    request: Enlist,
-    original: ServerId,
-    /// Where the original was, and the claimant is not.
-    elsewhere: Vec<String>,
-    since: Micros,
-    next: Micros,
-}
-
 impl Coordinator {
-    /// Enlists a server, once it is known that the one whose directory it has is not there any more.
+    /// Enlists a server, once the previous owner of its directory is known to be gone.
     pub(super) fn enlist(&mut self, token: u64, request: Enlist) {
         if let Err(why) = check_enlist(&request) {
             return self.refuse(token, why);
@@ -51,10 +41,10 @@ impl Coordinator {
             return;
         }
         if self.claims.len() >= MAX_CLAIMS {
-            return self.refuse(token, Refused::Limit("claims that are looked into".into()));
+            return self.refuse(token, Refused::Limit("pending directory claims".into()));
         }
         let now = self.now;
-        if let Some(watch) = self.watches.get_mut(&original) {
+        if let Some(watch) = self.leader.watches.get_mut(&original) {
             watch.suspect(now);
         }
         self.claims.push(DirectoryClaim {
@@ -65,11 +55,11 @@ impl Coordinator {
             since: now,
             next: now,
         });
-        self.look = true;
+        self.dirty = true;
     }
 
-    /// The living server whose directory this one has, and where that may be. Where the claimant listens
-    /// itself, it is not.
+    /// The living server whose directory the request claims, and the addresses at which it may
+    /// still run. These exclude the claimant's own addresses.
     fn claimed(&self, request: &Enlist) -> Option<(ServerId, Vec<String>)> {
         let original = request.replaces?;
         let found = self.state.living(original).ok()?;
@@ -80,8 +70,8 @@ impl Coordinator {
         (!nowhere).then_some((original, elsewhere))
     }
 
-    /// Asks those whose identity is claimed, and lets in whose original is decided crashed.
-    pub(super) fn look_into_claims(&mut self) {
+    /// Enlists the claimants whose originals are decided crashed, and probes the other originals.
+    pub(super) fn check_claims(&mut self) {
         let state = &self.state;
         let gone = |claim: &mut DirectoryClaim| state.living(claim.original).is_err();
         let granted: Vec<DirectoryClaim> = self.claims.extract_if(.., gone).collect();
@@ -100,7 +90,7 @@ impl Coordinator {
         }
     }
 
-    /// When [`Coordinator::look_into_claims`] has something to do.
+    /// When [`Coordinator::check_claims`] has something to do.
     pub(super) fn claims_due(&self) -> Option<Micros> {
         self.claims.iter().map(|claim| claim.next).min()
     }
@@ -111,14 +101,14 @@ impl Coordinator {
         }
     }
 
-    /// No process of this identity is where it was: who has its directory goes on with it.
+    /// Enlists the claimants of a server that is absent from its addresses.
     pub(super) fn claim_is_free(&mut self, original: ServerId) {
         let of = |claim: &mut DirectoryClaim| claim.original == original;
         let granted = self.claims.extract_if(.., of).collect();
         self.grant(granted);
     }
 
-    /// A server gave a sign of life: who claims its identity is refused.
+    /// Refuses the claimants of a server that gave a sign of life.
     pub(super) fn claim_is_refused(&mut self, original: ServerId) {
         let now = self.now;
         let later = |claim: &mut DirectoryClaim| {

@@ -1,18 +1,19 @@
 //! Replicas that were found damaged, for `status`.
 //!
-//! Soft: who found one says so with every heartbeat, so that a new leader hears of it again.
+//! This state is not replicated. Servers repeat their findings in every heartbeat, so a new leader
+//! learns them again.
 
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::DamagedReplica;
 use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
 
-/// Each with its place in the order in which they became known.
+/// Damaged replicas, each with its position in the order of reporting.
 #[derive(Debug, Default)]
 pub(super) struct DamageReports(BTreeMap<DamagedReplica, usize>);
 
 impl DamageReports {
-    /// One was found, perhaps not for the first time.
+    /// Records a damaged replica. Repeated reports are ignored.
     pub(super) fn note(&mut self, replica: DamagedReplica) {
         let place = self.0.len();
         if place < MAX_DAMAGED_REPORTED {
@@ -20,7 +21,7 @@ impl DamageReports {
         }
     }
 
-    /// All, the last found last.
+    /// All damaged replicas, the oldest report first.
     pub(super) fn report(&self) -> Vec<DamagedReplica> {
         let mut all: Vec<_> = self.0.iter().collect();
         all.sort_unstable_by_key(|(_, place)| **place);

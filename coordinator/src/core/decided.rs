@@ -1,84 +1,82 @@
-//! What the group decides, and what this peer makes of it: leading begins and ends, commands are
-//! applied and answered, snapshots are taken.
+//! Handles the actions of the Paxos node: starts and stops leading, applies and answers decided
+//! commands, and takes snapshots.
 
-use paxos::PeerId as GroupPeer;
+use paxos::{Action, Entry, PeerId as GroupPeer, Record, Slot, Snapshot};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
 use ramkeep_wire::{Ballot, ClusterId, HashSeed, LeaseSecret, Secrets, postcards};
 
-use super::damaged::DamageReports;
-use super::duties::Duties;
 use super::waiting::Wanted;
-use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin, Replacing};
+use super::{Coordinator, CoreOutput, DiskJob, LeaderState, Origin, Replacing};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
-use crate::consensus::{ConsensusEvent, Decided, Unreadable, peer, time};
+use crate::consensus::{self, Unreadable, peer, time};
 use crate::limits::{CLIENT_LEASE, MAX_REPLACING};
 use crate::mutants;
-use crate::state::State;
 
 impl Coordinator {
-    /// Takes in all that has happened in the group.
+    /// Handles all pending actions of the Paxos node. Stops for good at unreadable data.
     pub(super) fn take_events(&mut self) {
-        while !self.stopped {
-            match self.consensus.poll() {
-                Ok(None) => return,
-                Ok(Some(event)) => self.event(event),
-                Err(unreadable) => self.stop(unreadable),
+        while !self.stopped
+            && let Some(action) = self.consensus.node_mut().poll_action()
+        {
+            if let Err(unreadable) = self.handle_action(action) {
+                self.stopped = true;
+                self.outputs.push_back(CoreOutput::Stop(unreadable));
             }
         }
     }
 
-    /// Says once that it can't go on.
-    fn stop(&mut self, why: Unreadable) {
-        self.stopped = true;
-        self.outputs.push_back(CoreOutput::Stop(why));
-    }
-
-    fn event(&mut self, event: ConsensusEvent<Origin>) {
-        match event {
-            ConsensusEvent::Send(addresses, message) => {
+    fn handle_action(&mut self, action: Action) -> Result<(), Unreadable> {
+        match action {
+            Action::Send(message) => {
+                let addresses = self.node().addresses_of(message.to);
+                let addresses = addresses.into_iter().map(str::to_owned).collect();
                 self.outputs
                     .push_back(CoreOutput::Send { addresses, message });
             }
-            ConsensusEvent::Persist(seq, records) => {
-                self.backlog.add(seq, &records);
-                self.outputs.push_back(CoreOutput::Persist { seq, records });
+            Action::Persist { seq, records } => {
+                self.persist(seq, None, records);
                 if mutants::ANSWER_BEFORE_SYNC.is_planted() {
                     let now = time(self.now);
                     self.consensus.node_mut().handle_persisted(now, seq);
                 }
             }
-            ConsensusEvent::SaveSnapshot(seq, snapshot, records) => {
-                self.backlog.add(seq, &records);
-                self.outputs.push_back(CoreOutput::SaveSnapshot {
-                    seq,
-                    snapshot,
-                    records,
-                });
-            }
-            ConsensusEvent::Restore(slot, state) => self.restore(slot, &state),
-            ConsensusEvent::Decided(decided) => self.apply(decided),
-            ConsensusEvent::Leads(ballot) => self.begin_to_lead(ballot),
-            ConsensusEvent::Deposed => self.cease_to_lead(),
-            ConsensusEvent::Lost(origin) => self.lost(&origin),
-            ConsensusEvent::Removed => self.outputs.push_back(CoreOutput::Removed),
-        }
-    }
-
-    fn restore(&mut self, slot: u64, state: &[u8]) {
-        match postcards::decode::<State>(state) {
-            Ok(state) => {
-                self.state = state;
-                self.regrouped = slot;
+            Action::SaveSnapshot {
+                seq,
+                snapshot,
+                records,
+            } => self.persist(seq, Some(snapshot), records),
+            Action::Restore(snapshot) => {
+                self.state = consensus::read(snapshot.slot.0, &snapshot.state)?;
+                self.regrouped = snapshot.slot.0;
                 self.unsaved = 0;
             }
-            Err(why) => self.stop(Unreadable {
+            Action::Apply {
                 slot,
-                why: why.to_string(),
-            }),
+                entry,
+                tokens,
+            } => self.apply(slot, entry, tokens)?,
+            Action::Leads(ballot) => self.begin_to_lead(consensus::ballot(ballot)),
+            Action::Deposed => self.cease_to_lead(),
+            Action::Lost { token, .. } => {
+                if let Some(origin) = self.consensus.take_origin(token) {
+                    self.lost(&origin);
+                }
+            }
+            Action::Removed => self.outputs.push_back(CoreOutput::Removed),
         }
+        Ok(())
     }
 
-    /// Has a snapshot taken after so many bytes of commands, and not after
+    fn persist(&mut self, seq: u64, snapshot: Option<Snapshot>, records: Vec<Record>) {
+        self.backlog.add(seq, &records);
+        self.outputs.push_back(CoreOutput::Persist(DiskJob {
+            seq,
+            snapshot,
+            records,
+        }));
+    }
+
+    /// Takes a snapshot after `bytes` of commands, instead of
     /// [`SNAPSHOT_AFTER`](crate::limits::SNAPSHOT_AFTER).
     #[must_use]
     pub fn with_snapshots_after(mut self, bytes: usize) -> Self {
@@ -86,28 +84,31 @@ impl Coordinator {
         self
     }
 
-    fn apply(&mut self, decided: Decided<Origin>) {
-        for (command, origin) in decided.commands {
-            let outcome = self.state.apply(&command);
-            self.led(&command);
-            if let Some(origin) = origin {
-                self.decided(&command, origin, outcome);
+    fn apply(&mut self, slot: Slot, entry: Entry, tokens: Vec<u64>) -> Result<(), Unreadable> {
+        match entry {
+            Entry::Noop => {}
+            Entry::Reconfigure(_) => self.regrouped = slot.0,
+            Entry::Commands(commands) => {
+                for (command, origin) in self.consensus.decode(slot.0, &commands, tokens)? {
+                    let outcome = self.state.apply(&command);
+                    self.led(&command);
+                    if let Some(origin) = origin {
+                        self.decided(&command, origin, outcome);
+                    }
+                }
+                self.unsaved += commands.iter().map(|bytes| bytes.len()).sum::<usize>();
             }
         }
-        if decided.regroups {
-            self.regrouped = decided.slot;
-        }
-        self.unsaved += decided.bytes;
         if self.unsaved >= self.snapshot_after {
             self.unsaved = 0;
             let state = postcards::encode(&self.state).into();
-            let slot = paxos::Slot(decided.slot);
             self.consensus.node_mut().save_snapshot(slot, state);
         }
-        self.look = true;
+        self.dirty = true;
+        Ok(())
     }
 
-    /// This peer was made leader; it answers once all know it.
+    /// This peer was elected. It answers requests once its `Lead` command is applied.
     fn begin_to_lead(&mut self, ballot: Ballot) {
         if self.state.constants().is_none() {
             let bootstrap = Command::Bootstrap {
@@ -123,7 +124,7 @@ impl Coordinator {
         self.propose(&Command::Lead { ballot }, Origin::Own);
     }
 
-    /// The own ballot was applied: from here on requests are answered, and all timers are afresh.
+    /// If `command` is this peer's own `Lead`, starts answering requests and restarts all timers.
     fn led(&mut self, command: &Command) {
         let Command::Lead { ballot } = command else {
             return;
@@ -132,22 +133,22 @@ impl Coordinator {
             return;
         }
         self.forget_leading();
-        self.leads = Some(*ballot);
+        self.leader.ballot = Some(*ballot);
         self.leases_checked = self.now;
         let until = self.now + CLIENT_LEASE;
-        self.leases = self.state.clients().iter().map(|id| (id, until)).collect();
+        self.leader.leases = self.state.clients().iter().map(|id| (id, until)).collect();
         tracing::info!(%ballot, "leading");
     }
 
     fn cease_to_lead(&mut self) {
-        if let Some(ballot) = self.leads {
-            tracing::info!(%ballot, "leading no more");
+        if let Some(ballot) = self.leader.ballot {
+            tracing::info!(%ballot, "stopped leading");
         }
         self.forget_leading();
         self.redirect_all();
     }
 
-    /// Whoever waits here is to ask the leader.
+    /// Redirects all waiting requests to the leader.
     pub(super) fn redirect_all(&mut self) {
         for token in self.waiting.give_up() {
             self.redirect(token);
@@ -160,63 +161,57 @@ impl Coordinator {
         }
     }
 
-    /// All that only a leader knows.
+    /// Resets the state that only a leader has.
     fn forget_leading(&mut self) {
-        self.leads = None;
-        self.overtaken.clear();
-        self.deposed = false;
-        self.watches.clear();
-        self.reported.clear();
-        self.fences.clear();
-        self.leases.clear();
-        self.duties = Duties::default();
+        self.leader = LeaderState::default();
         self.recoveries.forget();
-        self.damaged = DamageReports::default();
-        self.followed = NOTHING_FOLLOWED;
-        self.next_look = None;
-        self.look = true;
+        self.dirty = true;
     }
 
-    /// Nothing is known of a command, or it was not taken. Who asked may ask again: whatever can't
-    /// run twice is recognised.
+    /// Handles a proposal that was rejected or whose outcome is unknown. A retry is safe: the state
+    /// machine recognises duplicates.
     pub(super) fn lost(&mut self, origin: &Origin) {
         match origin {
             Origin::Request(token) | Origin::Create(token, ..) => self.redirect(*token),
             Origin::Report(server) => {
-                self.reported.remove(server);
+                self.leader.reported.remove(server);
             }
             Origin::Crash(server) => {
-                if let Some(watch) = self.watches.get_mut(server) {
+                if let Some(watch) = self.leader.watches.get_mut(server) {
                     watch.declaring = false;
                 }
             }
             Origin::Recovery(master) => self.recovery_decided(*master, true),
             Origin::Confirmed(server, duty, pieces) => {
-                self.duties.undecided(self.now, *server, *duty, pieces);
-                self.look = true;
+                self.leader
+                    .duties
+                    .undecided(self.now, *server, *duty, pieces);
+                self.dirty = true;
             }
-            // Waited for anew, and proposed again then.
-            Origin::Fence(server) => _ = self.fences.remove(server),
-            Origin::Expire(client) => _ = self.leases.insert(*client, self.now),
+            // The wait starts again, and then the fence is proposed again.
+            Origin::Fence(server) => _ = self.leader.fences.remove(server),
+            Origin::Expire(client) => _ = self.leader.leases.insert(*client, self.now),
             Origin::Own => {}
         }
     }
 
-    /// A command of this leader is decided and applied: its own side of it.
+    /// Handles the outcome of a command that this peer proposed.
     fn decided(&mut self, command: &Command, origin: Origin, outcome: CommandOutcome) {
         match origin {
             Origin::Own | Origin::Expire(_) => {}
-            Origin::Fence(server) => _ = self.fences.remove(&server),
+            Origin::Fence(server) => _ = self.leader.fences.remove(&server),
             Origin::Confirmed(server, duty, pieces) => {
-                // What is owed of it now is what the state says.
-                self.duties.undecided(self.now, server, duty, &pieces);
-                self.followed = NOTHING_FOLLOWED;
+                // The state now says which of these pieces are still pending.
+                self.leader
+                    .duties
+                    .undecided(self.now, server, duty, &pieces);
+                self.leader.followed = None;
             }
             Origin::Request(token) => self.answer_decided(token, command, outcome),
             Origin::Create(token, name, by) => self.create_decided(token, name, by, outcome),
             Origin::Crash(server) => tracing::warn!(%server, "server decided crashed"),
             Origin::Report(server) => {
-                self.reported.remove(&server);
+                self.leader.reported.remove(&server);
             }
             Origin::Recovery(master) => {
                 if let Err(why) = &outcome {
@@ -262,15 +257,15 @@ impl Coordinator {
         }
     }
 
-    /// Answers who waits for a change of the group that has come. It is known to a quorum of the new
-    /// group then: one that is known to this leader alone would be lost with it, and so might the
-    /// group, whose other members still count on the one that was lost.
-    pub(super) fn settle_replacing(&mut self) {
+    /// Answers the requests whose replacement is decided, once a quorum of the new group knows it.
+    /// If only this leader knew and then died, the other members would still depend on the lost
+    /// coordinator.
+    pub(super) fn answer_replacing(&mut self) {
         let node = self.consensus.node();
         let Some(group) = node.group().filter(|_| !self.replacing.is_empty()) else {
             return;
         };
-        let slot = Some(paxos::Slot(self.regrouped));
+        let slot = Some(Slot(self.regrouped));
         let members = node.members();
         let know = members.iter().filter(|member| member.decided >= slot);
         if know.count() < group.majority() {
@@ -285,7 +280,7 @@ impl Coordinator {
         }
     }
 
-    /// Has another coordinator take the place of one.
+    /// Starts to replace a coordinator.
     pub(super) fn replace(&mut self, replacing: Replacing) {
         use paxos::ReplaceError::{Behind, Busy, NoLearner};
         let Replacing { token, lost, by } = replacing;
@@ -293,7 +288,7 @@ impl Coordinator {
             return self.refuse(token, Refused::Limit(format!("{MAX_REPLACING} waiting")));
         }
         match self.consensus.replace(self.now, lost, by) {
-            // Settled as soon as it is known.
+            // `answer_replacing` answers once a quorum knows the change.
             Ok(()) => self.replacing.push(replacing),
             Err(paxos::ReplaceError::NotLeader(_)) => self.redirect(token),
             Err(why @ (Behind(..) | Busy | NoLearner(_))) => {

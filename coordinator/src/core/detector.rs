@@ -1,11 +1,12 @@
-//! Failure detection: who has been silent, who is asked, who is dead.
+//! Failure detection: suspects silent servers, probes them, and judges them dead.
 //!
 //! # Invariants
 //! 1. A heartbeat or any reply clears a suspicion.
-//! 2. Nobody is decided crashed without probes that went unanswered, and time for answers to them.
-//! 3. Silence counts only while this coordinator was awake and leading: timers start afresh with
-//!    [`Liveness::afresh`] (SAFETY 8), and time in which it was starved is taken off ([`Liveness::starved`]).
-//! 4. What another server says only begins a suspicion, and no more often than every
+//! 2. A server is decided crashed only after it had time to answer several probes and did not.
+//! 3. Silence counts only while this coordinator runs and leads. Timers restart after an election
+//!    or a pause (SAFETY 8), and time without CPU is subtracted ([`Liveness::starved`]).
+//! 4. Another server's report only starts a suspicion, at most once per [`REPORT_SPACING`]. The
+//!    leader's own probes decide (SAFETY 10).
 //!    [`REPORT_SPACING`]: the leader's own probes decide (SAFETY 10).
 
 use std::time::Duration;
@@ -17,12 +18,12 @@ use crate::limits::{
     CLOSED_CRASH_AFTER, CRASH_AFTER, MIN_PROBES, PROBE_CLOSED_EVERY, PROBE_EVERY, REPORT_SPACING,
 };
 
-/// What the leader knows of a living server beside the replicated state. Lost with the leader.
-#[derive(Debug)]
+/// The leader's unreplicated knowledge of a living server.
+#[derive(Debug, Default)]
 pub(super) struct Liveness {
     heard: Micros,
     suspicion: Option<Suspicion>,
-    /// When another server's word began a suspicion last.
+    /// When another server's report last started a suspicion.
     reported: Option<Micros>,
     pub(super) counts: SuspicionCounts,
     /// The last report.
@@ -33,7 +34,7 @@ pub(super) struct Liveness {
     pub(super) declaring: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Suspicion {
     since: Micros,
     probes: u32,
@@ -47,11 +48,11 @@ struct Suspicion {
 pub(super) enum DetectorVerdict {
     /// Nothing.
     Fine,
-    /// Ask it now.
+    /// Probe the server now.
     Probe,
-    /// It was asked; wait.
+    /// Wait for the answer to the last probe.
     Wait,
-    /// It is dead.
+    /// The server is dead.
     Dead,
 }
 
@@ -59,16 +60,11 @@ impl Liveness {
     pub(super) fn new(now: Micros) -> Self {
         Self {
             heard: now,
-            suspicion: None,
-            reported: None,
-            counts: SuspicionCounts::default(),
-            heartbeat: None,
-            confirmed: ListVersion(0),
-            declaring: false,
+            ..Self::default()
         }
     }
 
-    /// One of whom nothing was heard for ever, for a planted fault.
+    /// A server that has always been silent, for a planted fault.
     pub(super) fn long_silent() -> Self {
         let mut watch = Self::new(Micros(0));
         watch.suspect(Micros(0));
@@ -76,20 +72,14 @@ impl Liveness {
         watch
     }
 
-    /// Whatever silence there was does not count.
-    pub(super) fn afresh(&mut self, now: Micros) {
-        self.heard = now;
-        self.suspicion = None;
-    }
-
-    /// It gave a sign of life.
+    /// Restarts the silence timer and clears any suspicion.
     pub(super) fn hear(&mut self, now: Micros) {
         self.heard = now;
         self.suspicion = None;
     }
 
-    /// This coordinator did not run for so long, and heard nobody: that much of the silence is its
-    /// own. Ports that refused did so all the same.
+    /// Subtracts `late` from the silence, because this coordinator did not run for that long.
+    /// Refused connections still count.
     pub(super) fn starved(&mut self, late: Duration) {
         self.heard = self.heard + late;
         if let Some(suspicion) = &mut self.suspicion {
@@ -98,21 +88,18 @@ impl Liveness {
         }
     }
 
-    /// Somebody has reason to think that it is dead.
+    /// Starts a suspicion, unless there is one.
     pub(super) fn suspect(&mut self, now: Micros) {
         if self.suspicion.is_none() {
             self.counts.suspicions += 1;
             self.suspicion = Some(Suspicion {
                 since: now,
-                probes: 0,
-                last_probe: None,
-                closed_since: None,
-                refused: 0,
+                ..Suspicion::default()
             });
         }
     }
 
-    /// Another server takes it for dead. Whether that is a reason to look now.
+    /// Another server reports this one as dead. Returns whether that started a suspicion.
     pub(super) fn report(&mut self, now: Micros) -> bool {
         self.counts.reports += 1;
         let lately = |at: Micros| now < at + REPORT_SPACING;
@@ -124,7 +111,7 @@ impl Liveness {
         true
     }
 
-    /// A connection to it closed.
+    /// A connection to the server closed.
     pub(super) fn closed(&mut self, now: Micros) {
         self.suspect(now);
         if let Some(suspicion) = &mut self.suspicion {
@@ -149,7 +136,7 @@ impl Liveness {
         }
     }
 
-    /// Judges it; begins to suspect it if it was silent for `suspect_after`.
+    /// Judges the server. Starts a suspicion after `suspect_after` of silence.
     pub(super) fn judge(&mut self, now: Micros, suspect_after: Duration) -> DetectorVerdict {
         if self.suspicion.is_none() && now.since(self.heard) >= suspect_after {
             self.suspect(now);
@@ -169,7 +156,7 @@ impl Liveness {
         DetectorVerdict::Wait
     }
 
-    /// When to judge it next.
+    /// When to judge the server next.
     pub(super) fn due(&self, suspect_after: Duration) -> Micros {
         match &self.suspicion {
             None => self.heard + suspect_after,
@@ -181,7 +168,7 @@ impl Liveness {
 }
 
 impl Suspicion {
-    /// One whose connections close has nothing to be patient about.
+    /// The interval between probes. It is shorter once a connection has closed.
     fn spacing(&self) -> Duration {
         if self.closed_since.is_some() {
             PROBE_CLOSED_EVERY
@@ -312,7 +299,7 @@ mod tests {
     fn sleep_of_the_coordinator_is_not_silence_of_the_server() {
         let mut watch = Liveness::new(Micros(0));
         assert_eq!(run(&mut watch, 0, 2_000, |_, _| ()), None, "suspected only");
-        watch.afresh(Micros(60_000_000));
+        watch.hear(Micros(60_000_000));
         assert_eq!(
             watch.judge(Micros(60_000_000), SUSPECT),
             DetectorVerdict::Fine

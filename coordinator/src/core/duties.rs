@@ -1,11 +1,11 @@
-//! Duties: the orders that servers have not confirmed yet. They follow from the replicated state,
-//! so that a new leader goes on with what the old one began; only their pace is the leader's own.
+//! Duties: the orders that servers have not confirmed yet. They are derived from the replicated
+//! state, so a new leader continues the old leader's work. Only the retry schedule is local.
 //!
 //! # Invariants
-//! 1. What belongs together is one order: all that a server is to take or to drop, of whatever tables, as
-//!    much as fits [`MAX_TABLETS_PER_ORDER`].
-//! 2. Nothing owed is dropped: where there is no room for an order the duty waits for room, not for time,
-//!    and what a server has confirmed is owed until that is decided.
+//! 1. One order carries all tablets that a server must take, or all tables that it must drop, up to
+//!    [`MAX_TABLETS_PER_ORDER`].
+//! 2. No duty is lost. If the queue to a server is full, the duty waits for room, not for a timer.
+//!    A confirmed duty stays until its confirmation is decided.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::lot::Lot;
 use super::recovery::{self, Recoveries};
 use crate::limits::{RECOVER_POLL, RECOVER_SOON, RETRY_FIRST, RETRY_MOST, UPDATE_SPACING};
 use crate::mutants;
-use crate::state::{State, grant};
+use crate::state::{State, grant, takeover_of};
 
 /// Something a server must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,11 +28,11 @@ pub(super) enum Duty {
     Take,
     /// Serve tablets that it has replayed.
     TakeRecovered,
-    /// Serve nothing of some tables.
+    /// Stop serving some tables.
     Drop,
     /// Learn the server list.
     Update,
-    /// Replay a partition of this crashed master's log: the try of this number.
+    /// Replay a partition of a crashed master's log, as this try.
     Recover(TryId),
 }
 
@@ -69,7 +69,16 @@ struct RetrySchedule {
 }
 
 impl RetrySchedule {
-    /// There is more to be told: soon, but not at once while an order is about to be answered.
+    fn new(first: Micros, list: ListVersion) -> Self {
+        Self {
+            when: When::At(first),
+            tries: 0,
+            sent: None,
+            list,
+        }
+    }
+
+    /// Moves the next order forward, but keeps `spacing` after an unanswered order.
     fn hasten(&mut self, now: Micros, spacing: Duration) {
         let spaced = self.sent.map_or(now, |sent| (sent + spacing).max(now));
         if let When::At(at) = &mut self.when {
@@ -79,18 +88,18 @@ impl RetrySchedule {
     }
 }
 
-/// All duties with their pace.
+/// All duties with their retry schedules.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
     paces: BTreeMap<(ServerId, Duty), RetrySchedule>,
     lots: BTreeMap<(ServerId, Duty), Lot>,
-    /// Tables that are gone and that a server has taken, late, after it had let go of them.
+    /// Dropped tables that a server took again because of a delayed order.
     late: BTreeSet<(ServerId, TableId)>,
 }
 
 impl Duties {
-    /// Follows the state: new duties are due at once, those that are done go. `confirmed` is the
-    /// newest list that a server is known to have, and when to tell it for the first time.
+    /// Updates the duties from the state: adds new ones and removes finished ones. `confirmed`
+    /// gives a server's newest known list, and the time of its first update.
     pub(super) fn follow(
         &mut self,
         now: Micros,
@@ -107,12 +116,8 @@ impl Duties {
                 Duty::Update => confirmed(server).1,
                 _ => now,
             };
-            let mut pace = old.remove(&(server, duty)).unwrap_or(RetrySchedule {
-                when: When::At(first),
-                tries: 0,
-                sent: None,
-                list,
-            });
+            let pace = old.remove(&(server, duty));
+            let mut pace = pace.unwrap_or(RetrySchedule::new(first, list));
             if news.contains(&(server, duty)) {
                 pace.hasten(now, RETRY_FIRST);
             }
@@ -124,7 +129,7 @@ impl Duties {
         }
     }
 
-    /// Those who are owed something new.
+    /// Updates the lots from the state. Returns those that got new pieces.
     fn follow_lots(&mut self, state: &State) -> BTreeSet<(ServerId, Duty)> {
         let mut owed = owed(state);
         self.late
@@ -148,8 +153,8 @@ impl Duties {
         self.paces.remove(&(server, duty));
     }
 
-    /// A server has confirmed these pieces. Those of them that are to be decided now; the rest of what it
-    /// is owed is due.
+    /// Records that a server confirmed `pieces`, and schedules its remaining pieces. Returns the
+    /// pieces that need a command.
     pub(super) fn confirmed(
         &mut self,
         now: Micros,
@@ -171,13 +176,14 @@ impl Duties {
             }
         }
         if duty == Duty::Drop {
-            // There is nothing to be decided about those that are gone.
+            // Tables that are gone already need no command.
             fresh.retain(|piece| !self.late.remove(&(server, piece.table)));
         }
         fresh
     }
 
-    /// Nothing about these pieces is under way any more: what is owed of them still is owed.
+    /// The command for `pieces` was decided or lost. Pieces that are still pending are ordered
+    /// again.
     pub(super) fn undecided(
         &mut self,
         now: Micros,
@@ -191,21 +197,17 @@ impl Duties {
         };
         lot.unconfirm(pieces);
         if !lot.is_done() {
-            self.paces.entry(key).or_insert(RetrySchedule {
-                when: When::At(now + RETRY_FIRST),
-                tries: 0,
-                sent: None,
-                list: ListVersion(0),
-            });
+            let pace = RetrySchedule::new(now + RETRY_FIRST, ListVersion(0));
+            self.paces.entry(key).or_insert(pace);
         }
     }
 
-    /// A server has taken tablets of a table that is gone by now: that is undone.
+    /// Makes a server drop a table that it took after the table was gone.
     pub(super) fn undo(&mut self, server: ServerId, table: TableId) {
         self.late.insert((server, table));
     }
 
-    /// Not before this.
+    /// Delays a duty until at least `until`.
     pub(super) fn put_off(&mut self, server: ServerId, duty: Duty, until: Micros) {
         if let Some(RetrySchedule {
             when: When::At(at), ..
@@ -224,7 +226,7 @@ impl Duties {
         }
     }
 
-    /// There is room for orders to this server again. Whether any waits for that.
+    /// The queue to this server has room again. Returns whether a duty was waiting for that.
     pub(super) fn room(&mut self, now: Micros, server: ServerId) -> bool {
         let own = self.paces.range_mut((server, Duty::Take)..);
         let own = own.take_while(|((of, _), _)| *of == server);
@@ -250,7 +252,7 @@ impl Duties {
         .collect()
     }
 
-    /// When the next is due.
+    /// When the next duty is due.
     pub(super) fn due(&self) -> Option<Micros> {
         let due = self.paces.values().filter_map(|pace| match pace.when {
             When::At(at) => Some(at),
@@ -259,8 +261,7 @@ impl Duties {
         due.min()
     }
 
-    /// The order that a duty comes to; `None` when it is done by now. `recoveries` knows what was told with
-    /// earlier ones.
+    /// Builds the order for a duty. Returns `None` if the duty is done.
     pub(super) fn order(
         &mut self,
         state: &State,
@@ -303,18 +304,16 @@ pub(super) fn whole(table: TableId) -> TabletGrant {
     }
 }
 
-/// The tablet with where its log stood when its replay began.
+/// The tablet with its new owner's log position at the start of the replay.
 fn recovered(state: &State, piece: &TabletGrant) -> Option<RecoveredTablet> {
     let tablets = &state.table(piece.table)?.table.tablets;
-    let at = tablets.binary_search_by_key(&piece.first, |tablet| tablet.first);
-    let takeover = tablets.get(at.ok()?)?.takeover;
     Some(RecoveredTablet {
         range: *piece,
-        takeover,
+        takeover: takeover_of(tablets, piece)?,
     })
 }
 
-/// What living servers are to take and to drop.
+/// The pieces that living servers must take or drop.
 fn owed(state: &State) -> BTreeMap<(ServerId, Duty), BTreeSet<TabletGrant>> {
     let mut owed: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let mut owe = |server: ServerId, duty: Duty, piece: TabletGrant| {
@@ -342,7 +341,7 @@ fn owed(state: &State) -> BTreeMap<(ServerId, Duty), BTreeSet<TabletGrant>> {
     owed
 }
 
-/// The duties that are not of pieces.
+/// The duties without pieces: replays and updates of the server list.
 fn others(
     state: &State,
     confirmed: &impl Fn(ServerId) -> (ListVersion, Micros),

@@ -1,16 +1,18 @@
-//! What is owed to one server piece by piece: tablets to take, tables to drop. One order carries many.
+//! The tablets that one server must take, or the tables that it must drop. One order carries many
+//! of these pieces.
 //!
 //! # Invariants
-//! 1. A piece is owed until the state says otherwise. While the command that says so is under way the
-//!    piece is in no order; when that command is lost, it is in one again.
-//! 2. An order begins after the last piece of the one before, so that what is refused holds up nothing.
+//! 1. A piece is pending until the state says otherwise. A confirmed piece is left out of orders
+//!    while its command is undecided. If the command is lost, the piece is ordered again.
+//! 2. An order starts after the last piece of the previous order, so refused pieces do not block
+//!    others.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ramkeep_wire::order::TabletGrant;
 
-/// All pieces of one kind that one server is owed. A piece is a tablet, or all hashes of a table.
+/// One server's pending pieces of one kind. A piece is a tablet, or all hashes of a table.
 #[derive(Debug, Default)]
 pub(super) struct Lot {
     owed: BTreeSet<TabletGrant>,
@@ -21,7 +23,7 @@ pub(super) struct Lot {
 }
 
 impl Lot {
-    /// This is owed now. Whether there is anything new among it.
+    /// Replaces the pending pieces. Returns whether any piece is new.
     pub(super) fn follow(&mut self, owed: BTreeSet<TabletGrant>) -> bool {
         let news = !owed.is_subset(&self.owed);
         self.confirmed.retain(|piece| owed.contains(piece));
@@ -34,7 +36,7 @@ impl Lot {
         self.owed.len() == self.confirmed.len()
     }
 
-    /// The pieces of the next order, at most so many.
+    /// Up to `most` pieces for the next order.
     pub(super) fn next(&mut self, most: usize) -> Vec<TabletGrant> {
         let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.owed.range((after, Bound::Unbounded));
@@ -46,13 +48,13 @@ impl Lot {
         next
     }
 
-    /// The server has confirmed these pieces; those of them that are to be decided now.
+    /// Marks pieces as confirmed. Returns the pending ones that were not confirmed before.
     pub(super) fn confirm(&mut self, pieces: &BTreeSet<TabletGrant>) -> BTreeSet<TabletGrant> {
         let owed = pieces.intersection(&self.owed).copied();
         owed.filter(|piece| self.confirmed.insert(*piece)).collect()
     }
 
-    /// Nothing about these is under way any more.
+    /// Forgets the confirmation of these pieces: their command was decided or lost.
     pub(super) fn unconfirm(&mut self, pieces: &BTreeSet<TabletGrant>) {
         self.confirmed.retain(|piece| !pieces.contains(piece));
     }

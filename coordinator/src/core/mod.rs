@@ -1,5 +1,5 @@
-//! The coordinator of one peer: requests, messages, replies and time in; things to persist, answers,
-//! messages and orders out.
+//! The coordinator of one peer: requests, messages, replies and time in; things to persist,
+//! answers, messages and orders out.
 //!
 //! Call any `handle_*`, then drain [`Coordinator::poll_output`]; call [`Coordinator::handle_tick`]
 //! at [`Coordinator::next_timeout`] at the latest.
@@ -7,10 +7,10 @@
 //! # Invariants
 //! 1. An answer that depends on a command is given only after the command was decided and applied;
 //!    any other answer counts only while the leader's lease runs.
-//! 2. What is ordered follows from the replicated state: another leader, or another life, goes on
-//!    with what was begun. Orders are repeated until they are confirmed, and carry the ballot.
-//! 3. Nothing is answered but `NotLeader` before this leader's ballot is decided and applied, or
-//!    after a server has seen a higher one.
+//! 2. Orders are derived from the replicated state, so a new or restarted leader continues
+//!    unfinished work. Orders carry the ballot, and are repeated until they are confirmed.
+//! 3. Requests get `NotLeader` until this leader's ballot is decided and applied, and after most
+//!    servers report a higher ballot.
 //! 4. A new leader starts all timers afresh (SAFETY 8).
 
 mod audit;
@@ -20,8 +20,8 @@ mod damaged;
 mod decided;
 mod detector;
 mod duties;
-mod follow;
 mod lot;
+mod reconcile;
 mod recovery;
 mod requests;
 mod waiting;
@@ -31,7 +31,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use paxos::limits::Timing;
 use paxos::{Record, RestoreError, Setup, Snapshot, Stored};
 use ramkeep_wire::backup::BackupRequest;
-use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response, Settings, SuspicionCounts};
+use ramkeep_wire::coordinator::{
+    Answer, Enlist, GroupFacts, Refused, Response, Settings, SuspicionCounts,
+};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{
@@ -47,7 +49,6 @@ use crate::mutants;
 use crate::state::State;
 use audit::Audit;
 use backlog::Backlog;
-use claims::DirectoryClaim;
 use damaged::DamageReports;
 use detector::Liveness;
 use duties::{Duties, Duty};
@@ -59,18 +60,18 @@ use waiting::{Waiting, Wanted};
 pub struct Config {
     /// Which peer this is.
     pub peer: PeerId,
-    /// Of its disk.
+    /// The random id of this peer's directory.
     pub incarnation: [u8; 16],
     /// Where clients, servers and the other coordinators reach it.
     pub address: String,
-    /// The coordinators that form a group together, this one among them; or, for one that joins,
-    /// those that are there.
+    /// The founders of the group, including this peer. For a joining peer: the current members.
     pub peers: Vec<(PeerId, String)>,
     /// Constants of the cluster, in case this start makes it.
     pub settings: Settings,
-    /// The times of the group.
+    /// The timeouts of the Paxos group.
     pub timing: Timing,
-    /// Whether this start may make a cluster: if its disk is empty, and so are those of all its peers.
+    /// Whether this start may make a cluster: if its disk is empty, and so are those of all its
+    /// peers.
     pub founds: bool,
     /// 32 random bytes, fresh for this start.
     pub entropy: [u8; 32],
@@ -90,92 +91,87 @@ pub fn default_settings() -> Settings {
     }
 }
 
+/// A durable write. Jobs must be done in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskJob {
+    /// The job's sequence number, which grows.
+    pub seq: u64,
+    /// Takes the place of the last snapshot and of all records.
+    pub snapshot: Option<Snapshot>,
+    /// Appended to the journal. With a snapshot, they start a new journal.
+    pub records: Vec<Record>,
+}
+
 /// What must happen outside.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoreOutput {
-    /// Put these records into the journal for good, then call [`Coordinator::handle_persisted`]. In
-    /// order with `SaveSnapshot`.
-    Persist {
-        /// Grows.
-        seq: u64,
-        /// The records.
-        records: Vec<Record>,
-    },
-    /// Keep this snapshot for good, then begin a new journal with these records, then call
-    /// [`Coordinator::handle_persisted`].
-    SaveSnapshot {
-        /// Grows.
-        seq: u64,
-        /// Replaces the last.
-        snapshot: Snapshot,
-        /// All that still counts beside it.
-        records: Vec<Record>,
-    },
+    /// Write this to disk durably and in order, then call [`Coordinator::handle_persisted`].
+    Persist(DiskJob),
     /// Send a message to another coordinator. May be lost.
     Send {
-        /// Where it may be, the likeliest first; none if that is not known.
+        /// The receiver's possible addresses, the likeliest first. Empty if none is known.
         addresses: Vec<String>,
-        /// The message, with to whom.
+        /// The message, which names its receiver.
         message: paxos::Envelope,
     },
-    /// Answer the request that came with `token`, if who asked is still there.
+    /// Answer the request that came with `token`, if the caller is still connected.
     Reply {
         /// As given to [`Coordinator::handle_request`].
         token: u64,
         /// The answer.
         response: Response,
-        /// If a clock that is read from now on has passed this: [`Coordinator::not_leader`] is the
-        /// answer instead. `None`: it counts whenever it is given.
+        /// The answer's deadline. Read the clock before sending; after the deadline, send
+        /// [`Coordinator::not_leader`] instead. `None`: no deadline.
         until: Option<Micros>,
     },
-    /// The same, with the tablet map as it is when this is carried out: [`Coordinator::map_response`]. It may
-    /// be long and asked for by many, so that it is made once for each [`Coordinator::map_stamp`].
+    /// Like `Reply`, with the current [`Coordinator::map_response`]. The map is large and often
+    /// requested, so encode it once for each [`Coordinator::map_stamp`].
     ReplyMap {
         /// As given to [`Coordinator::handle_request`].
         token: u64,
         /// As above.
         until: Option<Micros>,
     },
-    /// Send an order; its reply goes to [`Coordinator::handle_order_reply`]. May be lost; where there is no
-    /// room for it, it goes to [`Coordinator::handle_no_room`].
+    /// Send an order, which may be lost. Pass its reply to [`Coordinator::handle_order_reply`]. If
+    /// the queue is full, call [`Coordinator::handle_no_room`].
     Order {
-        /// To whom.
+        /// The receiver.
         server: ServerId,
         /// Where it listens.
         addresses: Vec<String>,
         /// The order.
         order: Order,
     },
-    /// Ask a server's backup; what came of it, also when nothing did, goes to
+    /// Send a request to a backup. Pass the answer, or its loss, to
     /// [`Coordinator::handle_backup_answer`].
     Ask {
-        /// Whom.
+        /// The backup.
         server: ServerId,
         /// Where it listens.
         addresses: Vec<String>,
         /// Names the question.
         token: u64,
-        /// What.
+        /// The request.
         request: BackupRequest,
     },
     /// Another coordinator took this one's place: the process ends.
     Removed,
-    /// This build can't go on: the process ends.
+    /// This build can't read a decision: the process ends.
     Stop(Unreadable),
 }
 
-/// Why a journal does not make a coordinator.
+/// Why a coordinator can't be restored from its journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
     /// The snapshot or a record can't be read although its checksum fits: another build wrote it.
     #[error("{what} is not readable by this build: {why}")]
     Unreadable {
-        /// Which.
+        /// The unreadable part.
         what: String,
         /// What is wrong.
         why: String,
     },
-    /// What it says makes no sense.
+    /// The stored records are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }
@@ -210,7 +206,19 @@ struct PendingReports {
     floor: Option<(SegmentId, ReplicationEpoch)>,
 }
 
-/// A request for another coordinator in the place of one, until it is so.
+/// An enlisting server's claim to the directory of a living server.
+#[derive(Debug)]
+struct DirectoryClaim {
+    token: u64,
+    request: Enlist,
+    original: ServerId,
+    /// The original's addresses that the claimant does not use.
+    elsewhere: Vec<String>,
+    since: Micros,
+    next: Micros,
+}
+
+/// A pending request to replace a coordinator.
 #[derive(Clone, Copy, Debug)]
 struct Replacing {
     token: u64,
@@ -218,8 +226,29 @@ struct Replacing {
     by: PeerId,
 }
 
-/// No state has these versions.
-const NOTHING_FOLLOWED: (ListVersion, MapVersion, u64) = (ListVersion(0), MapVersion(0), 0);
+/// The state that only a leader has. It is not replicated, and is reset when leadership changes.
+#[derive(Debug, Default)]
+struct LeaderState {
+    /// This leader's ballot, once it is decided and applied.
+    ballot: Option<Ballot>,
+    /// Servers that report a higher ballot.
+    overtaken: BTreeSet<ServerId>,
+    /// More than half of the servers report a higher ballot: another group leads.
+    deposed: bool,
+    watches: BTreeMap<ServerId, Liveness>,
+    reported: BTreeMap<ServerId, PendingReports>,
+    /// When to propose that a crashed server is fenced.
+    fences: BTreeMap<ServerId, Micros>,
+    /// When each client lease expires.
+    leases: BTreeMap<ClientId, Micros>,
+    duties: Duties,
+    damaged: DamageReports,
+    /// The versions of servers, tables and recoveries at the last reconciliation. `None` forces
+    /// another one.
+    followed: Option<(ListVersion, MapVersion, u64)>,
+    /// When the next timed work is due.
+    next_look: Option<Micros>,
+}
 
 /// One peer's coordinator.
 #[derive(Debug)]
@@ -232,47 +261,33 @@ pub struct Coordinator {
     partition_bytes: u64,
     outputs: VecDeque<CoreOutput>,
     now: Micros,
-    /// The ballot under which it leads, once that is decided and applied.
-    leads: Option<Ballot>,
-    /// Servers that say that they have seen a ballot above its own.
-    overtaken: BTreeSet<ServerId>,
-    /// More than half of them do: another group leads.
-    deposed: bool,
+    leader: LeaderState,
     backlog: Backlog,
     /// Members that have this slot know who the members are.
     regrouped: u64,
     /// Bytes of commands applied since the last snapshot.
     unsaved: usize,
-    /// So many of those make another.
+    /// A snapshot is taken when `unsaved` reaches this.
     snapshot_after: usize,
     /// Syncs of the journal.
     syncs: u64,
-    /// It can't go on.
+    /// A decision was unreadable, so no more are applied.
     stopped: bool,
-    watches: BTreeMap<ServerId, Liveness>,
-    reported: BTreeMap<ServerId, PendingReports>,
-    fences: BTreeMap<ServerId, Micros>,
-    leases: BTreeMap<ClientId, Micros>,
     leases_checked: Micros,
-    duties: Duties,
     recoveries: Recoveries,
-    damaged: DamageReports,
     waiting: Waiting,
     replacing: Vec<Replacing>,
     claims: Vec<DirectoryClaim>,
     audit: Audit,
-    /// The versions of servers, tables and recoveries that were followed last.
-    followed: (ListVersion, MapVersion, u64),
-    /// Something happened that may need action beyond what `next_look` waits for.
-    look: bool,
-    next_look: Option<Micros>,
+    /// An input may have made work due before the next timer.
+    dirty: bool,
 }
 
 impl Coordinator {
-    /// A coordinator that goes on from what its disk has.
+    /// Restores a coordinator from its stored snapshot and records.
     ///
     /// # Errors
-    /// When that makes no sense.
+    /// When the stored data is inconsistent or unreadable.
     pub fn new(now: Micros, config: Config, stored: Stored) -> Result<Self, RecoverError> {
         let mut entropy = Entropy::new(config.entropy);
         let peers = config.peers.iter();
@@ -293,43 +308,31 @@ impl Coordinator {
             state: State::default(),
             outputs: VecDeque::new(),
             now,
-            leads: None,
-            overtaken: BTreeSet::new(),
-            deposed: false,
+            leader: LeaderState::default(),
             backlog: Backlog::default(),
             regrouped: 0,
             unsaved: 0,
             snapshot_after: crate::limits::SNAPSHOT_AFTER,
             syncs: 0,
             stopped: false,
-            watches: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            fences: BTreeMap::new(),
-            leases: BTreeMap::new(),
             leases_checked: now,
-            duties: Duties::default(),
             recoveries: Recoveries::default(),
-            damaged: DamageReports::default(),
             waiting: Waiting::default(),
             replacing: Vec::new(),
             claims: Vec::new(),
             audit: Audit::default(),
-            followed: NOTHING_FOLLOWED,
-            look: false,
-            next_look: None,
+            dirty: false,
         };
-        core.settle();
-        match core
-            .outputs
-            .iter()
-            .find(|output| matches!(output, CoreOutput::Stop(_)))
-        {
-            Some(CoreOutput::Stop(unreadable)) => Err(RecoverError::Unreadable {
-                what: format!("slot {}", unreadable.slot),
-                why: unreadable.why.clone(),
-            }),
-            _ => Ok(core),
+        core.reconcile();
+        for output in &core.outputs {
+            if let CoreOutput::Stop(Unreadable { slot, why }) = output {
+                return Err(RecoverError::Unreadable {
+                    what: format!("slot {slot}"),
+                    why: why.clone(),
+                });
+            }
         }
+        Ok(core)
     }
 
     /// Which coordinator this is.
@@ -338,8 +341,8 @@ impl Coordinator {
         self.config.peer
     }
 
-    /// Where this very disk was when it became a member of its group, if that is not here: another process
-    /// may have it there (SAFETY 30).
+    /// The address that the group has for this directory, if it differs from the current address.
+    /// Another process may still run there with the original directory (SAFETY 30).
     #[must_use]
     pub fn was_elsewhere(&self) -> Option<String> {
         let setup = self.consensus.node().setup();
@@ -366,19 +369,19 @@ impl Coordinator {
     /// The ballot that answers and orders carry: this leader's, or the highest that led.
     #[must_use]
     pub fn ballot(&self) -> Ballot {
-        self.leads.unwrap_or(self.state.ballot())
+        self.leader.ballot.unwrap_or(self.state.ballot())
     }
 
     /// Whether requests are answered.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.leads.is_some() && !self.deposed
+        self.leader.ballot.is_some() && !self.leader.deposed
     }
 
-    /// How often it suspected a living server, while it led.
+    /// How often this leader has suspected a living server.
     #[must_use]
     pub fn suspected(&self, server: ServerId) -> SuspicionCounts {
-        let watch = self.watches.get(&server);
+        let watch = self.leader.watches.get(&server);
         watch.map(|watch| watch.counts).unwrap_or_default()
     }
 
@@ -393,7 +396,7 @@ impl Coordinator {
         self.backlog.done(seq);
         self.syncs += 1;
         self.consensus.node_mut().handle_persisted(time(now), seq);
-        self.settle();
+        self.reconcile();
     }
 
     /// Another coordinator's message came in.
@@ -404,7 +407,7 @@ impl Coordinator {
         } else {
             self.consensus.node_mut().handle_message(time(now), message);
         }
-        self.settle();
+        self.reconcile();
     }
 
     /// No process listens where another coordinator was.
@@ -412,7 +415,7 @@ impl Coordinator {
         self.wake(now);
         let node = self.consensus.node_mut();
         node.handle_peer_gone(time(now), peer(gone));
-        self.settle();
+        self.reconcile();
     }
 
     /// A server answered an order.
@@ -424,102 +427,101 @@ impl Coordinator {
         reply: OrderReply,
     ) {
         self.wake(now);
-        if let Some(watch) = self.watches.get_mut(&server) {
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
             watch.hear(now);
             if *command == OrderCommand::Probe {
                 self.claim_is_refused(server);
             }
             self.order_answered(server, command, reply);
         }
-        self.settle();
+        self.reconcile();
     }
 
-    /// There is no room for an order on its way to a server: it is given again when there is.
+    /// The queue to a server is full. The order is given again when there is room.
     pub fn handle_no_room(&mut self, now: Micros, server: ServerId, command: &OrderCommand) {
         self.wake(now);
         if let Some(duty) = Duty::of(command) {
-            self.duties.no_room(server, duty);
+            self.leader.duties.no_room(server, duty);
         }
-        self.settle();
+        self.reconcile();
     }
 
     /// There is room for orders to a server again.
     pub fn handle_room(&mut self, now: Micros, server: ServerId) {
         self.wake(now);
-        self.look |= self.duties.room(now, server);
-        self.settle();
+        self.dirty |= self.leader.duties.room(now, server);
+        self.reconcile();
     }
 
     /// An order did not reach a server: `refused` when no process listens at its address, else it
     /// was lost or not answered in time.
     pub fn handle_probe_failed(&mut self, now: Micros, server: ServerId, refused: bool) {
         self.wake(now);
-        if let Some(watch) = self.watches.get_mut(&server)
+        if let Some(watch) = self.leader.watches.get_mut(&server)
             && refused
         {
             watch.refused(now);
-            self.look = true;
+            self.dirty = true;
             self.claim_is_free(server);
         }
-        self.settle();
+        self.reconcile();
     }
 
     /// A connection with a server closed, from whichever side it had been opened.
     pub fn handle_link_down(&mut self, now: Micros, server: ServerId) {
         self.wake(now);
-        if let Some(watch) = self.watches.get_mut(&server) {
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
             watch.closed(now);
-            self.look = true;
+            self.dirty = true;
         }
-        self.settle();
+        self.reconcile();
     }
 
     /// Time has passed.
     pub fn handle_tick(&mut self, now: Micros) {
         self.wake(now);
         self.consensus.node_mut().handle_timeout(time(now));
-        self.settle();
+        self.reconcile();
     }
 
     /// When [`Coordinator::handle_tick`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         let group = self.consensus.node().next_timeout();
-        let look = self.next_look.filter(|_| self.leads());
+        let look = self.leader.next_look.filter(|_| self.leads());
         group.map(|due| Micros(due.0)).into_iter().chain(look).min()
     }
 
-    /// Notes the time. After a sleep of this very process, silence of others means nothing; while it
-    /// was starved, as much less.
+    /// Advances the time. Time in which this process was paused or had no CPU does not count as
+    /// silence of the servers.
     fn wake(&mut self, now: Micros) {
         let promised = self.next_timeout().map_or(now, |due| due.max(self.now));
         let late = now.since(promised);
         if now.since(self.now) >= PAUSE_SEEN {
-            for watch in self.watches.values_mut() {
-                watch.afresh(now);
+            for watch in self.leader.watches.values_mut() {
+                watch.hear(now);
             }
-            self.look = true;
+            self.dirty = true;
         } else if late >= STARVED {
-            let watches = self.watches.values_mut();
+            let watches = self.leader.watches.values_mut();
             watches.for_each(|watch| watch.starved(late));
         }
         self.now = self.now.max(now);
     }
 
-    /// Answers from the state: counts while the lease runs.
+    /// Answers from the state. The answer is valid while the leader lease runs.
     fn reply(&mut self, token: u64, answer: Answer) {
-        let until = self.leased();
-        self.push_reply(token, answer, until);
+        self.respond(token, Response::new(self.ballot(), answer), self.leased());
     }
 
-    /// Answers with the tablet map: counts while the lease runs.
+    /// Answers with the tablet map. The answer is valid while the leader lease runs.
     fn reply_map(&mut self, token: u64) {
         let until = self.leased();
         self.outputs
             .push_back(CoreOutput::ReplyMap { token, until });
     }
 
-    /// Until when an answer from the state counts.
+    /// The deadline of an answer from the state.
     fn leased(&self) -> Option<Micros> {
         let until = Some(self.consensus.lease_until());
         until.filter(|_| !mutants::ANSWER_WITHOUT_LEASE.is_planted())
@@ -532,21 +534,16 @@ impl Coordinator {
         Response::new(self.ballot(), Answer::Map(Some(map)))
     }
 
-    /// As long as this is the same, [`Coordinator::map_response`] is.
+    /// Changes whenever [`Coordinator::map_response`] changes.
     #[must_use]
     pub fn map_stamp(&self) -> (Ballot, ListVersion, MapVersion) {
         let state = &self.state;
         (self.ballot(), state.list_version(), state.map_version())
     }
 
-    /// Answers by what was decided.
+    /// Answers with the result of a decided command, which needs no lease.
     fn reply_decided(&mut self, token: u64, answer: Answer) {
-        self.push_reply(token, answer, None);
-    }
-
-    fn push_reply(&mut self, token: u64, answer: Answer, until: Option<Micros>) {
-        let response = Response::new(self.ballot(), answer);
-        self.respond(token, response, until);
+        self.respond(token, Response::new(self.ballot(), answer), None);
     }
 
     fn respond(&mut self, token: u64, response: Response, until: Option<Micros>) {
@@ -562,7 +559,7 @@ impl Coordinator {
         self.reply(token, Answer::Refused(why));
     }
 
-    /// Where a coordinator is, for those who ask.
+    /// The address of a coordinator, as told to callers.
     fn address_of(&self, id: paxos::PeerId) -> Option<String> {
         if id == peer(self.config.peer) {
             return Some(self.config.address.clone());
@@ -571,7 +568,7 @@ impl Coordinator {
         addresses.first().map(|address| (*address).to_owned())
     }
 
-    /// The answer of one who does not lead.
+    /// The `NotLeader` answer, with the addresses to try instead.
     #[must_use]
     pub fn not_leader(&self) -> Response {
         let node = self.consensus.node();
@@ -591,7 +588,7 @@ impl Coordinator {
         Response::new(self.ballot(), Answer::Refused(refused))
     }
 
-    /// Who the coordinators are and where each may be reached, from one who leads.
+    /// The addresses of all coordinators. `None` unless this peer leads.
     #[must_use]
     pub fn group_facts(&self) -> Option<GroupFacts> {
         let node = self.consensus.node();
@@ -616,7 +613,7 @@ impl Coordinator {
         })
     }
 
-    /// Whoever asked is to ask the leader.
+    /// Tells the caller to ask the leader.
     fn redirect(&mut self, token: u64) {
         let response = self.not_leader();
         self.respond(token, response, None);
@@ -632,25 +629,25 @@ impl Coordinator {
         if !self.leads() {
             return self.redirect(token);
         }
-        self.look = true;
+        self.dirty = true;
         if let Err(why) = self.waiting.add(self.now, token, wanted) {
             self.refuse(token, why);
         }
     }
 
-    /// A server says that it has seen a ballot above this leader's. One that lies deposes nobody.
+    /// A server reports a higher ballot. A server may lie, so only a majority deposes this leader.
     fn overtaken_at(&mut self, server: ServerId, seen: Ballot) {
         let ours = self.ballot();
-        if self.overtaken.insert(server) {
+        if self.leader.overtaken.insert(server) {
             tracing::warn!(%server, %seen, %ours, "a server says that it has seen a higher ballot");
         }
         let servers = self.state.servers().iter();
         let living = servers.filter(|(_, server)| !server.is_crashed());
         let (say, others): (Vec<_>, Vec<_>) =
-            living.partition(|(id, _)| self.overtaken.contains(id));
+            living.partition(|(id, _)| self.leader.overtaken.contains(id));
         if say.len() > others.len() {
-            tracing::error!(%ours, "most servers have: this coordinator leads no more");
-            self.deposed = true;
+            tracing::error!(%ours, "most servers report a higher ballot: giving up the lead");
+            self.leader.deposed = true;
             self.redirect_all();
         }
     }

@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{
     ServerReport, ServerState, Symptom,
 };
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
-use ramkeep_wire::{ClientId, Micros, Party, PeerId, Secrets, ServerId, TableId};
+use ramkeep_wire::{ClientId, Micros, Party, PeerId, Secrets, ServerId};
 
 use super::waiting::Wanted;
 use super::{Coordinator, Origin, Replacing};
@@ -16,8 +16,8 @@ use crate::mutants;
 use crate::state::{check_change, check_enlist, check_loss, check_name};
 
 impl Coordinator {
-    /// A request came in, from who says that it is that party, and has proved that. Its answer comes as
-    /// [`super::CoreOutput::Reply`] with `token`, now or later.
+    /// Handles a request. The sender claims to be `from`, and has authenticated as `proved`. The
+    /// answer comes as [`super::CoreOutput::Reply`] with `token`, now or later.
     pub fn handle_request(
         &mut self,
         now: Micros,
@@ -43,7 +43,7 @@ impl Coordinator {
         } else {
             self.request(token, proved, request);
         }
-        self.settle();
+        self.reconcile();
     }
 
     fn request(&mut self, token: u64, asker: &Proved, request: Request) {
@@ -82,41 +82,27 @@ impl Coordinator {
                 self.replace(Replacing { token, lost, by });
             }
             Request::Enlist(enlist) => self.enlist(token, enlist),
-            // So there is always somebody left who can take it back.
+            // This ensures that an operator is left who can unblock.
             Request::Block { who, blocked: true } if asker.holder().as_ref() == Some(&who) => {
-                let why = "nobody blocks itself: that takes the certificate of another operator";
+                let why = "an operator can't block itself: use the certificate of another operator";
                 self.refuse(token, Refused::Invalid(why.into()));
             }
             Request::RecordEpoch { .. }
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
             | Request::ChangeAccess { .. }
+            | Request::OpenClientLease { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
-            Request::OpenClientLease { nonce } => {
-                if self.may_propose(token) {
-                    let command = Command::OpenClientLease { nonce, user };
-                    self.propose(&command, Origin::Request(token));
-                }
-            }
         }
     }
 
-    /// Whether a command can be proposed now; who asks is refused otherwise.
-    fn may_propose(&mut self, token: u64) -> bool {
-        let may = self.consensus.has_room() && !self.backlog.is_full();
-        if !may {
-            self.refuse(token, Refused::Limit("commands under way".into()));
-        }
-        may
-    }
-
-    /// Proposes what is asked for, by a user if its rights count.
+    /// Proposes the command for a request. `user` is set if the sender's rights must be checked.
     pub(super) fn propose_request(&mut self, token: u64, user: Option<String>, request: Request) {
         if let Err(why) = fits(&request) {
             return self.refuse(token, why);
         }
-        if !self.may_propose(token) {
-            return;
+        if !self.consensus.has_room() || self.backlog.is_full() {
+            return self.refuse(token, Refused::Limit("commands under way".into()));
         }
         let command = match request {
             Request::Enlist(request) => Command::Enlist {
@@ -134,9 +120,10 @@ impl Coordinator {
                 epoch,
                 backups,
             },
+            Request::OpenClientLease { nonce } => Command::OpenClientLease { nonce, user },
             Request::CloseClientLease { lease } => {
                 let client = lease.client;
-                self.leases.remove(&client);
+                self.leader.leases.remove(&client);
                 Command::ExpireClientLease { client }
             }
             Request::DropTable { name, once } => {
@@ -170,13 +157,9 @@ impl Coordinator {
                 self.propose_request(token, user, Request::CreateTable { name, once });
             }
             Some((true, _)) => self.wait(token, Wanted::Room(name, by)),
-            Some((false, table)) => self.wait_for_table(token, table),
+            // If the table is served already, the request is answered before this input ends.
+            Some((false, table)) => self.wait(token, Wanted::Served(table)),
         }
-    }
-
-    fn wait_for_table(&mut self, token: u64, table: TableId) {
-        // Settled before this input ends if it is served already.
-        self.wait(token, Wanted::Served(table));
     }
 
     fn heartbeat(&mut self, token: u64, report: Heartbeat) {
@@ -185,7 +168,7 @@ impl Coordinator {
             Ok(found) => found,
             Err(why) => return self.refuse(token, why),
         };
-        let reported = self.reported.get(&server);
+        let reported = self.leader.reported.get(&server);
         let ready = report.ready
             && found.state == ServerState::Joining
             && !reported.is_some_and(|reported| reported.ready);
@@ -195,16 +178,12 @@ impl Coordinator {
         let floor = report
             .floor
             .filter(|floor| known.is_none_or(|k| k < *floor));
-        // Without backups nobody else could grant it (SAFETY 7). A crash that is decided ends this:
-        // `fence` waits out the last grant from then on.
-        let lease_us = self.state.constants().map_or(0, |constants| {
-            let alone = constants.settings.replicas == 0 && found.roles.master;
-            if alone {
-                constants.settings.lease_us
-            } else {
-                0
-            }
-        });
+        // Without backups only the coordinator can grant the master lease (SAFETY 7). Grants stop
+        // when a crash is decided, and `fence` then waits for the last one to expire.
+        let lease_us = match self.state.settings() {
+            Some(settings) if settings.replicas == 0 && found.roles.master => settings.lease_us,
+            _ => 0,
+        };
         let newer = report.list < self.state.list_version();
         let list = newer.then(|| self.state.server_list());
         let ended = report
@@ -215,19 +194,19 @@ impl Coordinator {
         let over = over.copied().collect();
         self.list_confirmed(server, report.list);
         let damaged = report.damaged.iter();
-        damaged.for_each(|replica| self.damaged.note(*replica));
-        if let Some(watch) = self.watches.get_mut(&server) {
+        damaged.for_each(|replica| self.leader.damaged.note(*replica));
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
             watch.hear(self.now);
             watch.heartbeat = Some(report);
             self.claim_is_refused(server);
         }
         if ready {
-            self.reported.entry(server).or_default().ready = true;
+            self.leader.reported.entry(server).or_default().ready = true;
             let command = Command::ServerReady { server };
             self.propose(&command, Origin::Report(server));
         }
         if let Some((segment, epoch)) = floor {
-            self.reported.entry(server).or_default().floor = floor;
+            self.leader.reported.entry(server).or_default().floor = floor;
             let command = Command::RaiseFloor {
                 master: server,
                 segment,
@@ -250,11 +229,11 @@ impl Coordinator {
                 if mutants::BELIEVE_PEERS.is_planted() {
                     let crashed = Command::DeclareCrashed { server };
                     self.propose(&crashed, Origin::Crash(server));
-                } else if let Some(watch) = self.watches.get_mut(&server)
+                } else if let Some(watch) = self.leader.watches.get_mut(&server)
                     && watch.report(self.now)
                 {
-                    tracing::debug!(%server, %by, ?symptom, "a server is said to be dead: it is asked");
-                    self.look = true;
+                    tracing::debug!(%server, %by, ?symptom, "probing a server that was reported dead");
+                    self.dirty = true;
                 }
                 self.reply(token, Answer::Noted);
             }
@@ -263,7 +242,7 @@ impl Coordinator {
     }
 
     fn renew(&mut self, token: u64, client: ClientId) {
-        match self.leases.get_mut(&client) {
+        match self.leader.leases.get_mut(&client) {
             Some(until) => {
                 *until = self.now + CLIENT_LEASE;
                 self.reply(token, Answer::Noted);
@@ -299,8 +278,8 @@ impl Coordinator {
         };
         let holder = self.state.clients().holder(client);
         let lease = constants.secrets.leases.lease_of(client, holder);
-        self.leases.insert(client, self.now + CLIENT_LEASE);
-        self.look = true;
+        self.leader.leases.insert(client, self.now + CLIENT_LEASE);
+        self.dirty = true;
         let lease_us = u64::try_from(CLIENT_LEASE.as_micros()).unwrap_or(u64::MAX);
         self.reply_decided(token, Answer::ClientLease { lease, lease_us });
     }
@@ -320,7 +299,7 @@ impl Coordinator {
         }
     }
 
-    /// The members of the group, then those who only learn.
+    /// The members of the group, then the learners.
     fn coordinators(&self) -> Vec<CoordinatorReport> {
         let node = self.consensus.node();
         let micros = |silent: std::time::Duration| u64::try_from(silent.as_micros()).ok();
@@ -350,7 +329,7 @@ impl Coordinator {
         };
         let entries = self.state.servers().entries();
         let servers = entries.map(|entry| {
-            let watch = self.watches.get(&entry.server);
+            let watch = self.leader.watches.get(&entry.server);
             ServerReport {
                 heartbeat: watch.and_then(|watch| watch.heartbeat.clone()),
                 suspected: self.suspected(entry.server),
@@ -373,7 +352,7 @@ impl Coordinator {
             recoveries: self.recovery_reports(),
             losses: self.state.losses().iter().collect(),
             recovered: self.recoveries.finished(self.now),
-            damaged: self.damaged.report(),
+            damaged: self.leader.damaged.report(),
             shortages: self.shortages(),
         };
         // List and map fit by their limits; in a cluster that uses them up, reports are left out.
@@ -386,7 +365,7 @@ impl Coordinator {
     }
 }
 
-/// What would be refused for its size whatever the state is, is not put into the journal first.
+/// Refuses oversized or malformed requests before they reach the journal.
 fn fits(request: &Request) -> Result<(), Refused> {
     match request {
         Request::Enlist(enlist) => check_enlist(enlist),
@@ -406,8 +385,8 @@ fn fits(request: &Request) -> Result<(), Refused> {
 }
 
 impl Coordinator {
-    /// A server speaks for itself only: by the name in its certificate. One that does not say who it is, is taken
-    /// at its word otherwise: it is about to be told whether that word still counts.
+    /// Checks that a server sends requests only in its own name, as its certificate gives it. A
+    /// sender without a party id is checked by its certificate alone.
     pub(crate) fn speaks_for_itself(
         &self,
         from: Party,
@@ -427,8 +406,8 @@ impl Coordinator {
         self.is_named(proved, speaker)
     }
 
-    /// A server enlists under its own name, and takes the place of none that had another. One that had none may
-    /// have got its first certificate.
+    /// A server must enlist under its own name, and may not replace a server with another name. It
+    /// may replace a server without a name: that server may have got its first certificate.
     fn may_enlist(&self, proved: &Proved, enlist: &Enlist) -> Result<(), Refused> {
         if !proved.is_named(enlist.name.as_deref()) {
             let said = enlist.name.as_deref().unwrap_or_default();
@@ -444,7 +423,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether the client lease that a request names, if any, was given out by this cluster to who asks.
+    /// Whether this cluster issued the request's client lease, if any, to the sender.
     fn has_sealed(&self, proved: &Proved, request: &Request) -> bool {
         let lease = match request {
             Request::RenewClientLease { lease } | Request::CloseClientLease { lease } => {

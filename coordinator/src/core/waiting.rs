@@ -11,20 +11,20 @@ use crate::state::State;
 /// What a request waits for.
 #[derive(Clone, Debug)]
 pub(super) enum Wanted {
-    /// A table that is being dropped to be gone, so that one of its name can be made.
+    /// The end of a drop, so that a new table can take the name.
     Room(String, Principal),
     /// A table to be served.
     Served(TableId),
     /// A table to be gone.
     Gone(TableId),
-    /// All servers to go by a server list, and so by what those of a scope, if any, may do.
+    /// All servers to confirm a server list. The answer gives the rights of the scope, if any.
     Known(ListVersion, Option<Scope>),
 }
 
 /// What became of a waiting request.
 #[derive(Debug)]
 pub(super) enum Settled {
-    /// Answer it.
+    /// Answer the request.
     Answer(u64, Answer),
     /// Try again to make the table.
     Create(u64, String, Principal),
@@ -56,7 +56,7 @@ impl Waiting {
         Ok(())
     }
 
-    /// Takes out what can be answered now that all servers go by the list of version `known`.
+    /// Removes the requests that are ready or timed out. All servers have list version `known`.
     pub(super) fn settle(
         &mut self,
         now: Micros,
@@ -77,13 +77,13 @@ impl Waiting {
         settled
     }
 
-    /// All who wait, who wait no more.
+    /// Removes all requests and returns their tokens.
     pub(super) fn give_up(&mut self) -> Vec<u64> {
         let all = std::mem::take(&mut self.all);
         all.into_iter().map(|waiter| waiter.token).collect()
     }
 
-    /// When the first has waited too long.
+    /// When the first request times out.
     pub(super) fn due(&self) -> Option<Micros> {
         self.all.iter().map(|waiter| waiter.until).min()
     }
@@ -91,32 +91,22 @@ impl Waiting {
 
 fn settle(waiter: &Waiter, state: &State, known: ListVersion) -> Option<Settled> {
     let token = waiter.token;
-    match &waiter.wanted {
-        Wanted::Room(name, by) => {
-            let record = state.tables().by_name(name);
-            record
-                .is_none_or(|record| record.dropping.is_none())
-                .then(|| Settled::Create(token, name.clone(), by.clone()))
-        }
+    let answer = match &waiter.wanted {
+        Wanted::Room(name, _) if state.tables().is_dropping(name) => return None,
+        Wanted::Room(name, by) => return Some(Settled::Create(token, name.clone(), by.clone())),
         Wanted::Served(table) => match state.table(*table) {
             // A table with a crashed owner is answered as it stands: there is nothing to wait for.
             Some(record) if record.is_normal() || record.is_down() => {
-                Some(Settled::Answer(token, Answer::Table(record.table.clone())))
+                Answer::Table(record.table.clone())
             }
-            Some(record) if record.dropping.is_none() => None,
-            _ => Some(Settled::Answer(
-                token,
-                Answer::Refused(Refused::NoSuchTable),
-            )),
+            Some(record) if record.dropping.is_none() => return None,
+            _ => Answer::Refused(Refused::NoSuchTable),
         },
-        Wanted::Gone(table) => state
-            .table(*table)
-            .is_none()
-            .then_some(Settled::Answer(token, Answer::Dropped)),
-        Wanted::Known(version, scope) => {
-            let rights = |scope| Answer::Rights(state.access().on(scope));
-            let answer = || scope.as_ref().map_or(Answer::Noted, rights);
-            (known >= *version).then(|| Settled::Answer(token, answer()))
-        }
-    }
+        Wanted::Gone(table) if state.table(*table).is_some() => return None,
+        Wanted::Gone(_) => Answer::Dropped,
+        Wanted::Known(version, _) if known < *version => return None,
+        Wanted::Known(_, Some(scope)) => Answer::Rights(state.access().on(scope)),
+        Wanted::Known(_, None) => Answer::Noted,
+    };
+    Some(Settled::Answer(token, answer))
 }

@@ -1,9 +1,10 @@
-//! Who asks: the connections that others made to this process, and the requests that wait for answers.
+//! Incoming connections (sessions) and their unanswered requests.
 //!
 //! # Invariants
 //! 1. A reply goes to the session that asked, with the correlation of its request, or nowhere.
-//! 2. A leader's answer says who the coordinators are, unless that session was told just that; and when they
-//!    change, every session that was told before is told anew, also one that asks nothing (SAFETY 28).
+//! 2. A leader's answer lists the coordinators, unless the session has that list already. When the
+//!    list changes, every session that had a list gets the new one, even an idle session (SAFETY
+//!    28).
 //! 3. At most [`MAX_UNANSWERED`] requests of one session wait for their answer.
 
 use std::collections::BTreeMap;
@@ -17,34 +18,33 @@ use ramkeep_wire::{Ballot, ClusterId, Party, ServerId, postcards};
 use crate::limits::MAX_LIST_BYTES;
 use crate::mutants;
 
-/// Requests of one session that are answered at the same time; more are left unread.
+/// Most unanswered requests of one session. Further requests stay unread.
 pub const MAX_UNANSWERED: usize = 48;
 
 // The largest answers that are not given at once carry the server list.
 const _: () =
     assert!(MAX_UNANSWERED * (MAX_LIST_BYTES + MAX_ACCESS_BYTES + 1_024) <= 3 * MAX_UNSENT);
 
-/// The correlation of what nobody asked for: no request has it.
+/// The correlation of unsolicited messages. No request has it.
 const UNASKED: u64 = u64::MAX;
 
-/// Names a connection that another process made to this one. Later ones have higher numbers, and none
-/// comes twice.
+/// Identifies an incoming connection. Ids grow and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
 /// One connection.
 #[derive(Debug)]
 struct CallerSession {
-    /// Who said hello.
+    /// The party that the hello named.
     party: Party,
-    /// What it has proved to be.
+    /// The authenticated identity.
     proved: Proved,
-    /// Of which cluster, as it said.
+    /// The cluster that the hello named.
     cluster: ClusterId,
-    /// Whose it is: as it said hello, or as its heartbeats say.
+    /// The server at the other end, from its hello or its heartbeats.
     server: Option<ServerId>,
     unanswered: usize,
-    /// What it was told of the group last, and with which header.
+    /// The group facts that were sent last, and their header.
     told: Option<(GroupFacts, Header)>,
 }
 
@@ -52,11 +52,11 @@ struct CallerSession {
 #[derive(Debug)]
 struct UnansweredRequest {
     by: SessionId,
-    /// Of the answer.
+    /// The header for the answer.
     header: Header,
 }
 
-/// All who ask.
+/// All sessions and their unanswered requests.
 #[derive(Debug, Default)]
 pub(super) struct Callers {
     sessions: BTreeMap<SessionId, CallerSession>,
@@ -78,7 +78,7 @@ impl Callers {
         self.sessions.insert(id, session);
     }
 
-    /// A session is over; the server whose it was, if it was one's.
+    /// Closes a session. Returns the server at its other end, if any.
     pub(super) fn close(&mut self, id: SessionId) -> Option<ServerId> {
         let session = self.sessions.remove(&id)?;
         self.asked.retain(|_, asked| asked.by != id);
@@ -103,14 +103,14 @@ impl Callers {
             .map_or(0, |session| session.unanswered)
     }
 
-    /// Notes whose a session is.
+    /// Records the server at the other end of a session.
     pub(super) fn is_of(&mut self, id: SessionId, server: ServerId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.server = Some(server);
         }
     }
 
-    /// Takes a request; its token. `None`: the session is over.
+    /// Registers a request and returns its token. `None`: the session is closed.
     pub(super) fn ask(&mut self, by: SessionId, request: &Header) -> Option<u64> {
         self.sessions.get_mut(&by)?.unanswered += 1;
         self.last += 1;
@@ -120,8 +120,8 @@ impl Callers {
         Some(self.last)
     }
 
-    /// The envelope of an answer, and whose it is, if who asked is still there. `payload` says nothing of the
-    /// group; `facts` are a leader's, and are told with it unless they were.
+    /// Returns an answer's session and envelope, if the session is still open. `payload` has no
+    /// group facts; the leader's `facts` are added unless the session has them.
     pub(super) fn reply(
         &mut self,
         token: u64,
@@ -149,10 +149,8 @@ impl Callers {
         envelope::append(&mut bytes, header, payload);
         Some((by, bytes))
     }
-}
 
-impl Callers {
-    /// What a session is told that asked before, and was not told this of the group; none if all were.
+    /// Returns an update for the next session whose group facts are outdated, if any.
     pub(super) fn tell(
         &mut self,
         ballot: Ballot,
@@ -174,7 +172,7 @@ impl Callers {
     }
 }
 
-/// The answer, or why there is none if it fits no envelope.
+/// Encodes the answer, or a refusal if the answer is too large for an envelope.
 pub(super) fn encode(response: &Response) -> Vec<u8> {
     let payload = postcards::encode(response);
     if payload.len() <= MAX_PAYLOAD {

@@ -1,89 +1,36 @@
 //! Orders and questions on their way to servers: one wire to each, made when first needed.
 //!
 //! # Invariants
-//! 1. Of every question the core hears what came of it, if only that nothing did. Orders may be lost: the
+//! 1. The core learns the outcome of every question, including its loss. Orders may be lost: the
 //!    core repeats them.
-//! 2. The core hears of the end of each wire once, whatever was on it, and with what that proves.
+//! 2. The core learns of a wire's end and its cause once, however many calls the wire carried.
 //! 3. There are no wires to servers that are not living.
-//! 4. Nothing is dropped at a bound unsaid: the core hears that there is no room for an order, and when there
-//!    is again.
+//! 4. A full queue drops nothing silently. The core learns when an order finds no room, and when
+//!    there is room again.
 
-use std::time::Duration;
-
-use ramkeep_rpc::wires::{CallLost, CallRules, Calls, WireEnd, WireId, WireRules};
-use ramkeep_wire::backup::{BackupRequest, BackupResponse};
+use ramkeep_rpc::wires::{CallLost, WireEnd, WireId};
+use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
-use ramkeep_wire::postcards::Malformed;
+use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use super::Desk;
+use super::calls::Errand;
 use crate::mutants;
 
-/// The room of wires to servers.
-const ROOM: u8 = 1;
-/// Orders and questions on their way to one server; the core keeps what is more.
-const MAX_IN_FLIGHT: usize = 32;
-/// How long a server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
-
-/// What is on its way to a server.
-#[derive(Debug)]
-pub(super) enum Errand {
-    /// An order.
-    Order(Box<OrderCommand>),
-    /// A question, by its token.
-    Ask(u64),
-}
-
-/// No wires yet.
-pub(super) fn none() -> Calls<ServerId, Errand> {
-    let wires = WireRules {
-        // The core says when a server is probed again.
-        rest: Duration::ZERO,
-        max_waiting: MAX_IN_FLIGHT,
-    };
-    let rules = CallRules {
-        patience: PATIENCE,
-        max_in_flight: MAX_IN_FLIGHT,
-    };
-    Calls::new(ROOM, wires, rules)
-}
-
 impl Desk {
-    pub(super) fn order(
+    pub(super) fn send(
         &mut self,
         now: Micros,
         server: ServerId,
         addresses: &[String],
-        order: Order,
-    ) {
-        let payload = postcards::encode(&order);
-        let errand = Errand::Order(Box::new(order.command));
-        self.send(now, server, addresses, Kind::Order, &payload, errand);
-    }
-
-    pub(super) fn ask(
-        &mut self,
-        now: Micros,
-        server: ServerId,
-        addresses: &[String],
-        token: u64,
-        request: &BackupRequest,
-    ) {
-        let (kind, payload) = (Kind::BackupRequest, postcards::encode(request));
-        self.send(now, server, addresses, kind, &payload, Errand::Ask(token));
-    }
-
-    fn send(
-        &mut self,
-        now: Micros,
-        server: ServerId,
-        addresses: &[String],
-        kind: Kind,
         payload: &[u8],
         errand: Errand,
     ) {
+        let kind = match errand {
+            Errand::Order(_) => Kind::Order,
+            Errand::Ask(_) => Kind::BackupRequest,
+        };
         let to = Party::server(server);
         let errands = &mut self.errands;
         let Err(errand) = errands.call(now, &server, addresses, to, kind, payload, errand) else {
@@ -95,18 +42,18 @@ impl Desk {
             self.crowded.insert(server);
             self.core.handle_no_room(now, server, command);
         }
-        self.comes_to_nothing(now, server, &errand);
+        self.report_unanswered(now, server, &errand);
     }
 
-    /// Less is on its way to a server.
+    /// Tells the core that a full queue has room again.
     fn has_room(&mut self, now: Micros, server: ServerId) {
         if self.crowded.remove(&server) {
             self.core.handle_room(now, server);
         }
     }
 
-    /// A server answered something.
-    pub(super) fn errand_answered(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
+    /// Handles a server's reply that came on a wire.
+    pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
         let Some((server, errand)) = self.errands.handle_received(wire, envelope) else {
             return;
         };
@@ -122,18 +69,15 @@ impl Desk {
             }),
         };
         if let Err(error) = taken {
-            self.unreadable(now, server, &errand, &error);
+            tracing::warn!(%server, %error, "unreadable reply");
+            self.tell_lost(now, server, CallLost::Unclear);
+            self.report_unanswered(now, server, &errand);
         }
         self.has_room(now, server);
     }
 
-    fn unreadable(&mut self, now: Micros, server: ServerId, errand: &Errand, error: &Malformed) {
-        tracing::warn!(%server, %error, "unreadable reply");
-        self.tell_lost(now, server, CallLost::Unclear);
-        self.comes_to_nothing(now, server, errand);
-    }
-
-    /// A wire to a server has ended, or could not be made. False: it is none of these.
+    /// Handles a wire that ended or could not connect. Returns false if it is not a wire to a
+    /// server.
     pub(super) fn errands_ended(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> bool {
         let Some(ended) = self.errands.handle_down(now, wire, end) else {
             return false;
@@ -141,23 +85,23 @@ impl Desk {
         tracing::debug!(server = %ended.key, %end, "no connection with a server");
         self.tell_lost(now, ended.key, ended.lost);
         for errand in ended.calls {
-            self.comes_to_nothing(now, ended.key, &errand);
+            self.report_unanswered(now, ended.key, &errand);
         }
         self.has_room(now, ended.key);
         true
     }
 
-    /// Gives up what was not answered in time.
+    /// Abandons the calls that timed out.
     pub(super) fn errands_late(&mut self, now: Micros) {
         for (server, errand) in self.errands.handle_tick(now) {
             tracing::debug!(%server, ?errand, "no reply");
             self.tell_lost(now, server, CallLost::Late);
-            self.comes_to_nothing(now, server, &errand);
+            self.report_unanswered(now, server, &errand);
             self.has_room(now, server);
         }
     }
 
-    /// Gives up the wires to servers that are no longer living. False: there is nothing to look for.
+    /// Closes the wires to crashed servers. Returns false if the server list has not changed.
     pub(super) fn forget_the_dead(&mut self, now: Micros) -> bool {
         let version = self.core.state().list_version();
         if std::mem::replace(&mut self.errands_of, version) == version {
@@ -169,7 +113,7 @@ impl Desk {
         for server in dead {
             self.crowded.remove(&server);
             for errand in self.errands.forget(&server) {
-                self.comes_to_nothing(now, server, &errand);
+                self.report_unanswered(now, server, &errand);
             }
         }
         true
@@ -184,8 +128,8 @@ impl Desk {
         }
     }
 
-    /// An errand has no answer.
-    fn comes_to_nothing(&mut self, now: Micros, server: ServerId, errand: &Errand) {
+    /// Tells the core that a question will get no answer.
+    fn report_unanswered(&mut self, now: Micros, server: ServerId, errand: &Errand) {
         if let Errand::Ask(token) = errand
             && !mutants::LOSE_QUESTIONS.is_planted()
         {

@@ -1,4 +1,4 @@
-//! Why nobody leads, for people: said once when it lasts, and with every answer that names no leader.
+//! Explains why there is no leader: once in the trace, and in every answer that names no leader.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn lost_its_directory(id: paxos::PeerId, at: &str) -> String {
 }
 
 impl Desk {
-    /// What keeps the group from having a leader and what leads out, unless it may just be about to have one.
+    /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
     pub(super) fn why_nobody_leads(&self) -> Option<String> {
         let node = self.core.node();
         let setup = node.setup();
@@ -86,7 +86,7 @@ impl Desk {
         ))
     }
 
-    /// Says in the log, once for each address, that a member calls from where it is not called.
+    /// Warns, once for each address, when a member connects from an unexpected address.
     pub(super) fn tell_moves(&mut self) {
         let node = self.core.node();
         for member in node.group().iter().flat_map(|group| &group.members) {
@@ -98,14 +98,14 @@ impl Desk {
             if told.as_deref() != Some(calls_from) {
                 tracing::warn!(
                     %id, calls_from, is_at,
-                    "a coordinator calls from elsewhere than the group has it: if it was moved, start this one \
+                    "a coordinator connects from an unexpected address: if it was moved, start this one \
                      again with its new address in --peers"
                 );
             }
         }
     }
 
-    /// Says so in the log, once as long as it lasts.
+    /// Warns once for each long period without a leader.
     pub(super) fn tell_why(&mut self, now: Micros) {
         if self.core.leads() || self.core.node().leader().is_some() {
             self.leaderless = None;

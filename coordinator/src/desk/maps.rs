@@ -7,12 +7,12 @@ use ramkeep_wire::{Ballot, ListVersion, MapVersion};
 use super::callers;
 use crate::core::Coordinator;
 
-/// The answer with the map that was asked for last.
+/// A cache of the encoded answer with the tablet map.
 #[derive(Debug, Default)]
 pub(super) struct EncodedMap {
     of: Option<(Ballot, ListVersion, MapVersion)>,
     payload: Arc<[u8]>,
-    /// How often one was made.
+    /// How often the map was encoded.
     #[cfg(test)]
     pub(super) made: usize,
 }

@@ -1,5 +1,5 @@
-//! The desk of one coordinator process: the core, and all that is decided around it. Who asked what and is
-//! answered, what is on its way to servers, the lines to the other coordinators.
+//! The desk: the core of one coordinator with its connection logic. It tracks callers' requests,
+//! calls to servers, and the lines to other coordinators.
 //!
 //! ```text
 //!  sessions' envelopes, what becomes of wires, disk, time
@@ -11,14 +11,15 @@
 //! [`Desk::next_timeout`] at the latest.
 //!
 //! # Invariants
-//! 1. What the core wants done leaves in the order in which it wants it.
-//! 2. A reply that counts while a lease runs is given only if a clock that is read after the core
-//!    made it says so.
-//! 3. A coordinator is heard only on its own connections.
-//! 4. Nobody is heard who is of another cluster.
-//! 5. After the end nothing leaves any more.
+//! 1. The core's outputs leave in order.
+//! 2. A reply that depends on the leader lease is sent only if the lease still runs. The clock is
+//!    read after the core made the reply.
+//! 3. A coordinator's messages are accepted only on its own connections.
+//! 4. Messages from another cluster are refused.
+//! 5. There is no output after the end.
 
 mod callers;
+mod calls;
 mod errands;
 mod leaderless;
 mod maps;
@@ -29,7 +30,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::{Record, Snapshot};
 use ramkeep_rpc::Proved;
 use ramkeep_rpc::wires::{Calls, WireEnd, WireId, WireOutput};
 use ramkeep_wire::access::Holder;
@@ -43,44 +43,35 @@ use crate::consensus::Unreadable;
 use crate::core::{Coordinator, CoreOutput};
 use crate::mutants;
 use callers::Callers;
-pub use callers::{MAX_UNANSWERED, SessionId};
-use errands::Errand;
+use calls::Errand;
 use maps::EncodedMap;
 use moved::MoveCheck;
 use peers::PeerLines;
 
+pub use crate::core::DiskJob;
+pub use callers::{MAX_UNANSWERED, SessionId};
+
 /// What must happen outside, in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeskOutput {
-    /// Have this on the disk for good, then call [`Desk::handle_persisted`].
+    /// Write this to disk durably, then call [`Desk::handle_persisted`].
     Persist(DiskJob),
     /// Do this with a connection.
     Wire(WireOutput),
     /// Send an answer.
     Reply {
-        /// To whom.
+        /// The receiver.
         session: SessionId,
         /// A whole envelope.
         bytes: Vec<u8>,
     },
     /// This is the cluster: connections of another are refused from now on.
     KnowCluster(ClusterId),
-    /// These are its servers, with the names in their certificates: others are not talked to as such. And these are
-    /// not talked to at all.
+    /// The cluster's servers with their certificate names, and the blocked holders. Accept no other
+    /// process as a server, and no blocked holder at all.
     KnowServers(Vec<(ServerId, Option<String>)>, BTreeSet<Holder>),
     /// The process ends.
     End(DeskEnd),
-}
-
-/// What is to be on the disk for good; one after the other.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiskJob {
-    /// Names it; grows.
-    pub seq: u64,
-    /// Takes the place of the last snapshot and of all records.
-    pub snapshot: Option<Snapshot>,
-    /// Come after the records that are there, or begin anew beside the snapshot.
-    pub records: Vec<Record>,
 }
 
 /// Why a coordinator process can't go on.
@@ -89,7 +80,7 @@ pub enum DeskEnd {
     /// Another coordinator took this one's place.
     #[error("another coordinator took this one's place; its directory is of no more use")]
     Removed,
-    /// This one has a copy of the directory of a coordinator that runs.
+    /// This process has a copy of a running coordinator's directory.
     #[error(
         "the coordinator whose directory this is runs at {0}: this is a copy of it, and takes part in \
          nothing. Stop that one before this one is started in its place"
@@ -100,37 +91,37 @@ pub enum DeskEnd {
     Unreadable(#[from] Unreadable),
 }
 
-/// A coordinator process, but for its disk, its sockets and its clock.
+/// A coordinator process without its disk, sockets and clock.
 #[derive(Debug)]
 pub struct Desk {
     core: Coordinator,
     callers: Callers,
     errands: Calls<ServerId, Errand>,
-    /// Servers for which an order was given that had no room.
+    /// Servers whose queues had no room for an order.
     crowded: BTreeSet<ServerId>,
-    /// The server list by which the wires of errands were looked through last.
+    /// The list version at which wires to crashed servers were last closed.
     errands_of: ListVersion,
     peers: PeerLines,
     maps: EncodedMap,
-    /// As it was told.
+    /// The cluster of the last `KnowCluster`.
     cluster: ClusterId,
-    /// The server list that was told last.
+    /// The list version of the last `KnowServers`.
     servers: ListVersion,
-    /// Since when it knows nobody who leads, and whether why was said.
+    /// Since when no leader is known, and whether the reason was logged.
     leaderless: Option<(Micros, bool)>,
-    /// From where members call, as was said in the log.
+    /// The unexpected addresses of members that were logged already.
     told_moves: BTreeMap<paxos::PeerId, String>,
-    /// As long as it is not known whether this coordinator runs where it was before.
+    /// Set while the desk checks whether this coordinator still runs at its old address.
     moved: Option<MoveCheck>,
-    /// The generation of the group that all who asked before were told.
+    /// The group generation that all sessions have been told.
     told_generation: Option<u32>,
-    /// Why it is to end.
+    /// The reason to end, until it is output.
     last: Option<DeskEnd>,
     ended: bool,
 }
 
 impl Desk {
-    /// Around a core that was just made.
+    /// Wraps a new core.
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();
@@ -141,7 +132,7 @@ impl Desk {
             told_generation: None,
             core,
             callers: Callers::default(),
-            errands: errands::none(),
+            errands: calls::none(),
             crowded: BTreeSet::new(),
             errands_of: ListVersion(0),
             peers: PeerLines::new(),
@@ -154,14 +145,14 @@ impl Desk {
         }
     }
 
-    /// The core, to be looked at.
+    /// The core, for inspection.
     #[must_use]
     pub fn core(&self) -> &Coordinator {
         &self.core
     }
 
-    /// Another process has connected, and said hello: who it is, what it has proved of that, and of which cluster it
-    /// is if it knows that.
+    /// Opens a session after its hello, with the caller's party, authenticated identity and cluster
+    /// (the default id if the caller knows none).
     pub fn open_session(
         &mut self,
         session: SessionId,
@@ -185,8 +176,8 @@ impl Desk {
         self.callers.unanswered(session)
     }
 
-    /// Whether a session's next envelope is taken, while so many bytes of answers wait for its
-    /// connection: what one may have kept is bounded. What is left is offered again after a reply.
+    /// Whether the desk accepts a session's next envelope while `unsent` bytes of answers are
+    /// queued. If not, offer the envelope again after a reply.
     #[must_use]
     pub fn takes(&self, session: SessionId, unsent: usize) -> bool {
         unsent <= MAX_UNSENT && self.unanswered(session) < MAX_UNANSWERED
@@ -195,7 +186,7 @@ impl Desk {
     /// A session brought an envelope.
     ///
     /// # Errors
-    /// When it makes no sense: the session is refused and over.
+    /// When the desk refuses the envelope. The session must then be closed.
     pub fn handle_envelope(
         &mut self,
         now: Micros,
@@ -213,7 +204,8 @@ impl Desk {
         }
     }
 
-    /// Who connected while this coordinator had no cluster may turn out to be of another (SAFETY 30).
+    /// A caller that connected before this coordinator had a cluster may belong to another cluster
+    /// (SAFETY 30).
     fn check_cluster(&self, session: SessionId) -> Result<(), Refusal> {
         let unknown = ClusterId::default();
         let ours = (self.core.state().constants()).map_or(unknown, |constants| constants.cluster);
@@ -251,8 +243,7 @@ impl Desk {
         Ok(())
     }
 
-    /// Another coordinator says something. Nothing is answered here: answers go on this
-    /// coordinator's own connections.
+    /// Handles a Paxos message. Any answer goes out on this coordinator's own connection.
     fn hear(
         &mut self,
         now: Micros,
@@ -281,18 +272,13 @@ impl Desk {
         }
     }
 
-    /// An envelope came on a wire.
-    pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
-        self.errand_answered(now, wire, envelope);
-    }
-
     /// A wire has ended, or could not be made.
     pub fn handle_wire_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) {
         if let Some(moved) = &mut self.moved {
             match moved.ended(now, wire, end) {
                 None => {}
                 Some(true) => self.last = Some(DeskEnd::Copy(moved.address().to_owned())),
-                Some(false) => self.goes_on(now),
+                Some(false) => self.finish_move_check(now),
             }
         } else if !self.errands_ended(now, wire, end)
             && let Some(gone) = self.peers.handle_down(now, wire, end)
@@ -310,7 +296,7 @@ impl Desk {
     pub fn handle_tick(&mut self, now: Micros) {
         if let Some(moved) = &self.moved {
             if moved.until().is_some_and(|until| until <= now) {
-                self.goes_on(now);
+                self.finish_move_check(now);
             }
             return;
         }
@@ -335,24 +321,25 @@ impl Desk {
         due.into_iter().flatten().min().filter(|_| !self.ended)
     }
 
-    /// The process can't go on, for a reason of its own: nothing leaves any more.
+    /// Stops all output, after a failure outside the desk.
     pub fn end(&mut self) {
         self.ended = true;
     }
 
-    /// What must happen outside next. The clock is read for each output after the core made it, also
-    /// for what comes of one that could not be carried out.
+    /// The next output. The clock is read again for each output of the core, including outputs that
+    /// this call itself causes.
     pub fn poll_output(&mut self, clock: impl Fn() -> Micros) -> Option<DeskOutput> {
         loop {
             let now = clock();
             if self.ended {
-                return self.drop_outputs();
+                while self.core.poll_output().is_some() {}
+                return None;
             }
             if let Some(why) = self.last.take() {
                 return Some(self.ends(why));
             }
             if self.moved.is_some() {
-                // Who is there is asked as one of this cluster.
+                // The check of the old address must connect with this cluster's id.
                 let cluster = self.know_cluster();
                 let moved = self.moved.as_mut();
                 let asks = || Some(DeskOutput::Wire(moved?.poll_output(now)?));
@@ -376,8 +363,8 @@ impl Desk {
         }
     }
 
-    /// Who asked a leader before hears when the members change, though it asks nothing meanwhile: by the time
-    /// that it does, all whom it knew may be gone.
+    /// Tells idle sessions about new members. Otherwise all coordinators that a caller knows may be
+    /// gone when it next asks.
     fn tell_of_the_group(&mut self) -> Option<DeskOutput> {
         let generation = self.core.node().group().map(|group| group.generation);
         if !self.core.leads() || generation == self.told_generation {
@@ -392,14 +379,14 @@ impl Desk {
         Some(DeskOutput::Reply { session, bytes })
     }
 
-    /// Whether it is not known yet whether this coordinator runs where it was before.
+    /// Whether the check of this coordinator's old address is still running.
     #[must_use]
     pub fn is_asking_where_it_was(&self) -> bool {
         self.moved.is_some() && !self.ended && self.last.is_none()
     }
 
-    /// It is not where it was: it has moved, and takes part from here.
-    fn goes_on(&mut self, now: Micros) {
+    /// Starts to take part in the group: no original runs at the old address.
+    fn finish_move_check(&mut self, now: Micros) {
         if let Some(moved) = self.moved.take() {
             let (was, node) = (moved.address(), self.core.node());
             match node.has_moved_to() {
@@ -407,17 +394,12 @@ impl Desk {
                 None => tracing::info!(
                     was,
                     listens = node.setup().address,
-                    "this coordinator listens elsewhere than it is called: if it was moved, start it with its new \
+                    "this coordinator listens at an address that the group does not use: if it was moved, start it with its new \
                      address in --peers, too"
                 ),
             }
         }
         self.core.handle_tick(now);
-    }
-
-    fn drop_outputs(&mut self) -> Option<DeskOutput> {
-        while self.core.poll_output().is_some() {}
-        None
     }
 
     fn poll_wires(&mut self) -> Option<WireOutput> {
@@ -427,40 +409,20 @@ impl Desk {
 
     fn pass_on(&mut self, now: Micros, output: CoreOutput) -> Option<DeskOutput> {
         match output {
-            CoreOutput::Persist { seq, records } => Some(DeskOutput::Persist(DiskJob {
-                seq,
-                snapshot: None,
-                records,
-            })),
-            CoreOutput::SaveSnapshot {
-                seq,
-                snapshot,
-                records,
-            } => Some(DeskOutput::Persist(DiskJob {
-                seq,
-                snapshot: Some(snapshot),
-                records,
-            })),
+            CoreOutput::Persist(job) => Some(DeskOutput::Persist(job)),
             CoreOutput::Send { addresses, message } => {
                 self.peers.send(now, addresses, &message);
                 None
             }
-            CoreOutput::Reply {
-                token,
-                response,
-                until,
-            } => {
-                let counts = self.counts(now, until);
-                let response = match counts {
-                    true => response,
-                    false => self.core.not_leader(),
-                };
-                self.reply(token, response)
+            CoreOutput::Reply { token, until, .. } | CoreOutput::ReplyMap { token, until }
+                if !self.counts(now, until) =>
+            {
+                self.reply(token, self.core.not_leader())
             }
-            CoreOutput::ReplyMap { token, until } => {
-                if !self.counts(now, until) {
-                    return self.reply(token, self.core.not_leader());
-                }
+            CoreOutput::Reply {
+                token, response, ..
+            } => self.reply(token, response),
+            CoreOutput::ReplyMap { token, .. } => {
                 let map = self.maps.current(&self.core);
                 self.reply_encoded(token, &map)
             }
@@ -469,7 +431,9 @@ impl Desk {
                 addresses,
                 order,
             } => {
-                self.order(now, server, &addresses, order);
+                let payload = postcards::encode(&order);
+                let errand = Errand::Order(Box::new(order.command));
+                self.send(now, server, &addresses, &payload, errand);
                 None
             }
             CoreOutput::Ask {
@@ -478,7 +442,8 @@ impl Desk {
                 token,
                 request,
             } => {
-                self.ask(now, server, &addresses, token, &request);
+                let payload = postcards::encode(&request);
+                self.send(now, server, &addresses, &payload, Errand::Ask(token));
                 None
             }
             CoreOutput::Removed => Some(self.ends(DeskEnd::Removed)),
@@ -491,7 +456,7 @@ impl Desk {
         DeskOutput::End(why)
     }
 
-    /// Whether an answer that counts until then may be given.
+    /// Whether an answer with the deadline `until` may still be sent.
     fn counts(&self, now: Micros, until: Option<Micros>) -> bool {
         until.is_none_or(|until| now < until) || mutants::STALE_REPLY.is_planted()
     }
@@ -512,7 +477,7 @@ impl Desk {
         Some(DeskOutput::Reply { session, bytes })
     }
 
-    /// Once there is a cluster, nobody of another is talked to.
+    /// Announces the cluster's id once, so that other clusters are refused.
     fn know_cluster(&mut self) -> Option<DeskOutput> {
         let constants = self.core.state().constants()?;
         let cluster = constants.cluster;

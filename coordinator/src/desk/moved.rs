@@ -1,9 +1,9 @@
-//! A coordinator whose directory says that it was elsewhere: it takes part in nothing while it is still
-//! there, since this is a copy of it then (SAFETY 30).
+//! Checks the old address of a coordinator that starts at a new one. If the coordinator still
+//! answers there, this process has a copy of its directory and must not take part (SAFETY 30).
 //!
 //! # Invariants
-//! 1. Nothing leaves but the question, and nothing is heard but its outcome, until that is known.
-//! 2. Only a coordinator of the same number and cluster counts; silence and others don't.
+//! 1. Until the check ends, the desk sends and receives nothing else.
+//! 2. Only an answer from a coordinator with the same id and cluster proves a copy.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
-/// The room of the wire.
+/// The id space of the wire.
 const ROOM: u8 = 3;
-/// One that has not answered by then is not there.
+/// Without an answer in this time, the original counts as gone.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The question whether this coordinator is where it was.
+/// The check whether this coordinator still runs at its old address.
 #[derive(Debug)]
 pub(super) struct MoveCheck {
     me: PeerId,
@@ -26,7 +26,7 @@ pub(super) struct MoveCheck {
 }
 
 impl MoveCheck {
-    /// It was at this address.
+    /// A check of the old `address`.
     pub(super) fn from(me: PeerId, address: String) -> Self {
         let rules = WireRules {
             rest: PATIENCE,
@@ -40,7 +40,7 @@ impl MoveCheck {
         }
     }
 
-    /// Where it was.
+    /// The old address.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
@@ -56,20 +56,20 @@ impl MoveCheck {
         self.wires.poll_output()
     }
 
-    /// When nobody has answered.
+    /// The deadline for an answer.
     pub(super) fn until(&self) -> Option<Micros> {
         self.until
     }
 
-    /// Whether it is the one that answers over this wire.
+    /// Whether the wire that came up leads to the original.
     pub(super) fn is_there(&mut self, wire: WireId, local: Party, peer: Party) -> bool {
         self.wires.handle_up(wire, local, peer).is_some()
     }
 
-    /// What the end of a wire says: whether it is there. `None`: of no wire of this.
+    /// Whether a wire's end shows that the original runs. `None`: the wire is not this check's.
     pub(super) fn ended(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> Option<bool> {
         self.wires.handle_down(now, wire)?;
-        // Only who is meant is told that there is no room.
+        // A process refuses like this only if it is the party that the hello asked for.
         Some(matches!(
             end,
             WireEnd::Refused(Refusal::Busy | Refusal::Stopping)

@@ -1,13 +1,11 @@
-//! The lines to the other coordinators: one to each, for what this one says. What they say comes on
-//! theirs.
+//! One outgoing line to each other coordinator. Their messages arrive on their own lines.
 //!
 //! # Invariants
-//! 1. Messages to one coordinator leave in order, as long as its line lasts; what can't be sent is lost,
-//!    as `paxos` expects, and so is what is said between two attempts to connect.
-//! 2. A line that ended is made again, whether or not there is something to say, so that it is noticed when
-//!    a process is gone.
-//! 3. One to whom nothing was said for [`FORGET_AFTER`], and who is not there, is forgotten: others
-//!    took the places of some, and some never were coordinators.
+//! 1. Messages to one coordinator leave in order while its line lasts. Messages that can't be sent,
+//!    or that fall between two attempts to connect, are lost. `paxos` expects that.
+//! 2. A broken line reconnects even when idle, so that a dead process is noticed.
+//! 3. An unreachable peer is forgotten after [`FORGET_AFTER`] without a message for it. It may have
+//!    been replaced, or may never have been a coordinator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,13 +16,13 @@ use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::MAX_PAYLOAD;
 use ramkeep_wire::{Micros, Party, PeerId, postcards};
 
-/// The room of wires to coordinators.
+/// The id space of wires to coordinators.
 const ROOM: u8 = 2;
 /// Messages that wait while a connection is made; older ones go first.
 pub(super) const MAX_WAITING: usize = 64;
 /// Between two attempts to connect.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
-/// After which one who is not there, and to whom nothing was said, is forgotten.
+/// The idle time after which an unreachable peer is forgotten.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// Bytes of a message beside its entries: lengths, slots, ballots, a group.
 const OVERHEAD: usize = 32 << 10;
@@ -33,11 +31,11 @@ const OVERHEAD: usize = 32 << 10;
 const _: () = assert!(PAGE_BYTES + OVERHEAD <= MAX_PAYLOAD && MAX_COMMAND <= MAX_BATCH_BYTES);
 const _: () = assert!(MAX_IN_FLIGHT * MAX_BATCH_BYTES + OVERHEAD <= MAX_PAYLOAD);
 
-/// Where a coordinator is, and since when.
+/// The addresses and timers of one line.
 #[derive(Debug)]
 struct PeerLine {
     addresses: Vec<String>,
-    /// When something was last said.
+    /// When the last message was sent.
     used: Micros,
     /// When its wire was last made.
     made: Micros,
@@ -71,7 +69,7 @@ impl PeerLines {
     ) {
         let to = PeerId(message.to.0);
         if addresses.is_empty() {
-            return tracing::debug!(%to, "it is not known where a coordinator is");
+            return tracing::debug!(%to, "a coordinator's address is unknown");
         }
         // A wire tries the last first.
         addresses.reverse();
@@ -89,7 +87,7 @@ impl PeerLines {
         }
     }
 
-    /// Makes the wire of a line, unless there is one or it rests.
+    /// Connects a line, unless it has a wire or waits for a retry.
     fn keep(&mut self, now: Micros, to: PeerId) {
         let Some(line) = self.lines.get_mut(&to) else {
             return;
@@ -102,12 +100,13 @@ impl PeerLines {
         }
     }
 
-    /// A wire is up. False: it is none of these.
+    /// Handles a wire that came up. Returns false if it is not a wire to a coordinator.
     pub(super) fn handle_up(&mut self, wire: WireId, local: Party, peer: Party) -> bool {
         self.wires.handle_up(wire, local, peer).is_some()
     }
 
-    /// A wire has ended, or could not be made: the coordinator who is not there, if that is proved.
+    /// Handles a wire that ended or could not connect. Returns the coordinator if it is proved
+    /// absent.
     pub(super) fn handle_down(
         &mut self,
         now: Micros,
@@ -121,7 +120,8 @@ impl PeerLines {
             self.lines.remove(&to);
             self.wires.forget(&to);
         } else if now.since(line.made) >= RETRY {
-            // At once when a connection that had lasted broke: it shows whether the process is gone.
+            // Reconnect at once after a lasting connection broke: that shows whether the process is
+            // gone.
             self.wires.forget(&to);
             self.keep(now, to);
         }
@@ -133,7 +133,7 @@ impl PeerLines {
         self.wires.is_up(&peer)
     }
 
-    /// Makes the wires again that have rested.
+    /// Reconnects the lines whose retry is due.
     pub(super) fn handle_tick(&mut self, now: Micros) {
         if self.next_timeout().is_some_and(|due| due <= now) {
             let all: Vec<PeerId> = self.lines.keys().copied().collect();
@@ -141,7 +141,7 @@ impl PeerLines {
         }
     }
 
-    /// When the first of them has rested.
+    /// When the next retry is due.
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         self.wires.next_due()
     }

@@ -1,7 +1,7 @@
-//! The desk behind its mutex, and what carries its outputs out: sessions, wires and the journal.
+//! Holds the desk behind a mutex, and passes its outputs to sessions, wires and the journal.
 //!
 //! # Invariants
-//! 1. What the desk wants done is carried out before the mutex is let go, so it happens in order.
+//! 1. Outputs are carried out before the mutex is released, so they happen in order.
 //! 2. The clock is read anew for each output.
 
 use std::collections::BTreeMap;
@@ -18,16 +18,23 @@ use ramkeep_wire::{ClusterId, Micros, Party};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use super::ShellError;
-use super::journal_thread::JournalJob;
-use crate::desk::{Desk, DeskOutput, SessionId};
+use super::error::ShellError;
+use crate::desk::{Desk, DeskOutput, DiskJob, SessionId};
+
+/// A job for the journal thread. Jobs run in order.
+pub(super) enum JournalJob {
+    /// Write this durably, then tell the desk.
+    Persist(DiskJob),
+    /// End the thread.
+    Close,
+}
 
 /// Where a session's replies wait until its connection takes them.
 #[derive(Default)]
 pub(super) struct ReplyQueue {
     /// Whole envelopes.
     pub(super) bytes: Vec<u8>,
-    /// Requests without an answer yet, as the desk has it.
+    /// The desk's count of unanswered requests.
     pub(super) unanswered: usize,
 }
 
@@ -40,21 +47,21 @@ struct HubState {
     desk: Desk,
     sessions: BTreeMap<SessionId, SessionEntry>,
     last: u64,
-    /// When the timer will look next.
+    /// When the timer fires next.
     armed: Option<Micros>,
 }
 
-/// The desk and all that is around it.
+/// The desk with its sockets, timer and journal queue.
 pub(super) struct Hub {
     inner: Mutex<HubState>,
-    /// This one, for the tasks of wires.
+    /// This hub, for the tasks of wires.
     me: Weak<Self>,
     wiring: Wiring,
     identity: Identity,
     jobs: Sender<JournalJob>,
     closing: AtomicBool,
     timer: Notify,
-    /// It may be known now whether this coordinator runs where it was.
+    /// Signals that the check of the old address may have ended.
     asked: Condvar,
     failure: Mutex<Option<ShellError>>,
     failed: Notify,
@@ -95,16 +102,15 @@ impl Hub {
         given
     }
 
-    /// Carries out what the desk wanted done when it was made.
+    /// Carries out the desk's initial outputs.
     pub(super) fn begin(&self) {
         self.input(|_, _| ());
     }
 
-    /// Waits until it is known that this coordinator does not run where its directory says that it was.
-    /// Blocks for as long as a silent address is given.
+    /// Blocks until the check of this coordinator's old address ends or times out.
     ///
     /// # Errors
-    /// When it does: this one has a copy.
+    /// When the coordinator still runs there: this process has a copy of its directory.
     pub(super) fn ask_where_it_was(&self) -> Result<(), ShellError> {
         let mut inner = self.inner.lock();
         if !inner.desk.is_asking_where_it_was() {
@@ -125,7 +131,7 @@ impl Hub {
         self.failure.lock().take().map_or(Ok(()), Err)
     }
 
-    /// Makes room for a session's replies.
+    /// Opens a session and its reply queue.
     pub(super) fn open_session(
         &self,
         peer: &Peer,
@@ -149,7 +155,7 @@ impl Hub {
         self.input(|desk, now| desk.close_session(now, session));
     }
 
-    /// Gives the desk a session's next envelope, if it takes one. False: it was left.
+    /// Gives the desk a session's next envelope. Returns false if no envelope was taken.
     pub(super) fn take(
         &self,
         session: SessionId,
@@ -194,12 +200,12 @@ impl Hub {
         }
     }
 
-    /// A journal thread that has ended has said why.
+    /// Queues a job. If the journal thread has ended, it has reported its error already.
     fn job(&self, job: JournalJob) {
         let _ = self.jobs.send(job);
     }
 
-    /// This process can't go on: whatever the desk says from then on goes nowhere.
+    /// Records a fatal error. The desk's later outputs are dropped.
     pub(super) fn fail(&self, error: impl Into<ShellError>) {
         self.inner.lock().desk.end();
         self.failed_by(error.into());
@@ -210,7 +216,7 @@ impl Hub {
         self.failed.notify_one();
     }
 
-    /// Waits until it can't go on.
+    /// Waits for a fatal error.
     pub(super) async fn failed(&self) -> ShellError {
         loop {
             self.failed.notified().await;
@@ -220,10 +226,10 @@ impl Hub {
         }
     }
 
-    /// Ends the journal thread after what was given to it.
+    /// Ends the journal thread after its queued jobs.
     pub(super) fn close_journal(&self) {
         self.closing.store(true, Ordering::Relaxed);
-        // If it has ended already, so much the better.
+        // The thread may have ended already.
         self.job(JournalJob::Close);
     }
 
@@ -232,7 +238,7 @@ impl Hub {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// The timer: lets time pass in the desk when it is due.
+    /// The timer task: ticks the desk when it is due.
     pub(super) async fn tick(self: Arc<Self>) {
         loop {
             let due = {

@@ -3,8 +3,8 @@
 //! # Invariants
 //! 1. Jobs are done in order. Records that wait together are written as one record of the journal,
 //!    with one sync: a machine that fails keeps all of them or none.
-//! 2. Where there is no room, or no file can be opened, it waits and tries again. Until then this
-//!    coordinator takes part as one whose disk is slow.
+//! 2. If the disk is full or no file can be opened, the thread waits and retries. To the group this
+//!    looks like a slow disk.
 
 use std::io;
 use std::sync::Arc;
@@ -16,24 +16,16 @@ use paxos::Record;
 use ramkeep_wire::postcards;
 
 use super::files::{Files, FilesError};
-use super::hub::Hub;
+use super::hub::{Hub, JournalJob};
 use crate::desk::DiskJob;
 
 /// Bytes of records that are written with one sync, unless one job alone has more.
 const MAX_TOGETHER: usize = 4 << 20;
 
-/// Before what the disk had no room for is tried again.
+/// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What it is asked to do, in order.
-pub(super) enum JournalJob {
-    /// Put this on the disk, and say when it is safe.
-    Persist(DiskJob),
-    /// End.
-    Close,
-}
-
-/// Starts it.
+/// Starts the journal thread.
 pub(super) fn start(
     files: Files,
     jobs: Receiver<JournalJob>,
@@ -54,40 +46,21 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
         std::thread::sleep(RETRY);
         !hub.is_closing()
     };
-    while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
-        match job {
-            JournalJob::Persist(DiskJob {
-                seq,
-                snapshot: None,
-                records,
-            }) => {
-                let mut batch = RecordBatch::default();
-                batch.add(seq, records);
-                next = batch.gather(jobs);
-                let record = postcards::encode(&batch.records);
-                until_done(|| files.append(&record), rest)?;
-                hub.input(|desk, now| desk.handle_persisted(now, batch.seq));
-            }
-            JournalJob::Persist(DiskJob {
-                seq,
-                snapshot: Some(snapshot),
-                records,
-            }) => {
-                let records = records
-                    .iter()
-                    .map(|record| postcards::encode(&[record].as_slice()));
-                let records: Vec<_> = records.collect();
-                let snapshot = postcards::encode(&snapshot);
-                until_done(|| files.snapshot(&snapshot, &records), rest)?;
-                hub.input(|desk, now| desk.handle_persisted(now, seq));
-            }
-            JournalJob::Close => return Ok(()),
+    while let Some(JournalJob::Persist(mut job)) = next.take().or_else(|| jobs.recv().ok()) {
+        if let Some(snapshot) = &job.snapshot {
+            let (snapshot, records) = (postcards::encode(snapshot), encode_each(&job.records));
+            until_done(|| files.snapshot(&snapshot, &records), rest)?;
+        } else {
+            next = gather(&mut job, jobs);
+            let record = postcards::encode(&job.records);
+            until_done(|| files.append(&record), rest)?;
         }
+        hub.input(|desk, now| desk.handle_persisted(now, job.seq));
     }
     Ok(())
 }
 
-/// Does `work`, again and again while the disk can't take it yet and `rest` says to go on.
+/// Repeats `work` while it fails with `NotYet` and `rest` returns true.
 fn until_done(
     mut work: impl FnMut() -> Result<(), FilesError>,
     mut rest: impl FnMut() -> bool,
@@ -106,7 +79,7 @@ fn until_done(
             }
             _ => {
                 if waits && outcome.is_ok() {
-                    tracing::info!("the journal is written again");
+                    tracing::info!("the journal is writable again");
                 }
                 return outcome;
             }
@@ -114,38 +87,27 @@ fn until_done(
     }
 }
 
-/// Records that are written together.
-#[derive(Default)]
-struct RecordBatch {
-    /// Of the last job in it.
-    seq: u64,
-    records: Vec<Record>,
-    /// About as many bytes as they take.
-    bytes: usize,
+/// Encodes each Paxos record as a journal record of its own.
+pub(super) fn encode_each(records: &[Record]) -> Vec<Vec<u8>> {
+    let encode = |record: &Record| postcards::encode(&[record].as_slice());
+    records.iter().map(encode).collect()
 }
 
-impl RecordBatch {
-    fn add(&mut self, seq: u64, records: Vec<Record>) {
-        self.seq = seq;
-        self.bytes += records.iter().map(Record::size).sum::<usize>();
-        self.records.extend(records);
-    }
-
-    /// Adds the records that wait by now. The job that comes after them, if one does.
-    fn gather(&mut self, jobs: &Receiver<JournalJob>) -> Option<JournalJob> {
-        while self.bytes < MAX_TOGETHER {
-            match jobs.try_recv() {
-                Ok(JournalJob::Persist(DiskJob {
-                    seq,
-                    snapshot: None,
-                    records,
-                })) => self.add(seq, records),
-                Ok(other) => return Some(other),
-                Err(_) => return None,
+/// Adds the records of queued jobs to `batch`. Returns the job that could not be added, if any.
+fn gather(batch: &mut DiskJob, jobs: &Receiver<JournalJob>) -> Option<JournalJob> {
+    let size = |job: &DiskJob| job.records.iter().map(Record::size).sum::<usize>();
+    let mut bytes = size(batch);
+    while bytes < MAX_TOGETHER {
+        match jobs.try_recv().ok()? {
+            JournalJob::Persist(job) if job.snapshot.is_none() => {
+                bytes += size(&job);
+                batch.seq = job.seq;
+                batch.records.extend(job.records);
             }
+            other => return Some(other),
         }
-        None
     }
+    None
 }
 
 #[cfg(test)]

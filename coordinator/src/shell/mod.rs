@@ -1,14 +1,14 @@
 //! The coordinator process: files, sockets and the clock around the desk.
 //!
-//! One mutex holds the desk. Whoever brings an input (a connection's worker, the journal thread,
-//! the timer, a wire's task) takes it, calls the desk, and carries out what the desk wants done.
-//! The journal is synced on a thread of its own, so that nobody waits for the disk but the answers
-//! that depend on it.
+//! One mutex holds the desk. Each source of input (a connection's worker, the journal thread, the
+//! timer, a wire's task) locks it, calls the desk, and carries out the outputs. A separate thread
+//! syncs the journal, so only answers that depend on the disk wait for it.
 //!
 //! # Invariants
 //! 1. The desk is told that a record is persisted only after the disk has it for good.
 //! 2. After an error of the disk nothing is persisted or answered any more: the process ends.
 
+mod error;
 pub mod files;
 mod hub;
 mod journal_thread;
@@ -24,18 +24,20 @@ use std::time::Duration;
 
 use paxos::limits::Timing;
 use paxos::{Record, Snapshot, Stored};
-use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
+use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{Party, PeerId, postcards};
 
 use crate::core::{Config, Coordinator, RecoverError};
-use crate::desk::{Desk, DeskEnd};
-use files::{DirectoryContents, Files, FilesError};
+use crate::desk::Desk;
+use files::{DirectoryContents, Files};
 use hub::Hub;
 use service::DeskService;
 
-/// What connections get to finish when the process stops.
+pub use error::ShellError;
+
+/// The time that connections get to finish when the process stops.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
 /// What a coordinator process is started with.
@@ -47,42 +49,17 @@ pub struct ShellConfig {
     pub directory: PathBuf,
     /// Which peer it is.
     pub peer: PeerId,
-    /// The coordinators that form a group, this one among them; or, for one that joins, those that
-    /// are there. Empty: this one alone.
+    /// The founders of the group, including this peer. For a joining peer: the current members.
+    /// Empty: a group of one.
     pub peers: Vec<(PeerId, Address)>,
-    /// The times of the group.
+    /// The timeouts of the Paxos group.
     pub timing: Timing,
-    /// What it proves itself with.
+    /// The process's credentials.
     pub identity: Identity,
     /// Constants of the cluster, in case this start makes it.
     pub settings: Settings,
-    /// Whether this start may make one, if the directory is empty and so are those of all peers.
+    /// Whether this start may create a cluster, if the directories of all peers are empty.
     pub new_cluster: bool,
-}
-
-/// Why a coordinator process can't start, or can't go on.
-#[derive(Debug, thiserror::Error)]
-pub enum ShellError {
-    /// The directory can't be used.
-    #[error(transparent)]
-    Files(#[from] FilesError),
-    /// The journal does not make a coordinator.
-    #[error("{directory}: {error}")]
-    Recover {
-        /// The directory.
-        directory: PathBuf,
-        /// What is wrong.
-        error: RecoverError,
-    },
-    /// The address can't be listened at.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The group goes on without it.
-    #[error(transparent)]
-    End(#[from] DeskEnd),
-    /// The system gives no thread or no random bytes.
-    #[error("the system refuses: {0}")]
-    System(#[from] io::Error),
 }
 
 /// A coordinator that is running.
@@ -97,7 +74,7 @@ impl Running {
     /// Recovers what the directory holds, listens, and takes part in the group.
     ///
     /// # Errors
-    /// When the directory, the address or the system don't allow it.
+    /// When the directory or the address is unusable, or a system call fails.
     pub fn start(config: &ShellConfig) -> Result<Self, ShellError> {
         let config = &with_port(config)?;
         let (core, files) = recover(config)?;
@@ -107,7 +84,7 @@ impl Running {
         let kinds = [Kind::CoordinatorRequest, Kind::Group];
         let router = Router::new().route(&kinds, Arc::new(DeskService(hub.clone())));
         let journal = journal_thread::start(files, jobs, hub.clone())?;
-        // Before this one listens: what answers where it was may not be itself.
+        // Check before listening. Otherwise this process might answer its own check.
         let serving = hub.ask_where_it_was().and_then(|()| {
             let serving = pool.serve(&config.listen, &identity, router);
             serving.map_err(ShellError::from)
@@ -156,15 +133,7 @@ impl Running {
     }
 }
 
-/// Runs a coordinator until `stop` is ready.
-///
-/// # Errors
-/// When it can't start, or its journal can't be written any more.
-pub async fn run(config: &ShellConfig, stop: impl Future<Output = ()>) -> Result<(), ShellError> {
-    Running::start(config)?.run_until(stop).await
-}
-
-/// The same with a free port in the place of port 0: the group must know where this one is.
+/// Replaces port 0 with a free port, because the group must know this peer's address.
 fn with_port(config: &ShellConfig) -> Result<ShellConfig, ShellError> {
     let mut config = config.clone();
     if let Address::Tcp { host, port: 0 } = &config.listen {
@@ -180,7 +149,7 @@ fn with_port(config: &ShellConfig) -> Result<ShellConfig, ShellError> {
     Ok(config)
 }
 
-/// The core as the directory has it.
+/// Restores the core from the directory.
 fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
     let (files, recovered) = Files::open(&config.directory, config.peer, random()?)?;
     let peers = config.peers.iter();
@@ -203,7 +172,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
     Ok((core, files))
 }
 
-/// What the files held, as the group has it.
+/// Decodes the files' contents for `paxos`.
 fn stored(recovered: &DirectoryContents) -> Result<Stored, RecoverError> {
     fn read<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, RecoverError> {
         postcards::decode(bytes).map_err(|why| RecoverError::Unreadable {

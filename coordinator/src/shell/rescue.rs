@@ -1,34 +1,35 @@
-//! A rescue on directories: looked at first, written only when it is confirmed.
+//! The file handling of a rescue: prepare first, write only after confirmation.
 //!
 //! # Invariants
-//! 1. The directories of others are complete before the survivor's own is changed, which is changed last:
-//!    a rescue that ends half-way may be begun again, with other new directories.
+//! 1. The survivor's directory changes last, after the new directories are complete. An interrupted
+//!    rescue can be repeated with other new directories.
 
 use std::path::{Path, PathBuf};
 
-use paxos::Record;
 use ramkeep_wire::{PeerId, postcards};
 
+use super::error::ShellError;
 use super::files::{self, Files, FilesError};
-use super::{ShellError, random, stored};
+use super::journal_thread::encode_each;
+use super::{random, stored};
 use crate::journal::JournalOwner;
 use crate::rescue::{Rescue, RescueError, RescueSeat, rescue};
 
-/// Why a directory is not gone on from.
+/// Why a rescue can't be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueFailure {
     /// A directory can't be used.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// There is nothing to go on from.
+    /// The survivor's data allows no rescue.
     #[error("{directory}: {error}")]
     Rescue {
         /// The survivor's directory.
         directory: PathBuf,
-        /// Why.
+        /// The reason.
         error: RescueError,
     },
-    /// A directory that is to be made has something.
+    /// A new member's directory is not empty.
     #[error("{0} is not empty: name a directory that is not there yet")]
     NotEmpty(PathBuf),
     /// The system refuses.
@@ -47,10 +48,10 @@ pub struct NewMember {
     pub directory: PathBuf,
 }
 
-/// A rescue that is thought through and not carried out. Holds the survivor's directory.
+/// A rescue that is computed but not written. It holds the lock of the survivor's directory.
 #[derive(Debug)]
 pub struct Prepared {
-    /// What it comes to.
+    /// The new group and its state.
     pub rescue: Rescue,
     /// The survivor.
     pub survivor: PeerId,
@@ -58,10 +59,10 @@ pub struct Prepared {
     others: Vec<(JournalOwner, PathBuf)>,
 }
 
-/// Looks at a survivor's directory, which nobody else has open.
+/// Locks and reads a survivor's directory, and computes the rescue.
 ///
 /// # Errors
-/// When it is not one, or those to be made are there already.
+/// When the directory allows no rescue, or a new member's directory is not empty.
 pub fn prepare(
     directory: &Path,
     address: Option<String>,
@@ -75,7 +76,7 @@ pub fn prepare(
     let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
     let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
     let place = |owner, address| RescueSeat { owner, address };
-    // Where it was, unless it is said where it will be.
+    // An empty address is replaced below by the survivor's old address.
     let survivor = place(owner, address.unwrap_or_default());
     let mut places = vec![survivor];
     let mut directories = Vec::new();
@@ -111,12 +112,11 @@ impl Prepared {
     /// Writes the directories: from then on the new group is the cluster's.
     ///
     /// # Errors
-    /// When one can't be written. The survivor's is as it was then, unless it is the one.
+    /// When a directory can't be written. A failure in another directory leaves the survivor's
+    /// unchanged.
     pub fn carry_out(mut self) -> Result<(), FilesError> {
         let snapshot = postcards::encode(&self.rescue.snapshot);
-        let records = self.rescue.records.iter();
-        let records = records.map(|record: &Record| postcards::encode(&[record].as_slice()));
-        let records: Vec<Vec<u8>> = records.collect();
+        let records = encode_each(&self.rescue.records);
         for (owner, directory) in &self.others {
             let (mut files, _) = Files::open(directory, owner.peer, owner.incarnation)?;
             files.snapshot(&snapshot, &records)?;

@@ -1,4 +1,4 @@
-//! What comes in on connections, and the answers: bytes between them and the desk.
+//! Passes envelopes from incoming connections to the desk, and its answers back.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use ramkeep_wire::hello::Refusal;
 use super::hub::{Hub, ReplyQueue};
 use crate::desk::SessionId;
 
-/// Takes in requests, and what other coordinators say.
+/// Accepts requests and Paxos messages.
 pub(super) struct DeskService(pub(super) Arc<Hub>);
 
 impl Service for DeskService {
@@ -39,7 +39,8 @@ impl Session for DeskSession {
     ) -> Result<(), Refusal> {
         self.poll(now, out);
         while batch.peek().is_some() && self.hub.take(self.id, out.len(), batch)? {
-            // Most are answered already, and count from here on.
+            // Most requests are answered at once. Their answers count towards the limit of unsent
+            // bytes.
             self.poll(now, out);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Client leases, as far as they are replicated: who has one.
+//! The replicated part of client leases: which clients hold one.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ pub struct ClientLeases {
     last: u64,
     leases: BTreeMap<ClientId, LeaseHolder>,
     nonces: BTreeMap<[u8; 16], ClientId>,
-    /// How many leases those hold that may hold only so many.
+    /// The number of leases of each user, for the limit per user.
     held: BTreeMap<String, usize>,
 }
 
-/// Who took a lease.
+/// The holder of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct LeaseHolder {
     nonce: [u8; 16],
@@ -77,13 +77,13 @@ impl ClientLeases {
         self.leases.contains_key(&client)
     }
 
-    /// The name in the certificate of who took a lease, if it had one.
+    /// The name in the lease holder's certificate, if any.
     #[must_use]
     pub fn holder(&self, client: ClientId) -> Option<&str> {
         self.leases.get(&client)?.user.as_deref()
     }
 
-    /// What masters are told of leases that have ended, from a client on.
+    /// One page of ended leases for masters, starting at client `from`.
     #[must_use]
     pub fn ended_from(&self, from: ClientId) -> EndedClients {
         let next = ClientId(self.last + 1);
@@ -95,7 +95,7 @@ impl ClientLeases {
         EndedClients::page(from, holding, next)
     }
 
-    /// All who hold a lease, by id.
+    /// All clients that hold a lease, by id.
     pub fn iter(&self) -> impl Iterator<Item = ClientId> + '_ {
         self.leases.keys().copied()
     }

@@ -1,10 +1,11 @@
 //! Losses that operators have accepted (SAFETY 19).
 //!
 //! # Invariants
-//! 1. A loss is accepted only of a crashed master with tablets that wait for its log. If where it ends
-//!    was decided before, that is given up with it: every try from then on gets the same.
-//! 2. Who is asserted dead was decided crashed, and nobody has come back with its frames.
-//! 3. Accepting what is accepted changes nothing: it gives up no plan that was made with it.
+//! 1. A loss is accepted only for a crashed master whose tablets wait for its log. Accepting
+//!    abandons any earlier plan, so all later tries replay the same log.
+//! 2. A backup that is asserted dead was decided crashed, and no server has returned with its
+//!    frames.
+//! 3. Accepting the same loss again changes nothing, and abandons no plan.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +23,13 @@ use crate::limits::LOSSES_KEPT;
 pub struct Losses(BTreeMap<ServerId, Loss>);
 
 impl Losses {
-    /// What is given up of this master's log.
+    /// The accepted loss of this master's log.
     #[must_use]
     pub fn of(&self, master: ServerId) -> Option<&Loss> {
         self.0.get(&master)
     }
 
-    /// All of them.
+    /// All accepted losses.
     pub fn iter(&self) -> impl Iterator<Item = AcceptedLoss> + '_ {
         self.0.iter().map(|(master, loss)| AcceptedLoss {
             master: *master,
@@ -37,11 +38,11 @@ impl Losses {
     }
 }
 
-/// What can be judged of a loss by itself.
+/// The checks of a loss that need no state.
 pub(crate) fn check_loss(loss: &Loss) -> Result<(), Refused> {
     let grows = loss.segments.is_sorted_by(|a, b| a < b) && loss.dead.is_sorted_by(|a, b| a < b);
     if !grows || (loss.segments.is_empty() && !loss.tail) {
-        let what = "a loss names something, each segment and server once, in order";
+        let what = "a loss must name segments or the tail, with sorted and distinct ids";
         return Err(Refused::Invalid(what.into()));
     }
     if loss.segments.len() > MAX_GIVEN_UP || loss.dead.len() > MAX_ASSERTED_DEAD {

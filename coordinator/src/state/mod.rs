@@ -6,14 +6,16 @@
 //! 2. Ids of servers, tables and clients grow and are never used twice.
 //! 3. The tablets of a table cover all hashes, each once.
 //! 4. Nothing changes on behalf of a server decided crashed (SAFETY 4).
-//! 5. Whatever the server list shows grows its version; so do tables and tablets with theirs.
-//! 6. A refused command changes nothing, but for the result that is kept of it.
+//! 5. Every change of the server list raises its version. The same holds for the tablet map.
+//! 6. A refused command changes nothing, except that its result may be stored.
 
 mod clients;
 mod losses;
 mod recoveries;
 mod servers;
 mod tables;
+
+use std::time::Duration;
 
 use paxos::sessions::{Admission, Sessions};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
@@ -26,21 +28,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::mutants;
+
 pub use clients::ClientLeases;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
-pub(crate) use tables::grant;
 pub use tables::{TableRecord, Tables};
+pub(crate) use tables::{grant, takeover_of};
 
 /// What never changes in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constants {
     /// Which cluster.
     pub cluster: ClusterId,
-    /// What it has drawn.
+    /// The cluster's random secrets.
     pub secrets: Secrets,
     /// Its constants.
     pub settings: Settings,
@@ -56,7 +59,7 @@ pub struct State {
     servers: Servers,
     tables: Tables,
     clients: ClientLeases,
-    /// What came of the requests that clients may repeat.
+    /// The results of requests that clients may repeat.
     results: Sessions<ClientId, CommandOutcome>,
     recoveries: PlannedRecoveries,
     losses: Losses,
@@ -135,8 +138,8 @@ impl State {
         }
     }
 
-    /// Runs a client's request unless it ran before; then what came of it comes again, if that was
-    /// to be `kept`. Without a master it is refused for now: who asks goes on asking.
+    /// Runs a client's request, or returns its stored result. A result is stored if `kept` is set.
+    /// `NoMaster` is never stored, because the client retries it.
     fn run_once(
         &mut self,
         by: &Principal,
@@ -179,7 +182,7 @@ impl State {
             secrets,
             settings: settings.clone(),
         });
-        // One who knows version 0 knows nothing.
+        // Version 0 is reserved for callers that have no list or map.
         self.list_version = ListVersion(1);
         self.map_version = MapVersion(1);
         Ok(Applied::Done)
@@ -196,7 +199,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Makes lists and maps newer than any that were told of changes of which this state knows nothing.
+    /// Raises the list and map versions above any that lost coordinators may have published.
     pub(crate) fn skip_versions(&mut self, skipped: u64) {
         self.list_version.0 += skipped;
         self.map_version.0 += skipped;
@@ -233,8 +236,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Whether who wants a command administers a table, or all of them. Judged here, where commands have an order:
-    /// whatever comes after a right was taken goes without it.
+    /// Checks that `by` administers `table`, or all tables. The check runs in command order, so no
+    /// command after a revocation still has the right.
     fn administers(
         &self,
         by: &Principal,
@@ -272,6 +275,16 @@ impl State {
     #[must_use]
     pub fn constants(&self) -> Option<&Constants> {
         self.constants.as_ref()
+    }
+
+    /// The cluster's settings, once there is a cluster.
+    pub(crate) fn settings(&self) -> Option<&Settings> {
+        Some(&self.constants.as_ref()?.settings)
+    }
+
+    /// The length of a master lease; zero before there is a cluster.
+    pub(crate) fn master_lease(&self) -> Duration {
+        Duration::from_micros(self.settings().map_or(0, |s| s.lease_us).into())
     }
 
     /// The highest ballot that led.
@@ -372,7 +385,7 @@ pub(crate) fn check_change(change: &AccessChange) -> Result<(), Refused> {
     change.scope.user.as_deref().map_or(Ok(()), check_name)
 }
 
-/// What no certificate has for a name is not put into the journal.
+/// Refuses names that no certificate can have, before they reach the journal.
 pub(crate) fn check_name(name: &str) -> Result<(), Refused> {
     if name.is_empty() || name.len() > MAX_NAME {
         return Err(Refused::Limit(format!("names of {MAX_NAME} characters")));
@@ -392,13 +405,13 @@ fn check_settings(settings: &Settings) -> Result<(), Refused> {
     if !size.is_multiple_of(SEGMENT_UNIT)
         || !(1..=ramkeep_wire::limits::SEGMENT_SIZE).contains(&size)
     {
-        return refuse("a segment is whole pages, and no longer than any may be");
+        return refuse("the segment size must be a multiple of 4096 bytes, within the limit");
     }
     if settings.lease_us == 0 || settings.heartbeat_us == 0 {
-        return refuse("lease and heartbeat must be longer than nothing");
+        return refuse("lease and heartbeat must be above zero");
     }
     if settings.suspect_us <= settings.heartbeat_us {
-        return refuse("a server is suspected only after it missed a heartbeat");
+        return refuse("the time until a suspicion must be longer than the heartbeat interval");
     }
     Ok(())
 }

@@ -1,15 +1,15 @@
-//! Recoveries of crashed masters: where each log ends, and who replays what of it.
+//! Planned recoveries of crashed masters: the end of each log, and its partitions.
 //!
 //! # Invariants
-//! 1. Where a log ends is decided before anything of it is replayed: every plan of a recovery has the same
-//!    end (SAFETY 18). It is decided anew, for the tablets that are still down, only when nobody holds that
-//!    end any more, or when an operator gives up what was lost since.
+//! 1. A log's end is decided before any replay, and all plans of a recovery have the same end
+//!    (SAFETY 18). The end changes, for tablets that are still down, only when no backup holds it
+//!    any more or an operator accepts a loss.
 //! 2. A tablet is `Recovering` exactly while a partition has it. It keeps its crashed owner until a
 //!    recovery master has replayed it.
-//! 3. Each try of each partition has a number of its own, higher than any before. Who has not the
-//!    last one of a partition gets nothing.
-//! 4. A partition is there as long as one of its tablets is; a recovery, as long as a tablet waits
-//!    for the log.
+//! 3. Each try has a new, higher number. Only the master of a partition's latest try can get its
+//!    tablets.
+//! 4. A partition exists while one of its tablets does. A recovery exists while a tablet waits for
+//!    the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use ramkeep_wire::{HeldTry, LogPosition, ServerId, TableId, TryId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use super::tables::{Tables, grant};
+use super::tables::{Tables, grant, takeover_of};
 use crate::command::{Applied, CommandOutcome};
 use crate::limits::MAX_PLANNED_TABLETS;
 use crate::mutants;
@@ -32,7 +32,7 @@ pub struct Partition {
     pub by: ServerId,
     /// The number of this try.
     pub attempt: u32,
-    /// What it replays, as it was given out; tables may have been dropped since.
+    /// The tablets as planned. Some of their tables may have been dropped since.
     pub tablets: Vec<LostTablet>,
 }
 
@@ -43,7 +43,7 @@ pub struct RecoveryRecord {
     pub end: LogEnd,
     /// Tries so far, of all partitions.
     pub attempts: u32,
-    /// What is not replayed yet.
+    /// The partitions that are not replayed yet.
     pub partitions: Vec<Partition>,
 }
 
@@ -75,6 +75,13 @@ impl PlannedRecoveries {
     #[must_use]
     pub fn by_master(&self, master: ServerId) -> Option<&RecoveryRecord> {
         self.by_master.get(&master)
+    }
+
+    /// Whether `id` is the latest try of a partition, and `by` is its recovery master.
+    pub(crate) fn is_current(&self, by: ServerId, id: TryId) -> bool {
+        let record = self.by_master(id.master);
+        let part = record.and_then(|record| record.partition(id.attempt));
+        part.is_some_and(|part| part.by == by)
     }
 
     /// All, by master.
@@ -116,15 +123,19 @@ impl State {
             return Err(Refused::Limit("tries of a recovery".into()));
         };
         let cut = self.cut_lost(master, parts)?;
+        let lost = |&range: &TabletGrant| {
+            let takeover = takeover_of(cut.get(&range.table)?, &range)?;
+            Some(LostTablet { range, takeover })
+        };
         let partitions = parts.iter().zip(attempts + 1..=last);
         let partitions: Vec<_> = partitions
             .map(|((grants, by), attempt)| Partition {
                 by: *by,
                 attempt,
-                tablets: grants.iter().filter_map(|g| cut.lost(g)).collect(),
+                tablets: grants.iter().filter_map(lost).collect(),
             })
             .collect();
-        for (table, tablets) in cut.tables {
+        for (table, tablets) in cut {
             if let Some(record) = self.tables.by_id_mut(table) {
                 record.table.tablets = tablets;
             }
@@ -151,12 +162,12 @@ impl State {
         &self,
         master: ServerId,
         parts: &[(Vec<TabletGrant>, ServerId)],
-    ) -> Result<SplitTables, Refused> {
+    ) -> Result<BTreeMap<TableId, Vec<Tablet>>, Refused> {
         let mut by_table: BTreeMap<TableId, Vec<TabletGrant>> = BTreeMap::new();
         for grant in parts.iter().flat_map(|(grants, _)| grants) {
             by_table.entry(grant.table).or_default().push(*grant);
         }
-        let mut cut = SplitTables::default();
+        let mut cut = BTreeMap::new();
         let mut added = 0;
         for (table, mut pieces) in by_table {
             let old = match self.tables.by_id(table) {
@@ -170,7 +181,7 @@ impl State {
                 return Err(Refused::Limit(limit));
             }
             added += new.len() - old.len();
-            cut.tables.insert(table, new);
+            cut.insert(table, new);
         }
         if added > self.tables.room() {
             return Err(Refused::Limit("the tablet map's size".into()));
@@ -254,15 +265,12 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Whether what `by` has of a try is still wanted: it has the last try of a partition, or was given
-    /// tablets with it that it has not taken yet. What was wanted and is not will never be again: no
-    /// number of a try is used twice, and no tablet is given out twice with one replay.
+    /// Whether `by` must keep the data of a try: the try is current, or it gave `by` tablets that
+    /// `by` has not taken yet. An unwanted try never becomes wanted again, because numbers are not
+    /// reused and one replay gives out a tablet only once.
     #[must_use]
     pub fn wants_try(&self, by: ServerId, held: &HeldTry) -> bool {
-        let TryId { master, attempt } = held.id;
-        let record = self.recoveries.by_master.get(&master);
-        let part = record.and_then(|record| record.partition(attempt));
-        let is_tried = part.is_some_and(|part| part.by == by);
+        let is_tried = self.recoveries.is_current(by, held.id);
         let is_given = |takeover: LogPosition| {
             let mut tablets = self.tables.tablets();
             let given = tablets.any(|tablet| {
@@ -290,7 +298,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// A plan is given up: what is not replayed is down again. The leader has to look anew in any case.
+    /// Abandons a plan: its unreplayed tablets are down again. This counts as a change even without
+    /// a plan, so that the leader searches again.
     pub(super) fn give_up_plan(&mut self, master: ServerId) {
         self.recoveries.changes += 1;
         if let Some(record) = self.recoveries.by_master.remove(&master) {
@@ -300,7 +309,8 @@ impl State {
         }
     }
 
-    /// What is left of a master's recovery after something that it waited for came, or went.
+    /// Removes the partitions that no tablet needs. Ends the recovery if no tablet waits for the
+    /// log.
     pub(super) fn settle_recovery(&mut self, master: ServerId) {
         if self.check_crashed(master).is_err() {
             return;
@@ -334,7 +344,7 @@ impl State {
 }
 
 impl Tables {
-    /// A recovery master has replayed these tablets and owns what is left of them.
+    /// Gives the replayed tablets that still exist to their recovery master.
     fn replayed(
         &mut self,
         master: ServerId,
@@ -355,24 +365,6 @@ impl Tables {
                 }
             }
         }
-    }
-}
-
-/// Tables as a plan leaves them.
-#[derive(Default)]
-struct SplitTables {
-    tables: BTreeMap<TableId, Vec<Tablet>>,
-}
-
-impl SplitTables {
-    fn lost(&self, range: &TabletGrant) -> Option<LostTablet> {
-        let tablets = self.tables.get(&range.table)?;
-        let at = tablets.binary_search_by_key(&range.first, |tablet| tablet.first);
-        let takeover = tablets.get(at.ok()?)?.takeover;
-        Some(LostTablet {
-            range: *range,
-            takeover,
-        })
     }
 }
 

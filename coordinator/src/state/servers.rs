@@ -5,8 +5,8 @@
 //! 2. An epoch of a segment only grows; the same epoch always has the same backups.
 //! 3. A floor only rises; epochs of segments below it are not kept.
 //! 4. From the decision that a server crashed, its epochs, floor and key stay as they were.
-//! 5. Only crashed servers that are recovered and own no tablet are ever forgotten, the oldest crash
-//!    first; an id that was issued and is not listed counts as crashed.
+//! 5. Only crashed servers that are recovered and own no tablet are ever forgotten, the oldest
+//!    crash first; an id that was issued and is not listed counts as crashed.
 //! 6. A server is recovered from when it is fenced and no tablet waits for its log, never before.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ use crate::mutants;
 pub struct RecordedEpoch {
     /// Replicas below it never count.
     pub epoch: ReplicationEpoch,
-    /// Who holds the head.
+    /// The backups that hold the head.
     pub backups: Vec<ServerId>,
 }
 
@@ -39,13 +39,13 @@ pub struct RecordedEpoch {
 pub struct Server {
     /// Recognises retries of its enlistment.
     pub nonce: [u8; 16],
-    /// What it does.
+    /// Master, backup or both.
     pub roles: Roles,
     /// Where it listens.
     pub addresses: Vec<String>,
-    /// How it is.
+    /// Joining, up or crashed.
     pub state: ServerState,
-    /// Its predecessor: whose frames it took over.
+    /// The predecessor whose frames this server took over.
     pub replaces: Option<ServerId>,
     /// Boot of its machine.
     pub boot: BootId,
@@ -93,7 +93,7 @@ impl Server {
         }
     }
 
-    /// Whether its log can have come so far since its last floor.
+    /// Checks that the log can have reached this segment and epoch since its last floor.
     fn check_reach(&self, segment: SegmentId, epoch: ReplicationEpoch) -> Result<(), Refused> {
         let (floor, _) = self.floor.unwrap_or_default();
         if is_in_reach(floor.0, segment.0) && epoch.0 <= MAX_EPOCH {
@@ -188,12 +188,12 @@ impl Servers {
         self.iter().map(|(id, server)| server.entry(id))
     }
 
-    /// Crashed backups whose frames no living server has: nobody came back with them, or who did has
-    /// crashed, too, and nobody has come since.
+    /// Crashed backups whose frames no living server has inherited, directly or through other
+    /// servers.
     #[must_use]
     pub fn away(&self) -> BTreeSet<ServerId> {
         let mut back = BTreeSet::new();
-        // Younger servers come first, so that whoever came back is known before who it replaces.
+        // Visit younger servers first, so that a successor is seen before its predecessor.
         for (id, server) in self.by_id.iter().rev() {
             if !server.is_crashed() || back.contains(id) {
                 back.extend(server.replaces);
@@ -404,7 +404,7 @@ impl State {
         }
         for (place, backup) in backups.iter().enumerate() {
             if *backup == master || backups[..place].contains(backup) {
-                return refuse(format!("{backup:?} can't be a backup here, or not twice"));
+                return refuse(format!("{backup:?} is the master itself, or named twice"));
             }
             match self.servers.living(*backup) {
                 Ok(found) if found.roles.backup => {}
@@ -431,7 +431,7 @@ impl State {
     }
 }
 
-/// What can be judged of an enlistment by itself. Also judged before it is proposed.
+/// The checks of an enlistment that need no state. The leader also runs them before proposing.
 pub(crate) fn check_enlist(request: &Enlist) -> Result<(), Refused> {
     let refuse = |why: &str| Err(Refused::Invalid(why.into()));
     if !request.roles.master && !request.roles.backup {

@@ -22,7 +22,7 @@ use super::State;
 use crate::command::{Applied, CommandOutcome, Principal};
 use crate::limits::{MAX_MAP_BYTES, TABLE_BYTES, TABLET_BYTES};
 
-/// A table, and who must still let go of it.
+/// A table, and the progress of its drop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRecord {
     /// As clients see it.
@@ -55,7 +55,13 @@ pub(super) fn is_lost(tablet: &Tablet) -> bool {
     matches!(tablet.state, TabletState::Down | TabletState::Recovering)
 }
 
-/// The tablet as its owner is given it.
+/// The takeover position of the tablet that begins where `range` begins. `tablets` are sorted.
+pub(crate) fn takeover_of(tablets: &[Tablet], range: &TabletGrant) -> Option<LogPosition> {
+    let at = tablets.binary_search_by_key(&range.first, |tablet| tablet.first);
+    Some(tablets.get(at.ok()?)?.takeover)
+}
+
+/// The tablet's range, as orders carry it.
 pub(crate) fn grant(tablet: &Tablet) -> TabletGrant {
     TabletGrant {
         table: tablet.table,
@@ -127,7 +133,7 @@ impl Tables {
         self.by_id.get_mut(&table)
     }
 
-    /// A crashed owner's tablets are down. Whether anything changed.
+    /// Marks a crashed owner's tablets as down. Returns whether any changed.
     pub(super) fn owner_crashed(&mut self, server: ServerId) -> bool {
         let mut changed = false;
         for record in self.by_id.values_mut() {
@@ -142,7 +148,7 @@ impl Tables {
         changed
     }
 
-    /// What a recovery of this master had given out is down again: these ranges of it.
+    /// Marks this master's recovering tablets that `these` selects as down again.
     pub(super) fn down_again(&mut self, master: ServerId, these: impl Fn(TabletGrant) -> bool) {
         let records = self.by_id.values_mut();
         for tablet in records.flat_map(|record| &mut record.table.tablets) {
@@ -153,7 +159,7 @@ impl Tables {
         }
     }
 
-    /// A fenced owner needs not confirm drops. Whether a table is gone by it.
+    /// A fenced owner need not confirm drops. Returns whether that removed a table.
     pub(super) fn owner_fenced(&mut self, server: ServerId) -> bool {
         let dropping: Vec<_> = self
             .iter()
@@ -167,7 +173,7 @@ impl Tables {
         gone
     }
 
-    /// An owner let go of a table that is being dropped. Whether the table is gone by it.
+    /// Records that an owner dropped a table. Returns whether that removed the table.
     fn let_go(&mut self, table: TableId, owner: ServerId) -> bool {
         let Some(record) = self.by_id.get_mut(&table) else {
             return false;

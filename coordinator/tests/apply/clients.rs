@@ -1,4 +1,4 @@
-//! Client leases in the state: whose end is told to masters.
+//! Client leases in the state, and how masters learn of ended leases.
 
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
 use ramkeep_wire::{EndedRound, KnownEnded};

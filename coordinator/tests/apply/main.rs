@@ -52,7 +52,7 @@ fn enlist(nonce: u8, replaces: Option<u64>) -> Command {
     }
 }
 
-/// Applies a command against which there is nothing.
+/// Applies a command that must succeed.
 fn decide(state: &mut State, command: &Command) -> Applied {
     state.apply(command).unwrap()
 }
@@ -572,14 +572,8 @@ fn the_tablet_map_is_bounded_in_bytes() {
     assert!(map <= ramkeep_wire::limits::MAX_PAYLOAD, "{map}");
 }
 
-#[test]
-fn golden_commands_never_change() {
-    let golden = Some(Once {
-        lease: LeaseSecret([3; 32]).lease(ClientId(7)),
-        sequence: 3_840,
-        acked: 2,
-    });
-    let commands = vec![
+fn golden_cluster_commands(golden: Option<Once>) -> Vec<Command> {
+    vec![
         Command::Bootstrap {
             cluster: ClusterId([1; 16]),
             secrets: Secrets {
@@ -636,6 +630,11 @@ fn golden_commands_never_change() {
         Command::ExpireClientLease {
             client: ClientId(1),
         },
+    ]
+}
+
+fn golden_recovery_and_access_commands(golden: Option<Once>) -> Vec<Command> {
+    vec![
         plan(
             ServerId(2),
             9,
@@ -694,7 +693,18 @@ fn golden_commands_never_change() {
             who: Holder::Server("s1".into()),
             blocked: false,
         },
-    ];
+    ]
+}
+
+#[test]
+fn golden_commands_never_change() {
+    let golden = Some(Once {
+        lease: LeaseSecret([3; 32]).lease(ClientId(7)),
+        sequence: 3_840,
+        acked: 2,
+    });
+    let mut commands = golden_cluster_commands(golden);
+    commands.extend(golden_recovery_and_access_commands(golden));
     let hex: String = commands
         .iter()
         .map(|command| {

@@ -81,7 +81,7 @@ fn covers_all_hashes(state: &State) -> bool {
     })
 }
 
-/// Some commands as they would have to be to do something in this state.
+/// Some commands that are valid in this state.
 fn fitting(state: &State, command: &Command) -> Command {
     match command {
         Command::PlanRecovery { master, end, parts } => {

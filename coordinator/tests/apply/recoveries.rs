@@ -1,4 +1,4 @@
-//! Recoveries in the state: plans, tries, and who gets what.
+//! Recoveries in the state: plans, tries and new owners.
 
 use super::*;
 

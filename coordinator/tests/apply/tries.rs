@@ -1,4 +1,4 @@
-//! Tries in the state: each has a name of its own, whatever is repeated.
+//! Each try has a unique id, even when commands are repeated.
 
 use ramkeep_wire::{HeldTry, TryId};
 

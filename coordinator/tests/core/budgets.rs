@@ -1,4 +1,4 @@
-//! What recoveries under way leave to later ones, under the leader that planned them and under another.
+//! The room that running recoveries leave for later ones, also after a change of leader.
 
 use ramkeep_wire::ServerId;
 

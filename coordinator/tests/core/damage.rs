@@ -1,4 +1,4 @@
-//! Damage that a recovery master finds: the leader proves it, names it, and lets nobody try in vain.
+//! The leader verifies and reports damage that a recovery master finds, and starts no futile tries.
 
 use ramkeep_wire::coordinator::{Answer, Loss};
 use ramkeep_wire::{SegmentId, ServerId, TableId};
@@ -8,7 +8,7 @@ use crate::world::*;
 
 const CLOSED: SegmentId = SegmentId(5);
 
-/// One bit of each copy of M's closed segment flips; once more, and it is as it was.
+/// Flips one bit in each copy of M's closed segment. A second call restores it.
 fn flip(world: &mut World, m: ServerId) {
     for fake in world.servers.values_mut() {
         let copies = fake.replicas.iter_mut();

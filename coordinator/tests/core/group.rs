@@ -1,4 +1,4 @@
-//! A group of coordinators: what one begins the next one ends, whatever becomes of any one of them.
+//! A group of coordinators: the next leader finishes the work of a failed one.
 
 use paxos::Incarnation;
 use ramkeep_coordinator::limits::{MAX_UNWRITTEN_BYTES, SNAPSHOT_AFTER};

@@ -1,4 +1,5 @@
-//! Servers that die just after they have enlisted, again and again, faster than they are found dead.
+//! Servers that die just after they have enlisted, again and again, faster than they are found
+//! dead.
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Answer;
@@ -32,7 +33,8 @@ impl Restarting {
         self.last = Some(server);
     }
 
-    /// Lives and dies until it is so; how long that took, milliseconds.
+    /// Restarts and kills the process until the condition holds. Returns the milliseconds that
+    /// took.
     fn until(&mut self, world: &mut World, done: impl Fn(&World) -> bool) -> u64 {
         for turn in 0..60 {
             for ms in 0..LIFE {

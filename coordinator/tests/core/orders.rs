@@ -1,4 +1,4 @@
-//! What servers are to take and to drop, of many tables at a time.
+//! Orders to take and drop the tablets of many tables at once.
 
 use ramkeep_wire::coordinator::{Answer, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;

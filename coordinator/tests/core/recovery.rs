@@ -1,5 +1,4 @@
-//! Recovery as the leader sees to it, in virtual time, with servers that answer as they should or
-//! don't.
+//! The leader's side of recovery, in virtual time, with correct and faulty servers.
 
 use ramkeep_wire::coordinator::{
     AcceptedLoss, Answer, Loss, RecoveryReport, Refused, Request, TabletState,

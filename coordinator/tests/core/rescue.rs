@@ -18,7 +18,8 @@ fn place(world: &World, peer: u32) -> RescueSeat {
     }
 }
 
-/// A group that made a table, whose leader and another are lost; the last one, and their last ballot.
+/// A group that made a table, whose leader and another are lost; the last one, and their last
+/// ballot.
 fn last_of_three() -> (World, u32, Ballot) {
     let mut world = World::group();
     for nonce in 1..=3 {
@@ -132,7 +133,7 @@ fn what_is_no_member_is_not_gone_on_from() {
     );
 }
 
-/// It may not know of the last lists and maps that the lost ones told of.
+/// The survivor may not know the last lists and maps that the lost coordinators published.
 #[test]
 fn servers_and_clients_believe_one_that_is_rescued() {
     let (world, survivor, _) = rescued();

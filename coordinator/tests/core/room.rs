@@ -1,4 +1,4 @@
-//! What does not fit is cut anew, or waits for room; nobody begins in vain (SAFETY 26).
+//! A partition that does not fit is cut again, or waits for room (SAFETY 26).
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::ShortageKind;

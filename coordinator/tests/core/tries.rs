@@ -1,4 +1,4 @@
-//! Tries of recovery masters, and what they are told and asked beside.
+//! The tries of recovery masters, and the orders that they get.
 
 use ramkeep_wire::coordinator::{Answer, Heartbeat, Request};
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;

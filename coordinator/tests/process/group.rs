@@ -1,4 +1,4 @@
-//! A group of three: what becomes of any one of them does not stop the others.
+//! A group of three keeps working when any one coordinator fails.
 
 use ramkeep_coordinator::DeskEnd;
 use ramkeep_coordinator::shell::ShellError;

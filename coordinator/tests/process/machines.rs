@@ -124,7 +124,7 @@ impl Group {
         }
     }
 
-    /// What whoever leads answers, and who that is.
+    /// The leader's answer, and which coordinator gave it.
     pub async fn ask(&self, request: &Request) -> (u32, Answer) {
         loop {
             for peer in self.processes.keys() {

@@ -17,7 +17,7 @@ use ramkeep_wire::{
 
 use crate::machines::Caller;
 
-/// What it was ordered; all its sessions share that.
+/// The orders that the server got, shared by all its sessions.
 #[derive(Clone, Default)]
 pub struct Orders {
     /// Of the last order.

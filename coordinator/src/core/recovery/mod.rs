@@ -1,69 +1,67 @@
-//! Recoveries, as the leader sees to them: it looks for the end of each crashed master's log, plans,
-//! and has the partitions replayed until none is left.
+//! The leader's side of recovery: finds the end of each crashed master's log, plans partitions, and
+//! orders replays until all are done.
 //!
 //! # Invariants
-//! 1. All of this is soft: what is decided is in the replicated state, and a new leader finds the rest
-//!    again.
-//! 2. Backups are asked only once every one that was there when the master crashed is known to have heard
-//!    of that, and so refuses the master (SAFETY 5, 12). One that has enlisted since is asked once it is
-//!    known to have, and holds up nobody for longer than [`NEWCOMER_WAIT`](crate::limits::NEWCOMER_WAIT).
-//! 3. A log whose end is decided is searched again only when a recovery master can't replay it. If
-//!    nobody holds that end any more, and another is proved, the plan is given up.
+//! 1. This state is not replicated. A new leader rebuilds it from the decisions in the replicated
+//!    state.
+//! 2. The leader asks backups only after all backups from before the crash know of it, and so
+//!    refuse the master (SAFETY 5, 12). A backup that enlisted later is asked once it knows too,
+//!    and delays the search by at most [`NEWCOMER_WAIT`](crate::limits::NEWCOMER_WAIT).
+//! 3. A log with a decided end is searched again only when a replay fails. If no backup holds that
+//!    end any more, and another end is proved, the plan is abandoned.
 //! 4. Searches and questions under way are bounded.
 
+mod admission;
+mod budget;
 mod end;
-mod plan;
-mod planning;
+mod leader;
+mod partitions;
+mod progress;
+mod questions;
 mod replay;
 mod report;
 mod room;
-mod round;
 mod search;
-mod walk;
+mod steps;
+mod view;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ramkeep_wire::backup::BackupResponse;
-use ramkeep_wire::coordinator::{DamagedReplica, Heartbeat, TabletState};
-use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
+use ramkeep_wire::coordinator::{Heartbeat, TabletState};
+use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder};
+use ramkeep_wire::{ClientId, Micros, ServerId, TryId};
 
-use super::detector::Liveness;
-use super::{Coordinator, CoreOutput, Origin};
-use crate::limits::{ASK_SOON, MAX_SEARCHES};
+use crate::limits::MAX_SEARCHES;
 use crate::state::State;
-use planning::Budget;
-use report::EndedRecovery;
-use round::{Questions, RecoveryEffect, RecoveryRound};
-use search::Living;
-use walk::{Walk, dead};
+use budget::Budget;
+use progress::{Moments, Obstacle, RecoveryProgress};
+use questions::{Questions, RecoveryEffect, RecoveryRound};
+use view::RecoveryView;
 
-pub(super) use replay::under_way;
-
-/// All recoveries with what only the leader knows of them.
+/// The leader's state of all recoveries.
 #[derive(Debug, Default)]
 pub(super) struct Recoveries {
-    walks: BTreeMap<ServerId, Walk>,
+    active: BTreeMap<ServerId, RecoveryProgress>,
     questions: Questions,
     /// The last reports of crashed masters.
     reports: BTreeMap<ServerId, Heartbeat>,
-    /// The last ones that came to their end.
+    /// The most recently finished recoveries.
     ended: VecDeque<EndedRecovery>,
 }
 
-/// What all recoveries look at.
-struct RecoveryView<'a> {
-    state: &'a State,
-    watches: &'a BTreeMap<ServerId, Liveness>,
-    now: Micros,
-    /// The newest list that all living backups are known to have.
-    known: Option<ListVersion>,
-    backups: BTreeMap<ServerId, BootId>,
-    partition_bytes: u64,
+/// Most finished recoveries that `status` shows.
+const MAX_ENDED: usize = 16;
+
+/// A recovery that is over.
+#[derive(Debug)]
+struct EndedRecovery {
+    master: ServerId,
+    since: Micros,
+    moments: Moments,
 }
 
 impl Recoveries {
-    /// As a new leader begins.
+    /// Resets all recoveries when leadership changes.
     pub(super) fn forget(&mut self) {
         *self = Self {
             questions: self.questions.anew(),
@@ -71,12 +69,12 @@ impl Recoveries {
         };
     }
 
-    /// A server crashed: its last report says how much it had.
+    /// Keeps a crashed server's last heartbeat, which gives the size of its data.
     pub(super) fn note_report(&mut self, server: ServerId, report: Heartbeat) {
         self.reports.insert(server, report);
     }
 
-    /// Follows the state: recoveries begin and end.
+    /// Starts and ends recoveries to match the replicated state.
     pub(super) fn follow(&mut self, now: Micros, state: &State) {
         let mut counts: BTreeMap<ServerId, (usize, usize)> = BTreeMap::new();
         for tablet in state.tables().lost() {
@@ -84,200 +82,75 @@ impl Recoveries {
             *down += usize::from(tablet.state == TabletState::Down);
             *lost += 1;
         }
-        let over = |master: &ServerId, _: &mut Walk| !counts.contains_key(master);
-        for (master, walk) in self.walks.extract_if(.., over) {
-            report::note_ended(&mut self.ended, now, master, &walk);
+        let over = |master: &ServerId, _: &mut RecoveryProgress| !counts.contains_key(master);
+        for (master, mut progress) in self.active.extract_if(.., over) {
+            if self.ended.len() == MAX_ENDED {
+                self.ended.pop_front();
+            }
+            progress.moments.committed = Some(now);
+            self.ended.push_back(EndedRecovery {
+                master,
+                since: progress.since,
+                moments: progress.moments,
+            });
         }
         self.reports.retain(|master, _| counts.contains_key(master));
         for (master, (down, lost)) in counts {
-            let walk = self.walks.entry(master).or_insert_with(|| Walk::new(now));
-            walk.count(down, lost);
-            if walk.stuck.is_some() {
+            let progress = self
+                .active
+                .entry(master)
+                .or_insert_with(|| RecoveryProgress::new(now));
+            progress.count(down, lost);
+            if let Some(Obstacle::Stuck(_)) = progress.obstacle {
                 // A backup or a master may have come.
-                walk.again = walk.again.min(now);
+                progress.again = progress.again.min(now);
             }
-            walk.follow(now, master, state);
+            progress.follow(now, master, state);
         }
     }
 
-    /// When something is due by time alone.
+    /// When the next timed work is due.
     pub(super) fn due(&self) -> Option<Micros> {
-        self.walks.values().filter_map(Walk::due).min()
-    }
-}
-
-impl RecoveryView<'_> {
-    /// Whether this master gets nothing more from any living backup.
-    fn is_known_crashed(&self, master: ServerId) -> bool {
-        let found = self.state.servers().by_id(master);
-        found.is_some_and(|dead| dead.crashed_in <= self.known)
+        self.active.values().filter_map(RecoveryProgress::due).min()
     }
 
-    /// How long a master lease is.
-    fn lease(&self) -> Duration {
-        let lease_us = self.state.constants().map_or(0, |c| c.settings.lease_us);
-        Duration::from_micros(lease_us.into())
+    fn last_report(&self, master: ServerId) -> Option<LastReport> {
+        let stats = self.reports.get(&master)?.master?;
+        Some(LastReport {
+            reserved: stats.reserved,
+            objects: stats.objects,
+            unused: stats.unused,
+        })
     }
 
-    /// The living backups, as the search for the end of this master's log sees them.
-    fn living_backups(&self, master: ServerId) -> BTreeMap<ServerId, Living> {
-        let servers = self.state.servers();
-        let crashed_in = servers.by_id(master).and_then(|dead| dead.crashed_in);
-        let seen = self.backups.iter().map(|(server, boot)| {
-            let confirmed = self.watches.get(server).map(|watch| watch.confirmed);
-            let enlisted = servers.by_id(*server).map(|found| found.enlisted_in);
-            let living = Living {
-                boot: *boot,
-                refuses: confirmed >= crashed_in,
-                is_new: enlisted > crashed_in,
-            };
-            (*server, living)
-        });
-        seen.collect()
+    /// The order for a try, if the try is current. It carries the next page of ended client leases.
+    pub(super) fn order(&self, state: &State, by: ServerId, id: TryId) -> Option<OrderCommand> {
+        let TryId { master, attempt } = id;
+        let record = state.recoveries().by_master(master)?;
+        let part = record.partition(attempt).filter(|part| part.by == by)?;
+        let progress = self.active.get(&master);
+        let replay = progress.and_then(|progress| progress.replays.get(&attempt));
+        let from = replay.map_or(ClientId(0), |replay| replay.told.wants());
+        Some(OrderCommand::Recover(RecoveryOrder {
+            master,
+            key: state.servers().by_id(master)?.key,
+            end: record.end,
+            attempt,
+            tablets: part.tablets.clone(),
+            given_up: state.losses().of(master).map(|loss| loss.segments.clone()),
+            ended: state.clients().ended_from(from),
+            last: self.last_report(master),
+        }))
     }
 
-    /// Crashed backups whose frames no living server has taken over, and that may hold something of
-    /// this master: who crashed before it joined does not.
-    fn crashed_backups(&self, master: ServerId) -> Vec<ServerId> {
-        let servers = self.state.servers();
-        let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
-        let may_hold = |server: &ServerId| {
-            let crashed = servers.by_id(*server).and_then(|one| one.crashed_in);
-            *server != master && joined.is_none_or(|joined| crashed > Some(joined))
-        };
-        servers.away().into_iter().filter(may_hold).collect()
-    }
-}
-
-impl Coordinator {
-    fn view(&self) -> RecoveryView<'_> {
-        RecoveryView {
-            state: &self.state,
-            watches: &self.watches,
-            now: self.now,
-            known: self.known_to_backups(),
-            backups: self.living_backups(),
-            partition_bytes: self.partition_bytes,
-        }
-    }
-
-    /// Takes every recovery as far as it goes now.
-    pub(super) fn see_to_recoveries(&mut self) {
-        if self.recoveries.walks.is_empty() {
-            return;
-        }
-        let mut recoveries = std::mem::take(&mut self.recoveries);
-        let view = self.view();
-        let acts = recoveries.go_on(&view);
-        self.recoveries = recoveries;
-        self.carry_out(acts);
-    }
-
-    /// Has logs of so many bytes go to one recovery master, if there are enough of those: for tests with
-    /// small ones.
-    #[must_use]
-    pub fn with_partitions_of(mut self, bytes: u64) -> Self {
-        self.partition_bytes = bytes;
-        self
-    }
-
-    /// The crashed masters the end of whose logs is known here.
-    #[must_use]
-    pub fn ends_found(&self) -> Vec<ServerId> {
-        let walks = self.recoveries.walks.iter();
-        let found = walks.filter(|(_, walk)| walk.found.is_some());
-        found.map(|(master, _)| *master).collect()
-    }
-
-    fn living_backups(&self) -> BTreeMap<ServerId, BootId> {
-        let servers = self.state.servers().iter();
-        let living = servers.filter(|(_, s)| s.roles.backup && !s.is_crashed());
-        living.map(|(id, server)| (id, server.boot)).collect()
-    }
-
-    fn carry_out(&mut self, acts: Vec<RecoveryEffect>) {
-        for act in acts {
-            match act {
-                RecoveryEffect::Ask {
-                    server,
-                    token,
-                    request,
-                } => {
-                    let addresses = self.state.living(server).map(|s| s.addresses.clone());
-                    self.outputs.push_back(CoreOutput::Ask {
-                        server,
-                        addresses: addresses.unwrap_or_default(),
-                        token,
-                        request,
-                    });
-                }
-                RecoveryEffect::Propose(master, command) => {
-                    self.propose(&command, Origin::Recovery(master));
-                }
-            }
-        }
-    }
-
-    /// A server answered what [`CoreOutput::Ask`] asked, with the bytes that a fetch brings; or the
-    /// question or its answer was lost.
-    pub fn handle_backup_answer(
-        &mut self,
-        now: Micros,
-        server: ServerId,
-        token: u64,
-        answer: Option<(BackupResponse, Vec<u8>)>,
-    ) {
-        self.wake(now);
-        if answer.is_some()
-            && let Some(watch) = self.watches.get_mut(&server)
-        {
-            watch.hear(now);
-        }
-        if let Some(master) = self.recoveries.questions.answered(token)
-            && let Some(walk) = self.recoveries.walks.get_mut(&master)
-            && let Some(dead) = dead(&self.state, master)
-            && let Some(search) = &mut walk.search
-        {
-            let finder = &mut walk.finder;
-            search.answered(self.now, &dead, finder, server, token, answer);
-            for (backup, segment) in finder.aside() {
-                self.damaged.note(DamagedReplica {
-                    backup,
-                    master,
-                    segment,
-                });
-            }
-            self.look = true;
-        }
-        self.settle();
-    }
-
-    /// A command for a recovery is decided, or lost.
-    pub(super) fn recovery_decided(&mut self, master: ServerId, refused: bool) {
-        let now = self.now;
-        if let Some(walk) = self.recoveries.walks.get_mut(&master) {
-            walk.proposed = walk.proposed.saturating_sub(1);
-            if refused {
-                walk.again = now + ASK_SOON;
-            }
-            if walk.proposed == 0 {
-                let replays = walk.replays.values_mut();
-                replays.for_each(|replay| replay.proposed = false);
-            }
-            self.look = true;
-        }
-    }
-}
-
-impl Recoveries {
-    fn go_on(&mut self, view: &RecoveryView<'_>) -> Vec<RecoveryEffect> {
-        let searches = self.walks.values().filter(|walk| walk.search.is_some());
+    fn advance(&mut self, view: &RecoveryView<'_>) -> Vec<RecoveryEffect> {
+        let searches = self.active.values().filter(|one| one.is_searching());
         let room = MAX_SEARCHES.saturating_sub(searches.count());
         let mut budget = Budget::default();
-        for (master, walk) in &self.walks {
+        for (master, progress) in &self.active {
             let planned = view.state.recoveries().by_master(*master).is_some();
-            if planned || walk.proposed > 0 {
-                budget.add(*master, walk.takes(*master, view));
+            if planned || progress.proposed > 0 {
+                budget.add(*master, progress.takes(*master, view));
             }
         }
         self.questions.forget_the_dead(view);
@@ -288,9 +161,27 @@ impl Recoveries {
             budget,
             acts: Vec::new(),
         };
-        for (master, walk) in &mut self.walks {
-            walk.go_on(*master, self.reports.get(master), &mut round);
+        for (master, progress) in &mut self.active {
+            progress.advance(*master, self.reports.get(master), &mut round);
         }
         round.acts
     }
+}
+
+/// The current tries with their recovery masters. A master replays one partition of a log at a
+/// time.
+pub(super) fn under_way(state: &State) -> Vec<(ServerId, TryId)> {
+    let mut all = Vec::new();
+    for (master, record) in state.recoveries().iter() {
+        let mut having = BTreeSet::new();
+        let mut parts: Vec<_> = record.partitions.iter().collect();
+        parts.sort_unstable_by_key(|part| part.attempt);
+        for part in parts {
+            if state.living(part.by).is_ok() && having.insert(part.by) {
+                let attempt = part.attempt;
+                all.push((part.by, TryId { master, attempt }));
+            }
+        }
+    }
+    all
 }

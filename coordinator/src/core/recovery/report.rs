@@ -1,66 +1,27 @@
 //! Recoveries as `status` shows them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{
     AcceptedLoss, Answer, Loss, RecoveryMoments, RecoveryReport, Refused, Request, Shortage,
 };
 use ramkeep_wire::{Micros, ServerId};
 
-use super::planning::Budget;
-use super::replay::Said;
-use super::walk::Walk;
-use super::{Recoveries, RecoveryView};
+use super::Recoveries;
+use super::budget::Budget;
+use super::end::and_more;
+use super::progress::{Moments, Obstacle, RecoveryProgress, SearchPhase, TryStatus};
+use super::room::size;
+use super::view::RecoveryView;
 use crate::core::Coordinator;
 use crate::state::RecoveryRecord;
 
-/// Recoveries that `status` shows; others count, too.
+/// Most recoveries that `status` shows.
 const MAX_REPORTS: usize = 64;
-/// Partitions that a phase names.
+/// Most partitions or segments that a text names.
 const MAX_NAMED: usize = 4;
-/// Bytes of a phase.
+/// Most bytes of a phase's text.
 const MAX_PHASE: usize = 512;
-
-/// Recoveries that came to their end and are still shown.
-const MAX_ENDED: usize = 16;
-
-/// When what came, as far as it came.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Moments {
-    pub(super) fenced: Option<Micros>,
-    pub(super) end: Option<Micros>,
-    pub(super) planned: Option<Micros>,
-    pub(super) replayed: Option<Micros>,
-    committed: Option<Micros>,
-}
-
-/// A recovery that is over.
-#[derive(Debug)]
-pub(super) struct EndedRecovery {
-    master: ServerId,
-    since: Micros,
-    moments: Moments,
-}
-
-/// A recovery is over: no tablet of this master is left.
-pub(super) fn note_ended(
-    ended: &mut VecDeque<EndedRecovery>,
-    now: Micros,
-    master: ServerId,
-    walk: &Walk,
-) {
-    if ended.len() == MAX_ENDED {
-        ended.pop_front();
-    }
-    ended.push_back(EndedRecovery {
-        master,
-        since: walk.since,
-        moments: Moments {
-            committed: Some(now),
-            ..walk.moments
-        },
-    });
-}
 
 impl Moments {
     /// Counted from `since`.
@@ -81,8 +42,8 @@ fn micros(now: Micros, since: Micros) -> u64 {
 }
 
 impl Recoveries {
-    /// The last ones that are over, the newest last.
-    pub(in crate::core) fn finished(&self, now: Micros) -> Vec<RecoveryReport> {
+    /// The recently finished recoveries, the newest last.
+    pub(crate) fn finished(&self, now: Micros) -> Vec<RecoveryReport> {
         let ended = self.ended.iter().map(|ended| RecoveryReport {
             master: ended.master,
             phase: "recovered".into(),
@@ -100,41 +61,42 @@ impl Coordinator {
     /// The recoveries under way, the longest first.
     #[must_use]
     pub fn recovery_reports(&self) -> Vec<RecoveryReport> {
-        let mut walks: Vec<_> = self.recoveries.walks.iter().collect();
-        walks.sort_by_key(|(master, walk)| (walk.since, **master));
-        let walks = walks.into_iter().take(MAX_REPORTS);
-        walks
-            .map(|(master, walk)| {
-                let (mut phase, stuck) = self.phase(*master, walk);
+        let mut active: Vec<_> = self.recoveries.active.iter().collect();
+        active.sort_by_key(|(master, progress)| (progress.since, **master));
+        let active = active.into_iter().take(MAX_REPORTS);
+        active
+            .map(|(master, progress)| {
+                let (mut phase, stuck) = self.phase(*master, progress);
                 let end = phase.floor_char_boundary(MAX_PHASE);
                 phase.truncate(end);
                 RecoveryReport {
                     master: *master,
                     phase,
                     stuck,
-                    tablets: u32::try_from(walk.lost).unwrap_or(u32::MAX),
-                    since_us: micros(self.now, walk.since),
-                    moments: walk.moments.report(walk.since),
-                    missing: walk.missing.clone(),
+                    tablets: u32::try_from(progress.lost).unwrap_or(u32::MAX),
+                    since_us: micros(self.now, progress.since),
+                    moments: progress.moments.report(progress.since),
+                    missing: progress.missing.clone(),
                 }
             })
             .collect()
     }
 
-    /// What is lacking, or would be should a server die.
+    /// The resources that the cluster lacks now, or would lack if a server died.
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
         self.view().shortages()
     }
 
-    /// An operator gives up what is missing of a log. Refused unless it is all that is.
-    pub(in crate::core) fn accept_loss(&mut self, token: u64, accepted: AcceptedLoss) {
+    /// Handles an operator's request to accept a loss. The request must name exactly the missing
+    /// data.
+    pub(crate) fn accept_loss(&mut self, token: u64, accepted: AcceptedLoss) {
         let AcceptedLoss { master, loss } = &accepted;
         if self.state.losses().of(*master) == Some(loss) {
             return self.reply(token, Answer::Noted);
         }
-        let walk = self.recoveries.walks.get(master);
-        let why = match walk.map(|walk| walk.missing.as_ref()) {
+        let progress = self.recoveries.active.get(master);
+        let why = match progress.map(|progress| progress.missing.as_ref()) {
             None => format!("no tablet waits for the log of {master:?}"),
             Some(None) => format!("nothing of the log of {master:?} is known to be missing"),
             Some(Some(missing)) if missing == loss => {
@@ -148,29 +110,20 @@ impl Coordinator {
         self.refuse(token, Refused::Invalid(why));
     }
 
-    fn phase(&self, master: ServerId, walk: &Walk) -> (String, bool) {
-        if let Some(why) = &walk.stuck {
-            return (why.clone() + &set_aside(walk), true);
+    fn phase(&self, master: ServerId, progress: &RecoveryProgress) -> (String, bool) {
+        if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
+            return (why.clone() + &set_aside(progress), true);
         }
         if let Some(record) = self.state.recoveries().by_master(master) {
-            return replays(record, walk, &self.view());
+            return replays(record, progress, &self.view());
         }
-        let phase = match &walk.search {
-            _ if let Some(waits) = &walk.waits => waits.clone(),
-            _ if walk.found.is_some() => "the plan is decided".into(),
-            Some(search) => search.phase() + &set_aside(walk),
-            None => "backups are told of the crash".into(),
+        let phase = match &progress.phase {
+            _ if let Some(Obstacle::Waiting(why)) = &progress.obstacle => why.clone(),
+            _ if progress.found.is_some() => "the plan is decided".into(),
+            SearchPhase::Searching(search) => search.phase() + &set_aside(progress),
+            SearchPhase::Idle | SearchPhase::Fencing => "backups are told of the crash".into(),
         };
         (phase, false)
-    }
-}
-
-/// Bytes in words.
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_240 => format!("{bytes} bytes"),
-        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
     }
 }
 
@@ -183,35 +136,33 @@ fn describe(loss: &Loss) -> String {
     if !loss.segments.is_empty() {
         let more = loss.segments.len().saturating_sub(MAX_NAMED);
         let named: Vec<_> = loss.segments.iter().take(MAX_NAMED).collect();
-        parts.push(match more {
-            0 => format!("{named:?}"),
-            more => format!("{named:?} and {more} more"),
-        });
+        parts.push(format!("{named:?}{}", and_more(" ", more)));
     }
     format!("{}, with {:?} dead", parts.join(" and "), loss.dead)
 }
 
-/// Damaged replicas that were met.
-fn set_aside(walk: &Walk) -> String {
-    let mut aside = walk.finder.aside();
+/// Describes the damaged replicas that the search found.
+fn set_aside(progress: &RecoveryProgress) -> String {
+    let mut aside = progress.finder.aside();
     match aside.next() {
         None => String::new(),
         Some((by, segment)) => {
-            let more = match aside.count() {
-                0 => String::new(),
-                more => format!(", and {more} more"),
-            };
+            let more = and_more(", ", aside.count());
             format!("; damaged replicas: {segment:?} at {by:?}{more}")
         }
     }
 }
 
-fn replays(record: &RecoveryRecord, walk: &Walk, view: &RecoveryView<'_>) -> (String, bool) {
+fn replays(
+    record: &RecoveryRecord,
+    progress: &RecoveryProgress,
+    view: &RecoveryView<'_>,
+) -> (String, bool) {
     let mut stuck = false;
     let mut texts = Vec::new();
     for part in &record.partitions {
         let by = part.by;
-        let replay = walk.replays.get(&part.attempt);
+        let replay = progress.replays.get(&part.attempt);
         if view.state.living(by).is_err() {
             let others = view.candidates(&Budget::default(), &BTreeMap::new());
             stuck |= others.is_empty();
@@ -227,20 +178,20 @@ fn replays(record: &RecoveryRecord, walk: &Walk, view: &RecoveryView<'_>) -> (St
             continue;
         }
         texts.push(match replay.map(|replay| &replay.said) {
-            Some(Said::Cannot(why)) => {
+            Some(TryStatus::Cannot(why)) => {
                 stuck = true;
                 format!("{by:?} can't: {why}")
             }
-            Some(Said::NoRoom { needs }) => {
+            Some(TryStatus::NoRoom { needs }) => {
                 let takes = size(*needs);
                 format!("{by:?} has no room for its part, which takes {takes}")
             }
-            Some(Said::Replays { done, of }) if *of > 0 => {
+            Some(TryStatus::Replays { done, of }) if *of > 0 => {
                 format!("{by:?} replays: {done} of {of} segments")
             }
-            Some(Said::Replays { .. }) => format!("{by:?} replays"),
-            Some(Said::NotReady) => format!("{by:?} waits for backups of its own"),
-            Some(Said::Nothing) | None => format!("{by:?} is to replay"),
+            Some(TryStatus::Replays { .. }) => format!("{by:?} replays"),
+            Some(TryStatus::NotReady) => format!("{by:?} waits for backups of its own"),
+            Some(TryStatus::Nothing) | None => format!("{by:?} is to replay"),
         });
     }
     let more = texts.len().saturating_sub(MAX_NAMED);

@@ -1,18 +1,26 @@
-//! What living servers have room for: memory of masters, and frames on enough backups; and what the cluster
-//! lacks, or would lack should a server die.
+//! The free memory and frames of living servers, and the cluster's shortages: now, or if a server
+//! died.
 
 use std::cmp::Reverse;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
 
-use super::RecoveryView;
-use super::report::size;
+use super::view::RecoveryView;
 
 /// Room that is not known counts as this much.
 const PLENTY: u64 = 1 << 40;
 
-/// So many segments can have `copies` copies each, on as many backups, with these frames free.
+/// Formats a byte count with a unit.
+pub(super) fn size(bytes: u64) -> String {
+    match bytes {
+        0..10_240 => format!("{bytes} bytes"),
+        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
+        _ => format!("{} MiB", bytes >> 20),
+    }
+}
+
+/// How many segments fit the `free` frames, with `copies` copies each on distinct backups.
 fn placeable(free: &[u64], copies: u64) -> u64 {
     let fit = |segments: u64| {
         let taken: u64 = free.iter().map(|free| *free.min(&segments)).sum();
@@ -30,12 +38,12 @@ fn placeable(free: &[u64], copies: u64) -> u64 {
     fits
 }
 
-/// How bad it would be should this master of these die, and what would be lacking.
+/// Computes the size and the description of the shortage that a master's death would cause.
 type DeathImpact<'v> =
     fn(&RecoveryView<'v>, ServerId, MasterStats, &[ServerId]) -> Option<(u64, String)>;
 
 impl<'v> RecoveryView<'v> {
-    /// What a master has room for, as it reported last.
+    /// A master's free memory, from its last heartbeat.
     pub(super) fn room(&self, server: ServerId) -> Option<u64> {
         Some(self.master_stats(server)?.room)
     }
@@ -48,12 +56,12 @@ impl<'v> RecoveryView<'v> {
         self.watches.get(&server)?.heartbeat.as_ref()?.backup
     }
 
-    /// Frames that are free on each living backup but these.
+    /// The free frames of each living backup that is not in `except`.
     fn free_frames_but(&self, except: &[ServerId]) -> Vec<u64> {
         self.frames_but(except, |stats| stats.frames.saturating_sub(stats.used))
     }
 
-    /// How many frames each living backup but these has, if it told.
+    /// The frames that `of` counts for each living backup that is not in `except`.
     fn frames_but(&self, except: &[ServerId], of: impl Fn(BackupStats) -> u32) -> Vec<u64> {
         let others = self
             .backups
@@ -72,8 +80,7 @@ impl<'v> RecoveryView<'v> {
 
     /// Bytes of a segment, and copies of each.
     fn shape(&self) -> (u64, u64) {
-        let settings = self.state.constants().map(|constants| &constants.settings);
-        settings.map_or((1, 0), |settings| {
+        self.state.settings().map_or((1, 0), |settings| {
             (
                 u64::from(settings.segment_size).max(1),
                 u64::from(settings.replicas),
@@ -81,13 +88,13 @@ impl<'v> RecoveryView<'v> {
         })
     }
 
-    /// Frames that copies of so many bytes take, replayed by so many masters.
+    /// The frames needed to replicate `bytes`, when `masters` masters replay them.
     pub(super) fn frames_for(&self, bytes: u64, masters: usize) -> u64 {
         let (segment, copies) = self.shape();
         (bytes.div_ceil(segment) + masters as u64) * copies
     }
 
-    /// Bytes of its log that a master can have copied by the other backups.
+    /// Bytes that a master can still replicate to other backups.
     pub(super) fn placeable_bytes(&self, master: ServerId) -> u64 {
         let (segment, copies) = self.shape();
         match copies {
@@ -96,10 +103,10 @@ impl<'v> RecoveryView<'v> {
         }
     }
 
-    /// What keeps a master's own log from going on, if that is backups.
+    /// The shortage of backups or frames that blocks a master's own log, if any.
     pub(super) fn lacks_backups(&self, by: ServerId) -> Option<Shortage> {
         let (_, copies) = self.shape();
-        // Those that are kept for recoveries are free for replays only.
+        // Only replays may use the frames that are reserved for recoveries.
         let others = self.frames_but(&[by], |stats| {
             stats.frames.saturating_sub(stats.used + stats.kept)
         });
@@ -130,7 +137,7 @@ impl<'v> RecoveryView<'v> {
         })
     }
 
-    /// What masters lack now; and what would be lacking should one die: of each kind the worst.
+    /// The current shortages, and for each kind the worst one that a master's death would cause.
     pub(super) fn shortages(&self) -> Vec<Shortage> {
         if self.shape().1 == 0 {
             return Vec::new();
@@ -177,7 +184,7 @@ impl<'v> RecoveryView<'v> {
         all
     }
 
-    /// How much is lacking, and what of, if it is memory.
+    /// The shortage of memory that this master's death would cause.
     fn memory_should_it_die(
         &self,
         master: ServerId,
@@ -195,7 +202,7 @@ impl<'v> RecoveryView<'v> {
         })
     }
 
-    /// Backups that are left for whoever replays its data.
+    /// The backups that a recovery master would have after this master's death.
     fn backups_left(&self, master: ServerId, masters: &[ServerId]) -> u64 {
         let heirs = masters.iter().filter(|heir| **heir != master);
         let left = heirs.map(|heir| self.free_frames_but(&[master, *heir]).len() as u64);

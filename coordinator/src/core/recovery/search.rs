@@ -1,12 +1,14 @@
-//! What the living backups hold of one crashed master's log, and the bytes of its heads.
+//! Lists the replicas that living backups hold of one crashed master's log, and fetches those that
+//! must be verified.
 //!
 //! # Invariants
-//! 1. Nothing is judged before every living backup has shown all that it holds, but for those that are left out:
-//!    who enlisted after the crash after a lease and [`NEWCOMER_WAIT`], and who refuses the dead master and shows
-//!    nothing after [`SILENT_WAIT`]. While one is left out nothing is called missing: it may have it.
-//! 2. A backup has one question of a search at a time; an answer to any other is not listened to.
+//! 1. The search waits for a complete inventory from every living backup, with two exceptions. It
+//!    skips a backup that enlisted after the crash after a lease plus [`NEWCOMER_WAIT`]. It skips a
+//!    silent backup that refuses the dead master after a lease plus [`SILENT_WAIT`]. While a backup
+//!    is skipped, no data is reported missing: that backup may have it.
+//! 2. A search has one open question per backup, and ignores answers to other questions.
 //! 3. Only backups that are known to refuse the dead master are asked.
-//! 4. What a backup may show is bounded.
+//! 4. The size of an inventory is bounded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,25 +17,25 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
-use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck};
+use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck, and_more};
 use crate::limits::{ASK_AGAIN, ASK_SOON, MAX_LISTED, NEWCOMER_WAIT, SILENT_WAIT};
 use crate::mutants;
 
 /// Asks one backup; gives the question's token.
 pub(super) type AskBackup<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64> + 'a;
 
-/// A living backup, as it is for one dead master.
+/// A living backup, in relation to one dead master.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Living {
     /// The boot of its machine.
     pub(super) boot: BootId,
-    /// It is known to refuse the dead master.
+    /// The backup is known to refuse the dead master.
     pub(super) refuses: bool,
-    /// It enlisted after the crash.
+    /// The backup enlisted after the crash.
     pub(super) is_new: bool,
 }
 
-/// What one backup showed so far.
+/// The inventory that one backup has sent so far.
 #[derive(Debug)]
 struct Listing {
     living: Living,
@@ -70,35 +72,35 @@ impl Question {
     }
 }
 
-/// The bytes of a replica as they come.
+/// A replica that is being fetched.
 #[derive(Debug)]
 struct ReplicaRead {
     held: HeldReplica,
-    /// To be proved, no more.
+    /// The replica is only verified, not read as a head.
     only_proves: bool,
     bytes: Vec<u8>,
     question: Question,
 }
 
-/// What came of looking.
+/// The result of one step of the search.
 #[derive(Debug)]
 pub(super) enum Looked {
     /// Answers are awaited.
     Waits,
     /// The end is known.
     Found(FoundEnd),
-    /// It can't be known from what is there.
+    /// The available replicas prove no end.
     Stuck(Stuck),
 }
 
 /// The search for the end of one log.
 #[derive(Debug)]
 pub(super) struct EndSearch {
-    /// When a backup that has just started at the latest shows what it holds.
+    /// By this time even a freshly started backup can send its inventory.
     begins: Micros,
-    /// When it looks again who is left out, if it waits for one of those.
+    /// When the wait for the next backup that may be skipped ends.
     leaves_out: Option<Micros>,
-    /// All that were to be waited for have shown what they hold.
+    /// All backups that are not skipped have sent their inventories.
     listed: bool,
     listings: BTreeMap<ServerId, Listing>,
     reading: Option<ReplicaRead>,
@@ -116,7 +118,7 @@ impl EndSearch {
         }
     }
 
-    /// Goes on with what is there. `backups` are all living ones.
+    /// Advances the search. `backups` are all living backups.
     pub(super) fn look(
         &mut self,
         now: Micros,
@@ -138,7 +140,7 @@ impl EndSearch {
         if self.reading.is_none() {
             match finder.step(dead, &self.shown(), gone) {
                 FinderStep::Found(found) => return Looked::Found(found),
-                FinderStep::Stuck(stuck) => return Looked::Stuck(self.without_new(stuck)),
+                FinderStep::Stuck(stuck) => return Looked::Stuck(self.note_skipped(stuck)),
                 FinderStep::Read(held) => self.reading = Some(ReplicaRead::of(now, held, false)),
                 FinderStep::Prove(held) => self.reading = Some(ReplicaRead::of(now, held, true)),
             }
@@ -149,7 +151,7 @@ impl EndSearch {
         Looked::Waits
     }
 
-    /// Backups come and go.
+    /// Adds listings for new backups and removes those of crashed ones.
     fn follow(&mut self, now: Micros, backups: &BTreeMap<ServerId, Living>, gone: &mut Gone) {
         let listings = &mut self.listings;
         for (server, listing) in listings.extract_if(.., |server, _| !backups.contains_key(server))
@@ -182,8 +184,7 @@ impl EndSearch {
         }
     }
 
-    /// Whether every living backup that is to be waited for refuses the master and has shown what it
-    /// holds.
+    /// Whether every living backup has sent its inventory or may be skipped.
     fn judge_listings(&mut self, now: Micros) -> bool {
         let open = self.listings.values().filter(|listing| !listing.complete);
         let patience = open.map(|listing| match listing.living {
@@ -191,7 +192,7 @@ impl EndSearch {
             Living { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
                 Some(self.begins + SILENT_WAIT)
             }
-            // It may still acknowledge what the dead master writes.
+            // This backup may still acknowledge the dead master's writes.
             _ => None,
         });
         let waited_for: Vec<_> = patience
@@ -201,13 +202,13 @@ impl EndSearch {
         waited_for.is_empty()
     }
 
-    /// Whether that was so when it looked last.
+    /// Whether the inventories were complete at the last step.
     pub(super) fn is_listed(&self) -> bool {
         self.listed
     }
 
-    /// Why it can't go on, should one have been left out that may have what is missing.
-    fn without_new(&self, stuck: Stuck) -> Stuck {
+    /// If a backup was skipped, names it in the reason and reports no loss: it may have the data.
+    fn note_skipped(&self, stuck: Stuck) -> Stuck {
         let mut left_out = self.listings.iter().filter(|(_, one)| !one.complete);
         match left_out.next() {
             None => stuck,
@@ -275,11 +276,11 @@ impl EndSearch {
         }
     }
 
-    /// When it has something to ask.
+    /// When the next question or deadline is due.
     pub(super) fn due(&self) -> Option<Micros> {
         let listings = self.listings.values().filter(|listing| listing.is_open());
         let listings = listings.map(|listing| listing.question);
-        // It goes on once all have shown what they hold.
+        // Fetching continues once the inventories are complete.
         let reading = self.reading.iter().filter(|_| self.listed);
         let reading = reading.map(|reading| reading.question);
         let open = listings.chain(reading).filter(|q| q.asked.is_none());
@@ -288,7 +289,7 @@ impl EndSearch {
             .min()
     }
 
-    /// What it waits for, for people.
+    /// Describes what the search waits for, for `status`.
     pub(super) fn phase(&self) -> String {
         if let Some(reading) = &self.reading {
             let (segment, by) = (reading.held.replica.segment, reading.held.by);
@@ -299,12 +300,7 @@ impl EndSearch {
         match open.next() {
             None => "backups have answered".to_owned(),
             Some((first, _)) => {
-                let others = open.count();
-                let more = if others > 0 {
-                    format!(" and {others} more")
-                } else {
-                    String::new()
-                };
+                let more = and_more(" ", open.count());
                 format!(
                     "{first:?}{more} has yet to show what it holds, of {}",
                     self.listings.len()
@@ -338,14 +334,14 @@ impl Listing {
             }
             None => self.question.again(now, ASK_SOON),
             Some((response, _)) => {
-                tracing::warn!(%master, ?response, "a backup does not show what it holds");
+                tracing::warn!(%master, ?response, "a backup sent no valid inventory");
                 self.replicas.clear();
                 self.question.again(now, ASK_AGAIN);
             }
         }
     }
 
-    /// Whether a page makes sense after what is there.
+    /// Whether `page` is a valid continuation of the inventory.
     fn takes(&self, master: ServerId, page: &[ReplicaInfo]) -> bool {
         let mut last = self.replicas.last().map_or(SegmentId(0), |r| r.segment);
         let ordered = page.iter().all(|replica| {
@@ -357,7 +353,7 @@ impl Listing {
     }
 }
 
-/// A wait of nothing would be a loop.
+/// A wait of zero would be a busy loop.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 
 enum ReadProgress {

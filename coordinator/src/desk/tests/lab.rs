@@ -44,7 +44,7 @@ fn address(peer: u32) -> String {
     format!("coordinator-{peer}")
 }
 
-/// One that is at this address, with this on its disk.
+/// A core with this address and these stored records.
 pub(super) fn core_from(
     peer: u32,
     members: u32,
@@ -258,7 +258,7 @@ impl Lab {
         self.session_of(Proved::Trusted, party)
     }
 
-    /// The same, of somebody who has proved that.
+    /// Opens a session with an authenticated identity.
     pub(super) fn session_of(&mut self, proved: Proved, party: Party) -> SessionId {
         let session = self.next_session();
         self.leads()
@@ -271,7 +271,7 @@ impl Lab {
         SessionId(self.sessions)
     }
 
-    /// Asks the leader; the correlation. What it says to it is in `replies`, now or later.
+    /// Asks the leader and returns the correlation. The answer arrives in `replies`.
     pub(super) fn ask(&mut self, session: SessionId, wanted: &Request) -> u64 {
         self.correlation += 1;
         let bytes = request(self.correlation, Party::NONE, wanted);
@@ -282,7 +282,7 @@ impl Lab {
         self.correlation
     }
 
-    /// What somebody is answered at once who has proved that.
+    /// The immediate answer to a caller with this authenticated identity.
     pub(super) fn answer_to(&mut self, proved: Proved, wanted: &Request) -> Answer {
         let session = self.session_of(proved, Party::NONE);
         let asked = self.ask(session, wanted);
@@ -376,7 +376,7 @@ pub(super) fn enlist(nonce: u8, addresses: Vec<String>) -> Request {
     })
 }
 
-/// What a process has proved that has a certificate.
+/// The authenticated identity of a process with a certificate.
 pub(super) fn certified(role: Role, name: &str) -> Proved {
     let name = name.to_owned();
     Proved::Certified { role, name }

@@ -19,7 +19,7 @@ use ramkeep_wire::{
     ClusterId, ListVersion, MapVersion, Micros, Party, PeerId, Role, ServerId, postcards,
 };
 
-use super::{Desk, DeskEnd, DeskOutput, MAX_UNANSWERED, SessionId};
+use super::{Desk, DeskEnd, DeskOutput, Errand, MAX_UNANSWERED, SessionId};
 use crate::limits::MAX_ADDRESSES;
 use lab::{Lab, certified, core_that, parsed, request};
 
@@ -520,7 +520,7 @@ fn a_question_that_is_lost_is_asked_again() {
     until_asked(&mut lab, dead, backup);
 }
 
-/// Has as many orders on their way to a server as may be.
+/// Fills the queue of orders to a server.
 fn crowd(lab: &mut Lab, server: ServerId) {
     let (now, desk) = (lab.now, lab.leads());
     let addresses = desk
@@ -535,7 +535,8 @@ fn crowd(lab: &mut Lab, server: ServerId) {
         command: OrderCommand::Probe,
     };
     for _ in 0..100 {
-        desk.order(now, server, &addresses, probe.clone());
+        let errand = Errand::Order(Box::new(probe.command.clone()));
+        desk.send(now, server, &addresses, &postcards::encode(&probe), errand);
     }
     lab.settle();
 }

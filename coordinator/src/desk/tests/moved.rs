@@ -7,7 +7,7 @@ use ramkeep_wire::{Micros, Party, PeerId};
 
 use super::super::{Desk, DeskEnd, DeskOutput};
 use super::lab::{Lab, core, core_from};
-use crate::core::CoreOutput;
+use crate::core::{CoreOutput, DiskJob};
 
 const NOW: Micros = Micros(2_000_000);
 
@@ -16,7 +16,11 @@ fn stored() -> Stored {
     let (mut stored, mut was) = (Stored::default(), core(1, 1));
     while !was.leads() {
         match was.poll_output() {
-            Some(CoreOutput::Persist { seq, records }) => {
+            Some(CoreOutput::Persist(DiskJob {
+                seq,
+                snapshot: None,
+                records,
+            })) => {
                 stored.records.extend(records);
                 was.handle_persisted(NOW, seq);
             }

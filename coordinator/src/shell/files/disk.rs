@@ -1,5 +1,4 @@
-//! What is done to a directory, one step of the system each. Tests kill the process between any two
-//! bytes of them.
+//! The file operations on a directory. Tests can simulate a kill between any two written bytes.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Read};
@@ -9,11 +8,11 @@ use std::path::{Path, PathBuf};
 use ramkeep_rpc::private::take_directory;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use super::FilesError;
+use super::error::FilesError;
 use crate::journal::JournalError;
 
 const LOCK: &str = "lock";
-/// Journal and snapshot have the keys of all certificates: they are for their owner alone.
+/// Only the owner may read journal and snapshot: they hold all certificate keys.
 const PRIVATE: u32 = 0o600;
 /// Largest file that is read back.
 const MAX_FILE: u64 = 2 << 30;
@@ -25,7 +24,7 @@ pub(super) fn io_at<T>(path: &Path, outcome: io::Result<T>) -> Result<T, FilesEr
     })
 }
 
-/// To open a file that is its owner's alone, and none to which somebody has put a link in its place.
+/// Options that create a file for its owner only, and do not follow a symbolic link.
 fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     let no_link = OFlags::NOFOLLOW.bits().cast_signed();
@@ -33,7 +32,7 @@ fn private() -> OpenOptions {
     options
 }
 
-/// Makes a directory with those above it, so that all of them stay.
+/// Creates a directory and its missing parents durably.
 pub(super) fn make_directory(directory: &Path) -> Result<(), FilesError> {
     let missing: Vec<&Path> = directory
         .ancestors()
@@ -43,7 +42,7 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), FilesError> {
     for made in missing {
         let parent = made.canonicalize().ok();
         if let Some(parent) = parent.as_deref().and_then(Path::parent) {
-            sync_directory(parent)?;
+            io_at(parent, sync(|| File::open(parent)?.sync_all()))?;
         }
     }
     Ok(())
@@ -73,7 +72,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, FilesError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => io_at(path, other)?,
     };
-    // Another than its owner may read it to look, and can't change that.
+    // This fails for a reader that does not own the file, which is harmless.
     let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
     let mut bytes = Vec::new();
     io_at(path, file.take(MAX_FILE + 1).read_to_end(&mut bytes))?;
@@ -113,14 +112,7 @@ impl InPlace {
     }
 
     pub(super) fn cut(&self, len: u64) -> Result<(), FilesError> {
-        let cut = killable(1, |may| {
-            if may == 1 {
-                self.file.set_len(len)
-            } else {
-                Ok(())
-            }
-        });
-        io_at(&self.path, cut)
+        io_at(&self.path, atomic_step(|| self.file.set_len(len)))
     }
 
     /// Waits until the disk has everything, a shorter length too.
@@ -134,7 +126,7 @@ impl InPlace {
     }
 }
 
-/// An open directory: what is done in it stays, and takes no other file to make sure of that.
+/// A directory that stays open, so that syncing it needs no new file descriptor.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
@@ -149,7 +141,7 @@ impl Directory {
         })
     }
 
-    /// Writes a whole file that nothing counts on yet.
+    /// Writes and syncs a whole file that nothing depends on yet.
     pub(super) fn write_new(&self, name: &str, bytes: &[u8]) -> Result<File, FilesError> {
         let path = self.path.join(name);
         let write = || {
@@ -168,23 +160,17 @@ impl Directory {
         io_at(&path, write())
     }
 
-    /// Puts a file in the place of another at once.
+    /// Replaces a file atomically and durably.
     pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), FilesError> {
         let (from, to) = (self.path.join(from), self.path.join(to));
-        let renamed = killable(1, |may| {
-            if may == 1 {
-                std::fs::rename(&from, &to)
-            } else {
-                Ok(())
-            }
-        });
+        let renamed = atomic_step(|| std::fs::rename(&from, &to));
         io_at(&from, renamed.and_then(|()| sync(|| self.file.sync_all())))
     }
 }
 
-fn sync_directory(directory: &Path) -> Result<(), FilesError> {
-    let synced = sync(|| File::open(directory)?.sync_all());
-    io_at(directory, synced)
+/// Runs a step that a kill either prevents or leaves complete.
+fn atomic_step(step: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    killable(1, |may| if may == 1 { step() } else { Ok(()) })
 }
 
 /// Does all of a step that changes the disk.
@@ -208,12 +194,12 @@ mod kill {
     use std::io;
 
     thread_local! {
-        /// What this thread may still do to a disk, in bytes; steps that write none count as one.
+        /// Bytes that this thread may still write. A step without bytes counts as one.
         static LEFT: Cell<Option<usize>> = const { Cell::new(None) };
     }
 
-    /// From now on this thread is killed after so many bytes: what follows does nothing. `None`:
-    /// it is not.
+    /// Simulates a kill after `bytes` more bytes: later writes of this thread fail. `None`: no
+    /// kill.
     pub(in super::super) fn kill_after(bytes: Option<usize>) {
         LEFT.set(bytes);
     }

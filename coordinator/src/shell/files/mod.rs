@@ -9,21 +9,22 @@
 //! # Invariants
 //! 1. A whole file is written aside, synced with its directory, and then renamed: at every instant
 //!    one whole version of each is there.
-//! 2. Snapshot and records count together: it is the rename of the journal that makes both new.
-//!    Until then the old ones count, with whatever the last snapshot did not cover.
-//! 3. `append` returns when the disk has its record for good. What is not synced is one record at
-//!    most, so that a machine that fails, and keeps any part of it, leaves a torn tail and no hole.
-//! 4. After an error nothing more is written: what the disk then holds is not known. Only what needs room or
-//!    another file comes before anything that counts: if there is none, it can be tried again
-//!    ([`FilesError::NotYet`]).
+//! 2. The rename of the journal switches to the new snapshot and records together. Until then the
+//!    old snapshot and journal are valid.
+//! 3. `append` returns when its record is durable. At most one record is unsynced, so a machine
+//!    failure can leave a torn tail but no hole.
+//! 4. After an error nothing more is written, because the disk's contents are unknown. The
+//!    exception: steps that need space or a new file come first and change no valid data, so they
+//!    can be retried ([`FilesError::NotYet`]).
 
 mod disk;
+mod error;
 #[cfg(test)]
 mod tests;
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ramkeep_wire::PeerId;
 use ramkeep_wire::directory::{FRAMES, JOURNAL};
@@ -32,85 +33,13 @@ use rustix::io::Errno;
 use crate::journal::{self, JournalError, JournalOwner};
 use disk::{Directory, InPlace};
 
+pub use error::FilesError;
+
 const JOURNAL_NEW: &str = "journal.new";
 const SNAPSHOT: &str = "snapshot";
 const SNAPSHOT_NEW: &str = "snapshot.new";
 /// Bytes of a journal that are made ahead of its records.
 const SPACE_AHEAD: usize = if cfg!(test) { 64 } else { 1 << 20 };
-
-/// What helps. In a group an old copy must not vote: it has forgotten what it promised and accepted since.
-const REMEDY: &str = "where there are other coordinators remove the directory and start again: they take this one in \
-                      anew; only one that is alone can go on from a copy of it";
-
-/// Why a directory can't be used, or used any longer.
-#[derive(Debug, thiserror::Error)]
-pub enum FilesError {
-    /// The system said no.
-    #[error("{path}: {error}")]
-    Io {
-        /// Which file.
-        path: PathBuf,
-        /// What it said.
-        error: io::Error,
-    },
-    /// The system said no before anything was changed that counts: the same can be tried again.
-    #[error("{path}: {error}")]
-    NotYet {
-        /// Which file.
-        path: PathBuf,
-        /// What it said.
-        error: io::Error,
-    },
-    /// Another process has it.
-    #[error("{0} is in use by another coordinator process")]
-    Locked(PathBuf),
-    /// It is a server's.
-    #[error(
-        "{0} is the directory of a server: nothing in it was changed. Start `ramkeep server` with it, and this \
-         coordinator with its own directory"
-    )]
-    Servers(PathBuf),
-    /// Another version of the program made it.
-    #[error("{path}: {error}")]
-    Version {
-        /// Which file.
-        path: PathBuf,
-        /// What it says.
-        error: JournalError,
-    },
-    /// A file is not what it must be.
-    #[error("{path}: {error}; {REMEDY}")]
-    Bad {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        error: JournalError,
-    },
-    /// A file belongs to another peer or another directory.
-    #[error("{path} belongs to another coordinator ({found}); use its own directory")]
-    Foreign {
-        /// Which file.
-        path: PathBuf,
-        /// Whose it is.
-        found: String,
-    },
-    /// A file is not there although another one says that it was.
-    #[error("{0} is missing: what it held is lost; {REMEDY}")]
-    Missing(PathBuf),
-    /// Not the snapshot that the journal goes on from.
-    #[error("{path} is as of {at}, and the journal goes on from {index}; {REMEDY}")]
-    Other {
-        /// Which file.
-        path: PathBuf,
-        /// Its index.
-        at: u64,
-        /// The one that the journal names.
-        index: u64,
-    },
-    /// An earlier error left the disk in a state that is not known.
-    #[error("{0} failed before: start the process again")]
-    Failed(PathBuf),
-}
 
 /// What a directory held.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -121,11 +50,10 @@ pub struct DirectoryContents {
     pub records: Vec<Vec<u8>>,
 }
 
-/// Whether a directory holds nothing of any group: it is not there, or nothing was ever recorded in its
-/// journal. Looks only.
+/// Whether a directory is missing, or has never recorded anything. Writes no data.
 ///
 /// # Errors
-/// When it can't be read, or is damaged.
+/// When the journal is unreadable or damaged.
 pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
@@ -137,10 +65,10 @@ pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
     Ok(read.after == 0 && read.records.is_empty())
 }
 
-/// Whose a directory is; none if it has no journal. Looks only.
+/// The directory's owner; `None` without a journal. Writes no data.
 ///
 /// # Errors
-/// When it can't be read, or is damaged.
+/// When the journal is unreadable or damaged.
 pub fn owner(directory: &Path) -> Result<Option<JournalOwner>, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
@@ -175,7 +103,7 @@ impl Files {
         fresh: [u8; 16],
     ) -> Result<(Self, DirectoryContents), FilesError> {
         let path = directory.join(JOURNAL);
-        // A directory that has both already goes on.
+        // A directory that has both a journal and frames is accepted.
         if !path.exists() && directory.join(FRAMES).exists() {
             return Err(FilesError::Servers(directory.to_owned()));
         }
@@ -214,13 +142,13 @@ impl Files {
         Ok((files, recovered))
     }
 
-    /// Whose directory it is.
+    /// The directory's random id.
     #[must_use]
     pub fn incarnation(&self) -> [u8; 16] {
         self.owner.incarnation
     }
 
-    /// Goes on after the `last` record, which ends at byte `end`.
+    /// Opens the journal for appending after record `last`, which ends at byte `end`.
     fn with_journal(
         directory: Directory,
         owner: JournalOwner,
@@ -282,7 +210,7 @@ impl Files {
         Ok(())
     }
 
-    /// Keeps a snapshot, and begins a new journal with `records`: all that still counts beside it.
+    /// Stores a snapshot, and starts a new journal with the `records` that it does not cover.
     pub fn snapshot(&mut self, payload: &[u8], records: &[Vec<u8>]) -> Result<(), FilesError> {
         self.guarded(|files| files.try_snapshot(payload, records))
     }
@@ -329,7 +257,7 @@ fn bad<T>(path: &Path, outcome: Result<T, JournalError>) -> Result<T, FilesError
     })
 }
 
-/// For a step that changes nothing that counts: it can be tried again, unless the disk is broken.
+/// Marks the error of a harmless step as retryable, unless the disk is broken.
 fn not_yet<T>(outcome: Result<T, FilesError>) -> Result<T, FilesError> {
     let is_broken =
         |error: &io::Error| matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::ROFS));
@@ -339,7 +267,7 @@ fn not_yet<T>(outcome: Result<T, FilesError>) -> Result<T, FilesError> {
     })
 }
 
-/// The snapshot that a journal goes on from. If its own rename did not come to pass, it does now.
+/// Reads the snapshot that the journal continues. Completes its rename if that was interrupted.
 fn snapshot(directory: &Directory, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
     let path = directory.path.join(SNAPSHOT);
     let fresh = directory.path.join(SNAPSHOT_NEW);

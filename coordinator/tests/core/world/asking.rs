@@ -1,4 +1,4 @@
-//! What tests ask of coordinators, and what servers do by their orders.
+//! Helpers that send requests to coordinators and obey their orders.
 
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{
@@ -26,7 +26,7 @@ impl World {
         self.ask_from(peer, Party::NONE, request)
     }
 
-    /// Asks the one that is alone, or the leader.
+    /// Asks the lone coordinator, or the leader.
     pub fn ask(&mut self, request: Request) -> u64 {
         let peer = self.speaker().expect("somebody leads");
         self.ask_of(peer, request)
@@ -43,7 +43,7 @@ impl World {
         self.given_by(self.speaker().expect("somebody leads"), token)
     }
 
-    /// What is answered: by one that is alone at once, by a leader in the end.
+    /// The answer: at once from a lone coordinator, eventually from a group's leader.
     pub fn answer(&mut self, request: Request) -> Answer {
         let peer = self.speaker().expect("somebody leads");
         let token = self.ask_of(peer, request);
@@ -144,7 +144,7 @@ impl World {
     }
 }
 
-/// What a server replies that does as it is told.
+/// The reply of an obedient server.
 pub fn done(command: &OrderCommand) -> OrderReply {
     match command {
         OrderCommand::TakeTablets(grants) => {

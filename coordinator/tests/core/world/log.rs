@@ -1,5 +1,5 @@
-//! A master's log as it wrote it, and replicas of it as backups hold them. The tests of `src/core/recovery/end` have
-//! this file, too.
+//! A master's log as it wrote it, and replicas of it as backups hold them. The tests of
+//! `src/core/recovery/end` have this file, too.
 
 use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::certificate::{Certificate, Certifier, Claim, SegmentKind};

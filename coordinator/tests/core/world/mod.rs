@@ -1,9 +1,9 @@
-//! Coordinators in virtual time, one alone or a group. Messages take a millisecond; the test has the
-//! disks, the cuts and the kills.
+//! Coordinators in virtual time, one alone or a group. Messages take a millisecond; the test has
+//! the disks, the cuts and the kills.
 //!
 //! # Invariants
 //! 1. No request is answered twice, and no two coordinators may answer at the same time.
-//! 2. One that is alone answers at once what waits for nothing, and never after its lease.
+//! 2. A lone coordinator answers at once unless the request must wait, and never after its lease.
 //! 3. The end of a crashed master's log is decided once, unless the test loses it.
 
 mod asking;
@@ -32,7 +32,7 @@ const TRIP: u64 = 1_000;
 const BEAT: u64 = 100_000;
 /// More than a group takes to settle whatever happened.
 pub const SETTLED: u64 = 1_500;
-/// The one that is alone.
+/// The id of a lone coordinator.
 pub const ALONE: u32 = 1;
 
 /// What a disk is asked to do.
@@ -41,7 +41,7 @@ enum Write {
     Snapshot(Snapshot, Vec<Record>),
 }
 
-/// An answer with until when it counts.
+/// An answer with its deadline.
 pub type Given = (Response, Option<Micros>);
 
 /// A machine: its disk, and the process that runs there, if one does.
@@ -168,7 +168,7 @@ impl World {
         self.machines[&peer].core.as_ref().expect("it runs")
     }
 
-    /// The replicated state, as the one has it that answers.
+    /// The replicated state of the answering coordinator.
     pub fn state(&self) -> &State {
         self.core(self.speaker().expect("somebody leads")).state()
     }
@@ -219,14 +219,14 @@ impl World {
         self.pump(peer);
     }
 
-    /// The one that is alone is killed, and another goes on from what its disk has.
+    /// Kills the lone coordinator and restarts it from its disk.
     pub fn restart(&mut self) {
         self.stop(ALONE);
         self.start(ALONE);
         self.begin();
     }
 
-    /// One that is alone leads as soon as its disk has that it does.
+    /// A lone coordinator leads as soon as its ballot is on its disk.
     fn begin(&mut self) {
         while !self.core(ALONE).leads() {
             let due = self.core(ALONE).next_timeout();
@@ -263,7 +263,7 @@ impl World {
         self.find_leader().expect("somebody leads")
     }
 
-    /// Whom requests go to: the one that is alone, or who leads.
+    /// The receiver of requests: the lone coordinator, or the leader.
     fn speaker(&self) -> Option<u32> {
         if self.is_alone() {
             Some(ALONE)

@@ -1,6 +1,6 @@
-//! What coordinators say is carried out, and time passes.
+//! Carries out the coordinators' outputs and advances time.
 
-use ramkeep_coordinator::{Coordinator, CoreOutput};
+use ramkeep_coordinator::{Coordinator, CoreOutput, DiskJob};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
 
@@ -33,15 +33,19 @@ impl World {
         let machine = self.machines.get_mut(&peer).unwrap();
         let core = machine.core.as_ref().expect("it runs");
         match output {
-            CoreOutput::Persist { seq, records } => {
+            CoreOutput::Persist(DiskJob {
+                seq,
+                snapshot: None,
+                records,
+            }) => {
                 machine.persists += 1;
                 machine.held.push_back((seq, Write::Records(records)));
             }
-            CoreOutput::SaveSnapshot {
+            CoreOutput::Persist(DiskJob {
                 seq,
-                snapshot,
+                snapshot: Some(snapshot),
                 records,
-            } => {
+            }) => {
                 let write = Write::Snapshot(snapshot, records);
                 machine.held.push_back((seq, write));
             }
@@ -93,7 +97,7 @@ impl World {
         }
     }
 
-    /// The oldest that is held is on the disk for good; false if nothing is held.
+    /// Persists the oldest held write. Returns false if none is held.
     fn write(&mut self, peer: u32) -> bool {
         let now = self.now;
         let machine = self.machine(peer);
@@ -115,7 +119,7 @@ impl World {
         true
     }
 
-    /// One more is on the disk; with a disk that is not held, all.
+    /// Persists one more write, or all writes if the disk is not held.
     pub fn sync(&mut self, peer: u32) {
         self.write(peer);
         self.pump(peer);
@@ -188,7 +192,7 @@ impl World {
         }
     }
 
-    /// Everybody alive reports to the one that answers, if there is one.
+    /// All living servers report to the answering coordinator, if there is one.
     fn beats(&mut self) {
         let Some(peer) = self.speaker() else {
             return;

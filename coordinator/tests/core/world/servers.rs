@@ -26,13 +26,13 @@ pub enum Behaviour {
     Cannot(String),
     /// It could not prove this segment, unless that may be missing.
     CannotProve(SegmentId),
-    /// The same for the log of this one alone.
+    /// The same, only for this master's log.
     CannotFor(ServerId),
     /// A quarter of all hashes, replayed, takes so many bytes of what is free.
     Takes(u64),
-    /// It goes on without end.
+    /// The replay never ends.
     Goes,
-    /// The same for the log of this one alone.
+    /// The same, only for this master's log.
     GoesFor(ServerId),
 }
 
@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    /// Runs until it is so.
+    /// Runs until the condition holds.
     pub fn until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
         for _ in 0..20_000 {
             if done(self) {
@@ -295,7 +295,7 @@ impl World {
         self.servers.get_mut(&server).unwrap()
     }
 
-    /// So do all from now on that are to replay.
+    /// Sets how all servers replay from now on.
     pub fn behave(&mut self, behaviour: &Behaviour) {
         let fakes = self.servers.values_mut();
         fakes.for_each(|fake| fake.behaviour = behaviour.clone());
@@ -324,7 +324,7 @@ impl World {
         server
     }
 
-    /// One whose first head is not open until it no longer `joins`.
+    /// A server whose first head is not open while it `joins`.
     pub fn serve_joining(&mut self, nonce: u8) -> ServerId {
         let server = self.join_and_listen(nonce, None);
         self.server(server).joins = true;
@@ -332,7 +332,7 @@ impl World {
         server
     }
 
-    /// One that has not looked at the list that it joined with.
+    /// A server that has not processed its first server list.
     pub fn serve_unaware(&mut self, nonce: u8) -> ServerId {
         self.join(nonce, None).0
     }

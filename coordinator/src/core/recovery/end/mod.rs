@@ -1,20 +1,18 @@
-//! Where a crashed master's log ends, as far as what the backups show proves it (SAFETY 11 to 16).
+//! Proves where a crashed master's log ends, from the replicas that backups list (SAFETY 11 to 16).
 //!
 //! # Invariants
-//! 1. An open replica counts as evidence if it is of a head, its epoch is at least the recorded one,
-//!    it is not below the floor, and it was written since its machine booted. Nothing was acknowledged
-//!    in any head after one that counts, unless that one carries its active mark.
-//! 2. Nothing is believed of a replica's contents but under a certificate that fits.
-//! 3. There is an end only if every segment that its digest names is there, closed, as the digest
-//!    says. Of one that a recovery master could not prove a copy counts once it was proved here
-//!    (SAFETY 27).
-//! 4. The end is the longest replica of the last head, open or closed: one that was brought back from
-//!    earlier takes nothing away while an honest one is there. Everything that was acknowledged is in
-//!    every honest one, so that another may become the end while the longest is not there.
-//! 5. What an operator gave up is the only exception, and counts only if it is all that is missing,
-//!    and, without a head that counts, if everybody who may have one is asserted dead (SAFETY 19).
-
-mod suspects;
+//! 1. An open replica counts as evidence if it is a head, has at least the recorded epoch, is not
+//!    below the floor, and was written since its machine booted. A later head holds acknowledged
+//!    writes only if it carries its active mark.
+//! 2. A replica's contents are trusted only if they match its certificate.
+//! 3. An end is valid only if backups hold every segment of its digest, closed and as described. If
+//!    a recovery master failed to verify a segment, the leader must verify a copy itself (SAFETY
+//!    27).
+//! 4. The end is the longest replica of the last head, open or closed. So an outdated replica loses
+//!    no data while an honest one exists. Every honest replica has all acknowledged writes, so
+//!    another may become the end while the longest is absent.
+//! 5. The only exception is a loss that an operator accepted. It must cover all that is missing. If
+//!    no head counts, it must also assert that every backup that may have one is dead (SAFETY 19).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +27,7 @@ use ramkeep_wire::{BootId, ClusterId, ReplicationEpoch, SegmentId, ServerId};
 
 use crate::mutants;
 
-use suspects::Suspects;
-
-/// Crashed backups that a reason names.
+/// Most crashed backups that a status text names.
 const NAMED: usize = 4;
 
 /// What the replicated state says of a crashed master's log.
@@ -46,11 +42,11 @@ pub(super) struct CrashedLog {
     pub(super) epochs: BTreeMap<SegmentId, ReplicationEpoch>,
     /// What an operator has given up.
     pub(super) accepted: Option<Loss>,
-    /// The end, if that is decided: it stays while somebody holds it.
+    /// The decided end, if any. It stays valid while a backup holds it.
     pub(super) decided: Option<LogEnd>,
 }
 
-/// A replica where a living backup holds it.
+/// A replica and the living backup that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HeldReplica {
     pub(super) by: ServerId,
@@ -59,25 +55,25 @@ pub(super) struct HeldReplica {
     pub(super) replica: ReplicaInfo,
 }
 
-/// What is to be done to know the end.
+/// The next step towards finding the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum FinderStep {
     /// Give [`Finder::read`] the bytes of this replica.
     Read(HeldReplica),
     /// Give [`Finder::prove`] the bytes of this replica.
     Prove(HeldReplica),
-    /// It is known.
+    /// The end is found.
     Found(FoundEnd),
-    /// It can't be known from what is there.
+    /// The available replicas prove no end.
     Stuck(Stuck),
 }
 
 /// Why there is no end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stuck {
-    /// For people.
+    /// The text for `status`.
     pub(super) why: String,
-    /// What would have to be given up.
+    /// The loss that an operator would have to accept.
     pub(super) missing: Option<Loss>,
 }
 
@@ -90,7 +86,7 @@ impl From<&str> for Stuck {
     }
 }
 
-/// The end of a log, all of which is there.
+/// The end of a complete log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FoundEnd {
     pub(super) end: LogEnd,
@@ -99,7 +95,7 @@ pub(super) struct FoundEnd {
 }
 
 /// What a head's proved bytes say.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct HeadFacts {
     active: bool,
     digest: Option<Vec<DigestItem>>,
@@ -108,7 +104,7 @@ struct HeadFacts {
 /// Finds the end of one log.
 #[derive(Debug, Default)]
 pub(super) struct Finder {
-    /// By the claim and the certificate that prove them.
+    /// The verified heads, by claim and certificate.
     facts: BTreeMap<HeadClaim, HeadFacts>,
     /// Replicas whose certificate does not fit their bytes.
     aside: BTreeMap<(ServerId, SegmentId), HeadClaim>,
@@ -116,7 +112,7 @@ pub(super) struct Finder {
     pub(super) suspects: Suspects,
 }
 
-/// An open head's claim, but for what all of a log have in common, and its certificate.
+/// The fields of a claim that differ within one log, and the certificate's hash.
 type HeadClaim = (SegmentId, ReplicationEpoch, u32, [u8; 32]);
 
 fn proved(replica: &ReplicaInfo) -> HeadClaim {
@@ -124,7 +120,7 @@ fn proved(replica: &ReplicaInfo) -> HeadClaim {
     (replica.segment, replica.epoch, replica.length, hash)
 }
 
-/// What is known of backups that are not there.
+/// Knowledge about crashed backups.
 #[derive(Debug, Default)]
 pub(super) struct Gone {
     /// Segments that a backup showed before it crashed.
@@ -134,8 +130,8 @@ pub(super) struct Gone {
 }
 
 impl CrashedLog {
-    /// Whether an operator has given up all of it. Without the tail the fence is complete, and it does
-    /// not matter who has crashed since.
+    /// Whether the accepted loss covers `loss`. If the tail is not lost, the fence is complete, and
+    /// later crashes of backups do not matter.
     fn has_given_up(&self, loss: &Loss) -> bool {
         let Some(accepted) = &self.accepted else {
             return false;
@@ -200,7 +196,7 @@ impl Finder {
         still.unwrap_or_else(|| self.choose(dead, shown, gone))
     }
 
-    /// An end that nothing is decided about.
+    /// Chooses an end, without regard to an earlier decision.
     fn choose(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
         for held in shown.iter().filter(|held| dead.counts(held)) {
@@ -244,18 +240,15 @@ impl Finder {
         }
     }
 
-    /// Takes the bytes of a replica that was asked for. Whether its certificate fits them; if not,
-    /// the replica is set aside.
+    /// Verifies the fetched bytes of a head. Returns false, and sets the replica aside, if they do
+    /// not match its certificate.
     pub(super) fn read(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) -> bool {
         let replica = &held.replica;
         let claim = dead.claim(replica);
         let unverified = UnverifiedSegment::new(claim, replica.certificate, contents);
         match unverified.verify(&dead.key) {
             Ok(verified) => {
-                let mut facts = HeadFacts {
-                    active: false,
-                    digest: None,
-                };
+                let mut facts = HeadFacts::default();
                 for (_, entry) in verified.entries() {
                     match entry {
                         Entry::Digest(digest) => facts.digest = Some(digest.iter().collect()),
@@ -276,7 +269,7 @@ impl Finder {
         }
     }
 
-    /// Takes the bytes of a closed replica of a suspect.
+    /// Verifies the fetched bytes of a closed replica of a suspect segment.
     pub(super) fn prove(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) {
         let replica = &held.replica;
         let unverified = UnverifiedSegment::new(dead.claim(replica), replica.certificate, contents);
@@ -288,17 +281,17 @@ impl Finder {
         self.suspects.judge(held, is_sound);
     }
 
-    /// Nothing that was read is believed any more. Heads that were set aside stay so.
+    /// Forgets the verified heads, so that they are read again. Damaged heads stay set aside.
     pub(super) fn read_again(&mut self) {
         self.facts.clear();
     }
 
-    /// The replicas that were set aside, or of a suspect and damaged.
+    /// All replicas that were found damaged.
     pub(super) fn aside(&self) -> impl Iterator<Item = (ServerId, SegmentId)> + '_ {
         self.aside.keys().copied().chain(self.suspects.damaged())
     }
 
-    /// Whether a closed replica counts as what it is said to be: none if it must be read first.
+    /// Whether a closed replica is trusted. `None`: it must be read first.
     fn is_sound(&self, dead: &CrashedLog, held: &HeldReplica) -> Option<bool> {
         match dead.gave_up(held.replica.segment) || mutants::BELIEVE_INVENTORIES.is_planted() {
             true => Some(true),
@@ -315,14 +308,14 @@ impl Finder {
         !self.is_aside(held) && self.may_have_digest(&held.replica)
     }
 
-    /// A head is open on all its backups, digest and all, before anything depends on it. One that is
-    /// not proves nothing.
+    /// A head has its digest on all its backups before anything depends on it. So a replica without
+    /// a digest proves nothing.
     fn may_have_digest(&self, replica: &ReplicaInfo) -> bool {
         let facts = self.facts.get(&proved(replica));
         facts.is_none_or(|facts| facts.digest.is_some())
     }
 
-    /// Whether all of a log is still there whose end is decided; `None` if nobody holds that end.
+    /// Checks that a log with a decided end is still complete. `None`: no backup holds that end.
     fn check(
         &self,
         dead: &CrashedLog,
@@ -359,23 +352,14 @@ impl Finder {
         })
     }
 
-    /// No head counts: what was written last is lost, unless a backup comes back. What is left then
-    /// ends with the newest head, open or closed, that can be proved.
+    /// No head counts, so the latest writes are lost unless a backup returns. The remaining log
+    /// ends with the newest head, open or closed, that can be verified.
     fn without_head(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let left = shown
             .iter()
             .filter(|held| is_certified_head(&held.replica) && self.may_be_proved(held));
-        let rank = |held: &&HeldReplica| {
-            let ReplicaInfo {
-                segment,
-                closed,
-                length,
-                epoch,
-                ..
-            } = held.replica;
-            (segment, closed, length, epoch)
-        };
-        let newest = left.max_by_key(rank);
+        let rank = |one: &ReplicaInfo| (one.segment, one.closed, one.length, one.epoch);
+        let newest = left.max_by_key(|held| rank(&held.replica));
         let facts = newest.map(|held| self.facts.get(&proved(&held.replica)));
         let last = match (newest, facts) {
             (Some(held), Some(None)) => return FinderStep::Read(*held),
@@ -386,8 +370,8 @@ impl Finder {
         self.complete(dead, last, shown, gone, Some(why))
     }
 
-    /// Whether all that the last head's digest names is there, or given up; and, if there is a reason
-    /// why nothing proves that it is the last, that, too.
+    /// Checks that every segment in the last head's digest is available or given up. `no_end` says
+    /// why that head is not proved to be the last; the tail must then be given up too.
     fn complete(
         &self,
         dead: &CrashedLog,
@@ -399,7 +383,7 @@ impl Finder {
         let closed = shown
             .iter()
             .filter(|held| held.replica.closed && !self.is_aside(held));
-        // What is named under each: known to be sound, or to be read first.
+        // Sort the replicas into trusted ones and ones that must be read first.
         let (mut sound, mut unread) = (BTreeSet::new(), BTreeMap::new());
         for held in closed {
             let name = as_named(&held.replica);
@@ -428,7 +412,7 @@ impl Finder {
         if missing.is_empty() && no_end.is_none() {
             return FinderStep::Found(found(end, &there));
         }
-        // What is given up stays so: who accepts names all of it.
+        // A segment that was given up stays given up, so the new loss must name it too.
         let forgets = mutants::NAME_WHAT_IS_NEW.is_planted();
         let given_up = (there.iter()).filter(|item| dead.gave_up(item.segment) && !forgets);
         let named = missing.iter().chain(given_up);
@@ -457,7 +441,7 @@ impl Finder {
         })
     }
 
-    /// Names the first of the missing segments, and who may have it.
+    /// Names the first missing segment, and the backups that may have it.
     fn name_missing(&self, missing: &[&DigestItem], shown: &[HeldReplica], gone: &Gone) -> String {
         let Some(first) = missing.first() else {
             return String::new();
@@ -512,11 +496,58 @@ impl Finder {
     }
 }
 
+/// Segments that a recovery master could not verify. A copy of such a segment counts only after
+/// the leader has read and verified it. Each search reads the copies again: they may be whole now.
+#[derive(Debug, Default)]
+pub(super) struct Suspects {
+    segments: BTreeSet<SegmentId>,
+    /// The replicas read in this search, and whether each matched its certificate.
+    judged: BTreeMap<(ServerId, SegmentId), (HeadClaim, bool)>,
+}
+
+impl Suspects {
+    /// A recovery master could prove none of the copies of these.
+    pub(super) fn add(&mut self, segments: &[SegmentId]) {
+        self.segments.extend(segments);
+    }
+
+    /// Clears all suspects, after the leader has verified them.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Forgets the verdicts of the previous search.
+    pub(super) fn read_again(&mut self) {
+        self.judged.clear();
+    }
+
+    pub(super) fn judge(&mut self, held: &HeldReplica, is_sound: bool) {
+        let name = (held.by, held.replica.segment);
+        self.judged.insert(name, (proved(&held.replica), is_sound));
+    }
+
+    /// Whether a replica is trusted. `None`: it must be read first.
+    pub(super) fn is_sound(&self, held: &HeldReplica) -> Option<bool> {
+        let segment = held.replica.segment;
+        if !self.segments.contains(&segment) {
+            return Some(true);
+        }
+        let (read, is_sound) = self.judged.get(&(held.by, segment))?;
+        (*read == proved(&held.replica)).then_some(*is_sound)
+    }
+
+    /// The replicas that failed verification.
+    pub(super) fn damaged(&self) -> impl Iterator<Item = (ServerId, SegmentId)> + '_ {
+        let damaged = self.judged.iter().filter(|(_, (_, is_sound))| !is_sound);
+        damaged.map(|(name, _)| *name)
+    }
+}
+
 fn is_certified_head(replica: &ReplicaInfo) -> bool {
     replica.kind == SegmentKind::Head && replica.certificate.is_some()
 }
 
-/// The one with the most bytes; of several, an open one, under whose certificate others serve, too.
+/// The longest replica. A tie goes to an open replica, whose certificate also verifies the others.
 fn longest<'a>(replicas: impl Iterator<Item = &'a HeldReplica>) -> Option<&'a HeldReplica> {
     if mutants::SHORTEST_END.is_planted() {
         return replicas.min_by_key(|held| held.replica.length);
@@ -551,12 +582,17 @@ fn found(end: LogEnd, others: &[&DigestItem]) -> FoundEnd {
     FoundEnd { end, bytes }
 }
 
+/// The end of a shortened list: "and 3 more" after `separator`, or nothing if `more` is 0.
+pub(super) fn and_more(separator: &str, more: usize) -> String {
+    match more {
+        0 => String::new(),
+        more => format!("{separator}and {more} more"),
+    }
+}
+
 fn maybe_with(gone: &Gone) -> String {
     let named: Vec<_> = gone.backups.iter().take(NAMED).collect();
-    let more = match gone.backups.len() - named.len() {
-        0 => String::new(),
-        more => format!(", and {more} more"),
-    };
+    let more = and_more(", ", gone.backups.len() - named.len());
     format!("it may be with one that crashed: {named:?}{more}")
 }
 

@@ -96,8 +96,8 @@ fn recorded(segment: u64, epoch: u32) -> CrashedLog {
     }
 }
 
-/// What comes of a search in which these backups are gone, and no recovery master could prove these segments; from
-/// whom replicas were read for their end, and from whom to prove them.
+/// What comes of a search in which these backups are gone, and no recovery master could prove these
+/// segments; from whom replicas were read for their end, and from whom to prove them.
 fn search_with(
     dead: &CrashedLog,
     stored: &[Stored],

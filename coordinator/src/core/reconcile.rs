@@ -1,4 +1,4 @@
-//! What the leader does outside, derived from the replicated state.
+//! Derives the leader's work from the replicated state: probes, fences, lease expiry and orders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,21 +9,24 @@ use ramkeep_wire::{ListVersion, LogPosition, Micros, ServerId, TableId};
 use super::detector::{DetectorVerdict, Liveness};
 use super::duties::{self, Duty};
 use super::waiting::Settled;
-use super::{Coordinator, CoreOutput, NOTHING_FOLLOWED, Origin};
+use super::{Coordinator, CoreOutput, Origin};
 use crate::command::Command;
 use crate::limits::{EXPIRED_AT_ONCE, LEASE_CHECK, PAUSE_SEEN};
 use crate::mutants;
 
 const CLOCK_RATE_PARTS: u32 = ramkeep_wire::limits::CLOCK_RATE_PARTS as u32;
 
+/// The deadline of a fence that is proposed already, and is therefore never due again.
+const NEVER: Micros = Micros(u64::MAX);
+
 impl Coordinator {
     pub(super) fn suspect_after(&self) -> Duration {
-        let settings = self.state.constants().map(|c| c.settings.suspect_us);
+        let settings = self.state.settings().map(|s| s.suspect_us);
         Duration::from_micros(settings.unwrap_or(self.config.settings.suspect_us).into())
     }
 
-    /// Brings everything outside in line with the state. Every input ends here.
-    pub(super) fn settle(&mut self) {
+    /// Applies new decisions and does the work that is due. Every input ends here.
+    pub(super) fn reconcile(&mut self) {
         self.take_events();
         self.act();
         // What was proposed just now may be decided already.
@@ -32,48 +35,52 @@ impl Coordinator {
 
     fn act(&mut self) {
         if self.leads() {
-            self.settle_replacing();
+            self.answer_replacing();
             let state = &self.state;
             let changes = state.recoveries().changes();
-            let versions = (state.list_version(), state.map_version(), changes);
-            if self.followed != versions {
-                self.followed = versions;
+            let versions = Some((state.list_version(), state.map_version(), changes));
+            if self.leader.followed != versions {
+                self.leader.followed = versions;
                 self.follow_servers();
                 self.follow_duties();
                 self.recoveries.follow(self.now, &self.state);
-                self.look = true;
+                self.dirty = true;
             }
-            if self.look || self.next_look.is_none_or(|at| at <= self.now) {
-                self.look();
+            if self.dirty || self.leader.next_look.is_none_or(|at| at <= self.now) {
+                self.run_due_work();
             }
         }
     }
 
-    fn look(&mut self) {
-        self.look = true;
-        while std::mem::take(&mut self.look) {
-            self.settle_waiting();
+    fn run_due_work(&mut self) {
+        self.dirty = true;
+        while std::mem::take(&mut self.dirty) {
+            self.answer_waiting();
         }
         self.judge();
-        self.look_into_claims();
+        self.check_claims();
         self.fence();
-        self.see_to_recoveries();
+        self.advance_recoveries();
         self.expire_leases();
         self.give_orders();
-        self.next_look = self.next_look();
+        self.leader.next_look = self.next_look();
     }
 
-    /// When something is due by time alone. A sign of life may put it off meanwhile: then the look
-    /// finds nothing to do.
+    /// When the next timed work is due. A sign of life may postpone that work; the tick then does
+    /// nothing.
     fn next_look(&self) -> Option<Micros> {
         let suspect = self.suspect_after();
-        let awake = (!self.watches.is_empty()).then(|| self.now + PAUSE_SEEN / 2);
-        let leases = (!self.leases.is_empty()).then(|| self.leases_checked + LEASE_CHECK);
-        let watches = self.watches.values().filter(|watch| !watch.declaring);
+        let awake = (!self.leader.watches.is_empty()).then(|| self.now + PAUSE_SEEN / 2);
+        let leases = (!self.leader.leases.is_empty()).then(|| self.leases_checked + LEASE_CHECK);
+        let watches = self
+            .leader
+            .watches
+            .values()
+            .filter(|watch| !watch.declaring);
         watches
             .map(|watch| watch.due(suspect))
-            .chain(self.fences.values().copied())
-            .chain(self.duties.due())
+            .chain(self.leader.fences.values().copied())
+            .chain(self.leader.duties.due())
             .chain(self.recoveries.due())
             .chain(self.waiting.due())
             .chain(self.claims_due())
@@ -85,8 +92,9 @@ impl Coordinator {
     /// Living servers are watched, crashed ones are not.
     fn follow_servers(&mut self) {
         let (state, now) = (&self.state, self.now);
-        let begins = self.watches.is_empty();
+        let begins = self.leader.watches.is_empty();
         for (server, watch) in self
+            .leader
             .watches
             .extract_if(.., |server, _| state.living(*server).is_err())
         {
@@ -94,11 +102,16 @@ impl Coordinator {
                 self.recoveries.note_report(server, report);
             }
         }
-        self.reported
+        self.leader
+            .reported
             .retain(|server, _| state.living(*server).is_ok());
         for (server, found) in state.servers().iter() {
             if !found.is_crashed() {
-                let watch = self.watches.entry(server).or_insert(Liveness::new(now));
+                let watch = self
+                    .leader
+                    .watches
+                    .entry(server)
+                    .or_insert(Liveness::new(now));
                 if begins && mutants::TIMERS_NOT_AFRESH.is_planted() {
                     *watch = Liveness::long_silent();
                 }
@@ -107,33 +120,30 @@ impl Coordinator {
     }
 
     fn follow_duties(&mut self) {
-        let (watches, now) = (&self.watches, self.now);
-        let heartbeat = self
-            .state
-            .constants()
-            .map_or(0, |c| c.settings.heartbeat_us);
+        let (watches, now) = (&self.leader.watches, self.now);
+        let heartbeat = self.state.settings().map_or(0, |s| s.heartbeat_us);
         let soon = now + Duration::from_micros(heartbeat.into());
-        self.duties.follow(now, &self.state, |server| {
+        self.leader.duties.follow(now, &self.state, |server| {
             let watch = watches.get(&server);
             let confirmed = watch.map_or(ListVersion(0), |watch| watch.confirmed);
-            // One who has just enlisted got the list with the answer, and soon says so.
+            // A new server got the list when it enlisted. Its first heartbeat will confirm that.
             let heard = watch.is_some_and(|watch| watch.heartbeat.is_some());
             (confirmed, if heard { now } else { soon })
         });
     }
 
-    /// The newest list by which every server goes. One that was declared crashed may go on by an older one until it is
-    /// fenced.
+    /// The newest list that every server uses. A server that was decided crashed may use an older
+    /// list until it is fenced.
     fn known_to_all(&self) -> ListVersion {
         let mut servers = self.state.servers().iter();
         if servers.any(|(_, server)| server.is_crashed() && !server.fenced) {
             return ListVersion(0);
         }
-        let heard = self.watches.values().map(|watch| watch.confirmed);
+        let heard = self.leader.watches.values().map(|watch| watch.confirmed);
         heard.min().unwrap_or(self.state.list_version())
     }
 
-    pub(super) fn settle_waiting(&mut self) {
+    pub(super) fn answer_waiting(&mut self) {
         let known = self.known_to_all();
         for settled in self.waiting.settle(self.now, &self.state, known) {
             match settled {
@@ -145,18 +155,19 @@ impl Coordinator {
 
     /// A server is known to have a list.
     pub(super) fn list_confirmed(&mut self, server: ServerId, version: ListVersion) {
-        if let Some(watch) = self.watches.get_mut(&server) {
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
             if watch.confirmed < version {
                 watch.confirmed = version;
-                self.look = true;
+                self.dirty = true;
             }
             if watch.confirmed >= self.state.list_version() {
-                self.duties.done(server, Duty::Update);
+                self.leader.duties.done(server, Duty::Update);
             }
         }
     }
 
-    /// An owner says of each of these tablets where its log stood when it took it, if it did.
+    /// Handles an owner's reply: for each tablet its log position at takeover, or `None` if it
+    /// refused the tablet.
     pub(super) fn tablets_taken(
         &mut self,
         owner: ServerId,
@@ -174,13 +185,13 @@ impl Coordinator {
                 None => refused += 1,
             }
             if position.is_some() && self.state.table(tablet.table).is_none() {
-                // A late take of a table that is gone by now: have it undone.
-                self.duties.undo(owner, tablet.table);
-                self.followed = NOTHING_FOLLOWED;
+                // The owner took a table that is gone by now, and must drop it again.
+                self.leader.duties.undo(owner, tablet.table);
+                self.leader.followed = None;
             }
         }
         if refused > 0 {
-            tracing::warn!(%owner, refused, "tablets were given that their owner can't take: its trace says why");
+            tracing::warn!(%owner, refused, "an owner refused tablets: its trace says why");
         }
         let pieces = taken.keys().copied().collect();
         let fresh = self.confirmed(owner, duty, &pieces);
@@ -209,15 +220,15 @@ impl Coordinator {
         duty: Duty,
         pieces: &BTreeSet<TabletGrant>,
     ) -> BTreeSet<TabletGrant> {
-        self.look = true;
-        self.duties.confirmed(self.now, owner, duty, pieces)
+        self.dirty = true;
+        self.leader.duties.confirmed(self.now, owner, duty, pieces)
     }
 
     fn judge(&mut self) {
         let (now, after) = (self.now, self.suspect_after());
         let mut asked = Vec::new();
         let mut dead = Vec::new();
-        for (server, watch) in &mut self.watches {
+        for (server, watch) in &mut self.leader.watches {
             if watch.declaring {
                 continue;
             }
@@ -241,46 +252,42 @@ impl Coordinator {
         }
     }
 
-    /// A crashed master can't serve any more once all living backups know that it crashed, and
-    /// refuse it, and what they had granted it before has run out; or what a coordinator granted it,
-    /// if it has no backups: grants to it end with the decision, so that a whole lease from here on
-    /// is enough, also for a leader that doesn't know when the last was granted. That holds while fewer than all
-    /// backups of a head of it are zombies themselves; recovery, when it fences by inventory,
-    /// needs no such clause.
+    /// Proposes `Fenced` for crashed masters that can't serve any more. That is so one lease after
+    /// all living backups know of the crash and refuse the master. A master without backups has its
+    /// lease from the coordinator. Those grants stop when the crash is decided, so one full lease
+    /// is enough there too, even for a new leader. This assumes that at least one backup of the
+    /// master's head is not a zombie. Recovery fences by inventory, and does not need that
+    /// assumption.
     fn fence(&mut self) {
-        let lease = self.state.constants().map_or(0, |c| c.settings.lease_us);
-        let lease = Duration::from_micros(lease.into());
+        let lease = self.state.master_lease();
         let wait = lease + lease / CLOCK_RATE_PARTS + Duration::from_micros(1);
         let known = self.known_to_backups();
-        let crashed = self
-            .state
-            .servers()
-            .iter()
-            .filter(|(_, s)| s.is_crashed() && !s.fenced);
-        let ripe: Vec<ServerId> = crashed
-            .filter(|(_, server)| server.crashed_in <= known)
+        let servers = self.state.servers().iter();
+        let ripe: Vec<ServerId> = servers
+            .filter(|(_, s)| s.is_crashed() && !s.fenced && s.crashed_in <= known)
             .map(|(id, _)| id)
             .collect();
-        // A command that was given up for lost may be decided after all: who is fenced by then is not waited for.
-        self.fences
-            .retain(|server, at| *at == Micros(u64::MAX) || ripe.contains(server));
+        // A command that seemed lost may be decided after all. Stop waiting for fenced servers.
+        self.leader
+            .fences
+            .retain(|server, at| *at == NEVER || ripe.contains(server));
         for server in ripe {
-            let at = *self.fences.entry(server).or_insert(self.now + wait);
-            if at <= self.now && at != Micros(u64::MAX) {
+            let at = *self.leader.fences.entry(server).or_insert(self.now + wait);
+            if at <= self.now && at != NEVER {
                 // Proposed once: the command's decision takes the entry out.
-                self.fences.insert(server, Micros(u64::MAX));
+                self.leader.fences.insert(server, NEVER);
                 self.propose(&Command::Fenced { server }, Origin::Fence(server));
             }
         }
     }
 
-    /// The newest list whose dead can get nothing more from any living backup. Of those who died before
-    /// it enlisted a backup need not have heard: they learn that it is there only from a list that says of
-    /// them that they are dead, and end by it, as they would by any refusal. What a process before it
-    /// granted them with the same directory came before it started, so that a lease from now on is
-    /// longer. So nobody who enlists and is not heard of again holds up what the others know.
+    /// The newest list whose crashed masters get nothing more from any living backup. A backup need
+    /// not confirm crashes from before it enlisted: a dead master can learn of that backup only
+    /// from a list that also reports its own crash, and then it stops. Leases granted by an earlier
+    /// process with the same directory end within one lease from now. So a backup that enlists and
+    /// then stays silent does not delay fencing.
     pub(super) fn known_to_backups(&self) -> Option<ListVersion> {
-        let heard = self.watches.iter().filter_map(|(server, watch)| {
+        let heard = self.leader.watches.iter().filter_map(|(server, watch)| {
             let found = self.state.servers().by_id(*server)?;
             let since = match mutants::NEWCOMERS_HAVE_HEARD_NOTHING.is_planted() {
                 true => ListVersion(0),
@@ -297,24 +304,29 @@ impl Coordinator {
         }
         self.leases_checked = self.now;
         let now = self.now;
-        let over = self.leases.iter().filter(|(_, until)| **until <= now);
+        let over = self
+            .leader
+            .leases
+            .iter()
+            .filter(|(_, until)| **until <= now);
         let over = over.take(EXPIRED_AT_ONCE);
         for client in over.map(|(client, _)| *client).collect::<Vec<_>>() {
             // From here on a renewal is refused: the lease's end is as good as decided.
-            self.leases.remove(&client);
+            self.leader.leases.remove(&client);
             let over = Command::ExpireClientLease { client };
             self.propose(&over, Origin::Expire(client));
         }
     }
 
     fn give_orders(&mut self) {
-        for (server, duty) in self.duties.take_due(self.now) {
+        for (server, duty) in self.leader.duties.take_due(self.now) {
             let order = self
+                .leader
                 .duties
                 .order(&self.state, &self.recoveries, server, duty);
             match order {
                 Some(command) => self.order(server, command),
-                None => self.duties.done(server, duty),
+                None => self.leader.duties.done(server, duty),
             }
         }
     }

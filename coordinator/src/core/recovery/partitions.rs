@@ -1,8 +1,8 @@
-//! How many recovery masters share a crashed master's tablets, which, and how the tablets are cut.
+//! Chooses recovery masters, and cuts a crashed master's tablets into partitions for them.
 //!
 //! # Invariants
-//! 1. Every tablet that is given is tiled whole within one command.
-//! 2. A command is within its limits, and so are the tables that it leaves.
+//! 1. The pieces of a tablet cover it completely, and are all in one command.
+//! 2. Each command, and each table after the cuts, stays within its limits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,11 +26,11 @@ pub(super) struct Candidate {
     pub(super) busy: usize,
 }
 
-/// Who replays how much of a log.
+/// One recovery master's share of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
     pub(super) by: ServerId,
-    /// Among those of all shares.
+    /// Relative to the sum of all weights.
     pub(super) weight: u64,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Share {
 pub(super) type Parts = Vec<(Vec<TabletGrant>, ServerId)>;
 
 impl Candidate {
-    /// Bytes that it can replay and have copied.
+    /// Bytes that the master can both replay and replicate.
     fn holds(&self) -> u64 {
         self.free.min(self.copied)
     }
@@ -57,8 +57,8 @@ pub(super) fn rank(candidates: &mut [Candidate]) {
     });
 }
 
-/// The recovery masters for a log of so many bytes and objects: as few as its size asks for, more if
-/// they lack memory for it, and all, as their memory is, when that does not help. `candidates` are ranked.
+/// Chooses recovery masters from the ranked `candidates`. Takes as few as the log's size needs, and
+/// more if they lack room. If equal shares never fit, takes all, weighted by room.
 pub(super) fn choose(
     candidates: &[Candidate],
     bytes: u64,
@@ -89,7 +89,7 @@ pub(super) fn choose(
     chosen.map(even).take(count).collect()
 }
 
-/// All, as the room of each is; as its memory is if there are not the frames for all in any case.
+/// Weights all candidates by their room; by memory alone if their room is not enough anyway.
 fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
     let sum =
         |room: fn(&Candidate) -> u64| candidates.iter().map(room).fold(0, u64::saturating_add);
@@ -107,9 +107,8 @@ fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
         .collect()
 }
 
-/// Cuts the tablets that are down into a share for each of `masters`, in as many commands as it
-/// takes. `sizes` are the tablets that each of the tables has, `room` those that the map has room
-/// for.
+/// Cuts the tablets that are down into a share for each of `masters`, in one or more commands.
+/// `sizes` has the tablet count of each table. The map can take `room` more tablets.
 pub(super) fn plan(
     down: &[Tablet],
     masters: &[Share],
@@ -121,7 +120,7 @@ pub(super) fn plan(
     }
     let mut batches = Batches::default();
     let mut room = room;
-    // What of the hashes of whole tablets each was given.
+    // The total hash width of the uncut tablets that each master got.
     let mut given = vec![0_u128; masters.len()];
     let tables: BTreeSet<TableId> = down.iter().map(|tablet| tablet.table).collect();
     for table in tables {
@@ -137,7 +136,7 @@ pub(super) fn plan(
             for tablet in own {
                 let filled = |at: &usize| given[*at] / u128::from(masters[*at].weight);
                 let least = (0..masters.len()).min_by_key(filled).unwrap_or(0);
-                // A whole table is 2^64 wide: as many as there can be have room.
+                // A whole table is 2^64 wide, so the sum over all tables fits `u128`.
                 given[least] += width(tablet);
                 let range = range(tablet, tablet.first, tablet.last);
                 batches.add(vec![(range, masters[least].by)]);
@@ -156,14 +155,14 @@ fn width(tablet: &Tablet) -> u128 {
     u128::from(tablet.last.0 - tablet.first.0) + 1
 }
 
-/// The pieces of one tablet when all those of its table, laid end to end, are shared by weight.
+/// The pieces of `tablet`, when the tablets `own` are laid end to end and shared by weight.
 fn cut(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGrant, ServerId)> {
     let total: u128 = own.iter().map(|tablet| width(tablet)).sum();
     let before = own.iter().take_while(|other| other.first < tablet.first);
     let start: u128 = before.map(|other| width(other)).sum();
     let end = start + width(tablet);
     let weights: u128 = masters.iter().map(|share| u128::from(share.weight)).sum();
-    // A whole table is 2^64 wide, and weights are cut to what that leaves.
+    // A whole table is 2^64 wide. Scale the weights down so that the product fits `u128`.
     let spread = weights.checked_ilog2().unwrap_or(0).saturating_sub(60);
     let bound = |weight: u128| total * (weight >> spread) / (weights >> spread).max(1);
     let mut pieces = Vec::new();
@@ -181,7 +180,7 @@ fn cut(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGrant,
     pieces
 }
 
-/// Commands as they fill.
+/// Collects pieces into commands of limited size.
 #[derive(Default)]
 struct Batches {
     full: Vec<BTreeMap<ServerId, Vec<TabletGrant>>>,

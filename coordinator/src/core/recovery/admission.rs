@@ -1,0 +1,199 @@
+//! Admits a replay when there are enough masters, memory and frames, and proposes its plan.
+//!
+//! # Invariants
+//! 1. A plan's needs count against later plans before any heartbeat shows them. A new leader
+//!    estimates them from the replies of the recovery masters.
+//! 2. Several logs are replayed at once only if there are frames for all their copies. Otherwise
+//!    each frees its old replicas before the next begins (SAFETY 24). A stuck recovery reserves
+//!    neither frames nor memory.
+//! 3. A log is not planned while it is known not to fit. Recovery masters check their room before
+//!    they append anything. A partition that did not fit is cut again by its measured size, with a
+//!    larger margin each time (SAFETY 26).
+
+use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
+use ramkeep_wire::{ServerId, TableId};
+
+use super::budget::{Allotment, Allotted, Takes};
+use super::partitions::{self, Share};
+use super::progress::{Obstacle, RecoveryProgress, TryStatus};
+use super::questions::RecoveryRound;
+use super::room::size;
+use super::view::RecoveryView;
+use crate::command::Command;
+use crate::limits::{ASK_SOON, JOIN_WAIT, MAX_MAP_BYTES, REFUSAL_COUNTS, TABLET_BYTES};
+use crate::mutants;
+use crate::state::Partition;
+
+/// The margin is 1 / 2^SLACK of the size, because hashes cut a log only roughly evenly.
+const SLACK: u32 = 4;
+/// The margin doubles with each refusal, up to this many times.
+const MAX_REFUSALS: u32 = 3;
+/// Tablets in the map that are reserved for new tables. A recovery uses them only after a partition
+/// did not fit.
+const KEPT: usize = MAX_MAP_BYTES / TABLET_BYTES / 2;
+
+impl RecoveryProgress {
+    /// The remaining needs of this recovery's plan.
+    pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> Takes {
+        let record = view.state.recoveries().by_master(master);
+        let Some(record) = record.filter(|_| self.proposed == 0) else {
+            // A plan or a reassignment is about to be decided.
+            let allotted = self.allotted.clone();
+            return allotted.map_or(Takes::Nothing, Takes::AtMost);
+        };
+        if self.allotted.is_none() && mutants::PLANS_OF_OTHERS_ARE_UNKNOWN.is_planted() {
+            return Takes::Unknown;
+        }
+        let mut all = Allotted::default();
+        for part in record
+            .partitions
+            .iter()
+            .filter(|part| self.is_replaying(part, view))
+        {
+            let Some(share) = self.share(part, record.partitions.len(), view) else {
+                return Takes::Unknown;
+            };
+            all.frames += view.frames_for(share.bytes, 1);
+            all.shares.push(share);
+        }
+        if all.shares.is_empty() {
+            return Takes::Nothing;
+        }
+        Takes::AtMost(all)
+    }
+
+    /// Whether a partition is being replayed, as far as is known, or about to be.
+    fn is_replaying(&self, part: &Partition, view: &RecoveryView<'_>) -> bool {
+        let said = self.replays.get(&part.attempt).map(|replay| &replay.said);
+        let asked = view.now < self.since + JOIN_WAIT;
+        view.state.living(part.by).is_ok()
+            && match said {
+                Some(TryStatus::Replays { of, .. }) => *of > 0 || asked || self.allotted.is_some(),
+                Some(TryStatus::NotReady | TryStatus::Cannot(_) | TryStatus::NoRoom { .. }) => {
+                    mutants::STUCK_PLANS_TAKE_FRAMES.is_planted()
+                }
+                Some(TryStatus::Nothing) | None => asked || self.allotted.is_some(),
+            }
+    }
+
+    /// The memory that one of `parts` partitions needs, if known. Without this leader's own plan,
+    /// the estimate is an equal share of the segments that the recovery master reads.
+    fn share(&self, part: &Partition, parts: usize, view: &RecoveryView<'_>) -> Option<Allotment> {
+        if let Some(allotted) = &self.allotted {
+            let own = allotted.shares.iter().find(|share| share.by == part.by);
+            let any = own.or(allotted.shares.first())?;
+            return Some(Allotment {
+                by: part.by,
+                ..*any
+            });
+        }
+        let said = self.replays.get(&part.attempt).map(|replay| &replay.said);
+        let Some(TryStatus::Replays { of: of @ 1.., .. }) = said else {
+            return None;
+        };
+        let settings = &view.state.constants()?.settings;
+        let bytes = u64::from(*of) * u64::from(settings.segment_size);
+        Some(Allotment {
+            by: part.by,
+            bytes: bytes.div_ceil(parts as u64),
+            room: view.room(part.by).unwrap_or(0),
+        })
+    }
+
+    /// Plans the tablets that are down, if the log's end is known and it can be replayed now.
+    pub(super) fn plan(
+        &mut self,
+        master: ServerId,
+        report: Option<&Heartbeat>,
+        round: &mut RecoveryRound<'_>,
+    ) {
+        let (view, budget) = (round.view, &mut round.budget);
+        let Some(found) = self.found else { return };
+        if !view.is_joined() && view.now < self.since + JOIN_WAIT {
+            return self.wait(view, "masters are about to join".into());
+        }
+        let stats = report.and_then(|report| report.master);
+        if self.refused + REFUSAL_COUNTS <= view.now {
+            self.trust_reports();
+        }
+        let known = self.measured.or(stats.map(|stats| stats.takes()));
+        // If the size is not exact, the recovery masters decide whether there is room.
+        let is_less = self.is_less || view.state.losses().of(master).is_some();
+        let is_exact = self.measured.is_some() || !is_less;
+        let takes = known.unwrap_or(found.bytes);
+        // Add a margin, because hashes cut the log unevenly.
+        let bytes = takes + (takes >> (SLACK - self.refusals.min(MAX_REFUSALS)));
+        let objects = stats.map_or(0, |stats| stats.objects);
+        let candidates = view.candidates(budget, &self.less);
+        if candidates.is_empty() {
+            return self.stop(view.now, master, "no master is ready to replay".into());
+        }
+        let masters = partitions::choose(&candidates, bytes, objects, view.partition_bytes);
+        let free: u64 = candidates.iter().map(|one| one.free).sum();
+        if known.is_some() && is_exact && free < takes {
+            let why = format!(
+                "its tablets take {} of memory, and {} masters have room for {}: \
+                 another server is needed",
+                size(takes),
+                candidates.len(),
+                size(free)
+            );
+            return self.stop(view.now, master, why);
+        }
+        let frames = view.frames_for(bytes, masters.len());
+        let begun = view.state.recoveries().by_master(master).is_some();
+        if let Some(first) = budget.first.filter(|_| !begun) {
+            let free = view.free_frames();
+            if budget.unknown || free < budget.frames + frames {
+                let taken = budget.frames;
+                let why = format!(
+                    "it waits for {first:?}: {free} frames are free, {taken} are being filled, \
+                     {frames} are needed"
+                );
+                return self.wait(view, why);
+            }
+        }
+        let weights: u128 = masters.iter().map(|share| u128::from(share.weight)).sum();
+        let part = |weight: u64| u128::from(bytes) * u128::from(weight) / weights.max(1);
+        let shares = masters.iter().map(|share| Allotment {
+            by: share.by,
+            bytes: u64::try_from(part(share.weight)).unwrap_or(u64::MAX),
+            room: view.room(share.by).unwrap_or(u64::MAX),
+        });
+        let allotted = Allotted {
+            shares: shares.collect(),
+            frames,
+        };
+        budget.add(master, Takes::AtMost(allotted.clone()));
+        self.allotted = Some(allotted);
+        self.obstacle = None;
+        self.measured = None;
+        self.propose_plan(master, &masters, round);
+    }
+
+    fn wait(&mut self, view: &RecoveryView<'_>, why: String) {
+        self.obstacle = Some(Obstacle::Waiting(why));
+        self.again = view.now + ASK_SOON;
+    }
+
+    fn propose_plan(&mut self, master: ServerId, masters: &[Share], round: &mut RecoveryRound<'_>) {
+        let view = round.view;
+        let Some(found) = self.found else { return };
+        let tables = view.state.tables();
+        let own = tables.lost().filter(|tablet| tablet.owner == master);
+        let own = own.filter(|tablet| tablet.state == TabletState::Down);
+        let down: Vec<Tablet> = own.copied().collect();
+        let size = |tablet: &Tablet| -> (TableId, usize) {
+            let record = view.state.table(tablet.table);
+            (tablet.table, record.map_or(0, |r| r.table.tablets.len()))
+        };
+        let sizes = down.iter().map(size).collect();
+        let kept = if self.refusals == 0 { KEPT } else { 0 };
+        let room = tables.room().saturating_sub(kept);
+        for parts in partitions::plan(&down, masters, &sizes, room) {
+            self.proposed += 1;
+            let end = found.end;
+            round.propose(master, Command::PlanRecovery { master, end, parts });
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The memory and frames that planned recoveries will use, and the masters that have room left.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::ServerState;
+
+use super::partitions::{self, Candidate};
+use super::view::RecoveryView;
+
+/// The bytes that one master was given to replay.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allotment {
+    pub(super) by: ServerId,
+    pub(super) bytes: u64,
+    /// The master's reported room at that time.
+    pub(super) room: u64,
+}
+
+/// The memory and frames that one plan needs.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Allotted {
+    pub(super) shares: Vec<Allotment>,
+    pub(super) frames: u64,
+}
+
+/// The remaining needs of one plan.
+pub(super) enum Takes {
+    /// At most this.
+    AtMost(Allotted),
+    /// No master replays the log now.
+    Nothing,
+    /// An earlier leader made the plan, and its recovery masters have not reported its size yet.
+    Unknown,
+}
+
+/// The needs of all plans together.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    pub(super) shares: Vec<Allotment>,
+    pub(super) frames: u64,
+    /// The first crashed master whose log is being replayed.
+    pub(super) first: Option<ServerId>,
+    /// The needs of some plan are unknown.
+    pub(super) unknown: bool,
+}
+
+impl Budget {
+    /// Counts a recovery that is planned, or about to be.
+    pub(super) fn add(&mut self, master: ServerId, takes: Takes) {
+        match takes {
+            Takes::Nothing => return,
+            Takes::Unknown => self.unknown = true,
+            Takes::AtMost(allotted) => {
+                self.shares.extend(&allotted.shares);
+                self.frames += allotted.frames;
+            }
+        }
+        self.first.get_or_insert(master);
+    }
+
+    /// How many shares `by` was given, and the room that it will have when all of that is replayed.
+    fn expected(&self, by: ServerId) -> (usize, u64) {
+        let own = || self.shares.iter().filter(|share| share.by == by);
+        let most = own().map(|share| share.room).max().unwrap_or(u64::MAX);
+        let bytes: u64 = own().map(|share| share.bytes).sum();
+        (own().count(), most.saturating_sub(bytes))
+    }
+}
+
+impl RecoveryView<'_> {
+    /// The masters that can replay, the best first. `less` is subtracted from their reported room.
+    pub(super) fn candidates(
+        &self,
+        budget: &Budget,
+        less: &BTreeMap<ServerId, u64>,
+    ) -> Vec<Candidate> {
+        let mut busy: BTreeMap<ServerId, usize> = BTreeMap::new();
+        for (_, record) in self.state.recoveries().iter() {
+            for part in &record.partitions {
+                *busy.entry(part.by).or_default() += 1;
+            }
+        }
+        let servers = self.state.servers().iter();
+        let ready = servers.filter(|(_, server)| server.is_ready_master());
+        let mut all: Vec<_> = ready
+            .map(|(id, server)| {
+                let (given, expected) = budget.expected(id);
+                let less = less.get(&id).copied().unwrap_or(0);
+                let room = self.room(id).unwrap_or(server.memory);
+                Candidate {
+                    server: id,
+                    free: room.min(expected).saturating_sub(less),
+                    copied: self.placeable_bytes(id),
+                    busy: busy.get(&id).copied().unwrap_or(0).max(given),
+                }
+            })
+            .collect();
+        partitions::rank(&mut all);
+        all
+    }
+
+    pub(super) fn is_joined(&self) -> bool {
+        let mut servers = self.state.servers().iter();
+        servers.all(|(_, one)| !one.roles.master || one.state != ServerState::Joining)
+    }
+}

@@ -1,0 +1,127 @@
+//! Connects recoveries to the coordinator: passes inputs to them and carries out their effects.
+
+use ramkeep_wire::backup::BackupResponse;
+use ramkeep_wire::coordinator::DamagedReplica;
+use ramkeep_wire::{Micros, ServerId};
+
+use super::progress::SearchPhase;
+use super::questions::RecoveryEffect;
+use super::steps::crashed_log;
+use super::view::RecoveryView;
+use crate::core::{Coordinator, CoreOutput, Origin};
+use crate::limits::ASK_SOON;
+
+impl Coordinator {
+    pub(super) fn view(&self) -> RecoveryView<'_> {
+        let servers = self.state.servers().iter();
+        let backups = servers.filter(|(_, s)| s.roles.backup && !s.is_crashed());
+        RecoveryView {
+            state: &self.state,
+            watches: &self.leader.watches,
+            now: self.now,
+            known: self.known_to_backups(),
+            backups: backups.map(|(id, server)| (id, server.boot)).collect(),
+            partition_bytes: self.partition_bytes,
+        }
+    }
+
+    /// Advances every recovery as far as possible.
+    pub(crate) fn advance_recoveries(&mut self) {
+        if self.recoveries.active.is_empty() {
+            return;
+        }
+        let mut recoveries = std::mem::take(&mut self.recoveries);
+        let view = self.view();
+        let acts = recoveries.advance(&view);
+        self.recoveries = recoveries;
+        self.carry_out(acts);
+    }
+
+    /// Sets the target size of a partition, for tests with small logs.
+    #[must_use]
+    pub fn with_partitions_of(mut self, bytes: u64) -> Self {
+        self.partition_bytes = bytes;
+        self
+    }
+
+    /// The crashed masters whose log ends this leader knows.
+    #[must_use]
+    pub fn ends_found(&self) -> Vec<ServerId> {
+        let active = self.recoveries.active.iter();
+        let found = active.filter(|(_, progress)| progress.found.is_some());
+        found.map(|(master, _)| *master).collect()
+    }
+
+    fn carry_out(&mut self, acts: Vec<RecoveryEffect>) {
+        for act in acts {
+            match act {
+                RecoveryEffect::Ask {
+                    server,
+                    token,
+                    request,
+                } => {
+                    let addresses = self.state.living(server).map(|s| s.addresses.clone());
+                    self.outputs.push_back(CoreOutput::Ask {
+                        server,
+                        addresses: addresses.unwrap_or_default(),
+                        token,
+                        request,
+                    });
+                }
+                RecoveryEffect::Propose(master, command) => {
+                    self.propose(&command, Origin::Recovery(master));
+                }
+            }
+        }
+    }
+
+    /// Handles the answer to [`CoreOutput::Ask`], with the fetched bytes. `None`: the question or
+    /// its answer was lost.
+    pub fn handle_backup_answer(
+        &mut self,
+        now: Micros,
+        server: ServerId,
+        token: u64,
+        answer: Option<(BackupResponse, Vec<u8>)>,
+    ) {
+        self.wake(now);
+        if answer.is_some()
+            && let Some(watch) = self.leader.watches.get_mut(&server)
+        {
+            watch.hear(now);
+        }
+        if let Some(master) = self.recoveries.questions.answered(token)
+            && let Some(progress) = self.recoveries.active.get_mut(&master)
+            && let Some(dead) = crashed_log(&self.state, master)
+            && let SearchPhase::Searching(search) = &mut progress.phase
+        {
+            let finder = &mut progress.finder;
+            search.answered(self.now, &dead, finder, server, token, answer);
+            for (backup, segment) in finder.aside() {
+                self.leader.damaged.note(DamagedReplica {
+                    backup,
+                    master,
+                    segment,
+                });
+            }
+            self.dirty = true;
+        }
+        self.reconcile();
+    }
+
+    /// A command for a recovery is decided, or lost.
+    pub(crate) fn recovery_decided(&mut self, master: ServerId, refused: bool) {
+        let now = self.now;
+        if let Some(progress) = self.recoveries.active.get_mut(&master) {
+            progress.proposed = progress.proposed.saturating_sub(1);
+            if refused {
+                progress.again = now + ASK_SOON;
+            }
+            if progress.proposed == 0 {
+                let replays = progress.replays.values_mut();
+                replays.for_each(|replay| replay.proposed = false);
+            }
+            self.dirty = true;
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The state that only the leader keeps about one recovery and its tries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ramkeep_wire::coordinator::Loss;
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
+
+use super::budget::Allotted;
+use super::end::{Finder, FoundEnd, Gone};
+use super::search::EndSearch;
+use crate::limits::{ASK_AGAIN, ASK_AT_LEAST};
+use crate::state::State;
+
+/// The retry delay of a stuck recovery doubles up to this many times.
+const MAX_STOPS: u32 = 8;
+
+/// When a recovery reached each milestone.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Moments {
+    pub(super) fenced: Option<Micros>,
+    pub(super) end: Option<Micros>,
+    pub(super) planned: Option<Micros>,
+    pub(super) replayed: Option<Micros>,
+    pub(super) committed: Option<Micros>,
+}
+
+/// A recovery master's latest reply about its try.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum TryStatus {
+    /// Nothing yet.
+    #[default]
+    Nothing,
+    /// The master can't begin yet: its own log is not open on backups.
+    NotReady,
+    /// Segments are replayed.
+    Replays {
+        /// Segments replayed so far.
+        done: u32,
+        /// In all; 0 while that is not known.
+        of: u32,
+    },
+    /// The replay failed for this reason.
+    Cannot(String),
+    /// The partition does not fit the master's memory.
+    NoRoom {
+        /// Bytes that the partition needs.
+        needs: u64,
+    },
+}
+
+/// What the leader knows of one try.
+#[derive(Debug, Default)]
+pub(super) struct TryProgress {
+    pub(super) said: TryStatus,
+    pub(super) tries: u32,
+    /// How much of the list of ended client leases this leader has sent to the recovery master.
+    pub(super) told: EndedRound,
+    /// Since when its recovery master lacks backups, or frames on them.
+    pub(super) starves: Option<Micros>,
+    /// A command about this try is undecided.
+    pub(super) proposed: bool,
+}
+
+impl TryProgress {
+    pub(super) fn cannot(&self) -> bool {
+        matches!(self.said, TryStatus::Cannot(_))
+    }
+}
+
+/// Where a recovery is in the search for its log's end. A failed replay starts another search.
+#[derive(Debug, Default)]
+pub(super) enum SearchPhase {
+    /// No search runs: it has not begun, has found the end, or waits for a retry.
+    #[default]
+    Idle,
+    /// The search waits until all backups know of the crash, and so refuse the master.
+    Fencing,
+    /// The leader lists and reads the replicas.
+    Searching(Box<EndSearch>),
+}
+
+/// Why a recovery does not advance. Each variant has the text for `status`.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// Planning waits for joining masters, or for another recovery.
+    Waiting(String),
+    /// The cluster lacks a replica, a master or memory. The text stays while the leader retries.
+    Stuck(String),
+}
+
+/// One recovery.
+#[derive(Debug, Default)]
+pub(super) struct RecoveryProgress {
+    pub(super) since: Micros,
+    pub(super) moments: Moments,
+    /// Tablets that are not planned.
+    pub(super) down: usize,
+    /// Tablets that wait for the log, planned or not.
+    pub(super) lost: usize,
+    pub(super) finder: Finder,
+    pub(super) gone: Gone,
+    pub(super) phase: SearchPhase,
+    pub(super) found: Option<FoundEnd>,
+    /// Commands proposed and not decided.
+    pub(super) proposed: usize,
+    pub(super) obstacle: Option<Obstacle>,
+    /// The last reason that was logged, without its figures.
+    told: Option<String>,
+    /// The loss that an operator would have to accept.
+    pub(super) missing: Option<Loss>,
+    /// Fewer tablets are left than at the crash, so the master's last heartbeat overstates their
+    /// size.
+    pub(super) is_less: bool,
+    /// The measured size of the partitions that were given back for lack of room.
+    pub(super) measured: Option<u64>,
+    /// How often a partition was given back, and when that happened last.
+    pub(super) refusals: u32,
+    pub(super) refused: Micros,
+    /// By how many bytes each master's report overstated its room.
+    pub(super) less: BTreeMap<ServerId, u64>,
+    /// The needs of the plan, if this leader made it.
+    pub(super) allotted: Option<Allotted>,
+    /// The earliest time of the next step.
+    pub(super) again: Micros,
+    /// When to check again that the recovery masters have backups. `None` without replays.
+    pub(super) look_at: Option<Micros>,
+    /// How often in a row the recovery was stuck.
+    pub(super) stops: u32,
+    /// A search has found the log complete since the last failed replay.
+    pub(super) checked: bool,
+    /// The partitions, by the number of their try.
+    pub(super) replays: BTreeMap<u32, TryProgress>,
+    /// Turns in which all masters failed, since the server list last changed.
+    pub(super) turns: u32,
+    members: ListVersion,
+    /// The masters that failed to replay a partition, by the partition's first range.
+    pub(super) failed: BTreeMap<TabletGrant, BTreeSet<ServerId>>,
+}
+
+impl RecoveryProgress {
+    pub(super) fn new(now: Micros) -> Self {
+        Self {
+            since: now,
+            refused: now,
+            again: now,
+            ..Self::default()
+        }
+    }
+
+    /// Updates the counts of unplanned tablets (`down`) and of all waiting tablets (`lost`).
+    pub(super) fn count(&mut self, down: usize, lost: usize) {
+        self.is_less |= lost < self.lost;
+        if down < self.down {
+            // A table was dropped: what is left may fit.
+            self.measured = None;
+        }
+        (self.down, self.lost) = (down, lost);
+    }
+
+    pub(super) fn follow(&mut self, now: Micros, master: ServerId, state: &State) {
+        if self.members != state.list_version() {
+            self.members = state.list_version();
+            self.turns = 0;
+            self.trust_reports();
+        }
+        let record = state.recoveries().by_master(master);
+        let parts = record.map_or(&[][..], |record| &record.partitions);
+        let mut old = std::mem::take(&mut self.replays);
+        for part in parts {
+            let replay = old.remove(&part.attempt);
+            self.replays
+                .insert(part.attempt, replay.unwrap_or_default());
+        }
+        match record {
+            Some(_) if self.moments.planned.is_none() => {
+                self.moments.planned = Some(now);
+                self.missing = None;
+            }
+            // The search after a failed replay continues.
+            Some(_) if self.cannot() => return,
+            Some(_) => {}
+            // The plan was abandoned.
+            None if self.moments.planned.take().is_some() => {
+                self.found = None;
+                self.missing = None;
+                self.allotted = None;
+            }
+            None => return,
+        }
+        self.end_search();
+    }
+
+    /// Ends the search, if one runs, and forgets why the recovery was stuck.
+    pub(super) fn end_search(&mut self) {
+        if self.is_searching() {
+            self.phase = SearchPhase::Idle;
+        }
+        if let Some(Obstacle::Stuck(_)) = self.obstacle {
+            self.obstacle = None;
+        }
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        matches!(self.phase, SearchPhase::Searching(_))
+    }
+
+    /// Forgets the refusals, and relies on heartbeats alone again.
+    pub(super) fn trust_reports(&mut self) {
+        self.refusals = 0;
+        self.less.clear();
+    }
+
+    /// A recovery master said that it can't replay its partition.
+    pub(super) fn cannot(&self) -> bool {
+        self.replays.values().any(TryProgress::cannot)
+    }
+
+    pub(super) fn due(&self) -> Option<Micros> {
+        let look = self.look_at.filter(|_| self.proposed == 0);
+        self.step_due().into_iter().chain(look).min()
+    }
+
+    fn step_due(&self) -> Option<Micros> {
+        // If a replay failed although the log is complete, no further search is due.
+        let searches = self.cannot() && !self.checked;
+        let idle = self.down == 0 && !searches;
+        if idle || self.proposed > 0 {
+            return None;
+        }
+        match &self.phase {
+            SearchPhase::Idle => Some(self.again),
+            SearchPhase::Fencing => None,
+            SearchPhase::Searching(search) => search.due(),
+        }
+    }
+
+    /// Marks the recovery as stuck. It retries after a growing delay, or when the state changes.
+    pub(super) fn stop(&mut self, now: Micros, master: ServerId, why: String) {
+        // Log each reason once, although its numbers keep changing.
+        let reason = why.replace(|c: char| c.is_ascii_digit(), "");
+        if self.told.as_ref() != Some(&reason) {
+            tracing::warn!(%master, %why, "tablets stay down");
+            self.told = Some(reason);
+        }
+        self.end_search();
+        self.obstacle = Some(Obstacle::Stuck(why));
+        self.again = now + (ASK_AGAIN * (1 << self.stops)).min(ASK_AT_LEAST);
+        self.stops = (self.stops + 1).min(MAX_STOPS);
+    }
+}

@@ -1,0 +1,57 @@
+//! The read-only view of the cluster that all recoveries share.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
+
+use super::search::Living;
+use crate::core::detector::Liveness;
+use crate::state::State;
+
+/// The cluster as recoveries see it.
+pub(super) struct RecoveryView<'a> {
+    pub(super) state: &'a State,
+    pub(super) watches: &'a BTreeMap<ServerId, Liveness>,
+    pub(super) now: Micros,
+    /// The newest list that all living backups are known to have.
+    pub(super) known: Option<ListVersion>,
+    pub(super) backups: BTreeMap<ServerId, BootId>,
+    pub(super) partition_bytes: u64,
+}
+
+impl RecoveryView<'_> {
+    /// Whether this master gets nothing more from any living backup.
+    pub(super) fn is_known_crashed(&self, master: ServerId) -> bool {
+        let found = self.state.servers().by_id(master);
+        found.is_some_and(|dead| dead.crashed_in <= self.known)
+    }
+
+    /// The living backups, as the search for the end of this master's log sees them.
+    pub(super) fn living_backups(&self, master: ServerId) -> BTreeMap<ServerId, Living> {
+        let servers = self.state.servers();
+        let crashed_in = servers.by_id(master).and_then(|dead| dead.crashed_in);
+        let seen = self.backups.iter().map(|(server, boot)| {
+            let confirmed = self.watches.get(server).map(|watch| watch.confirmed);
+            let enlisted = servers.by_id(*server).map(|found| found.enlisted_in);
+            let living = Living {
+                boot: *boot,
+                refuses: confirmed >= crashed_in,
+                is_new: enlisted > crashed_in,
+            };
+            (*server, living)
+        });
+        seen.collect()
+    }
+
+    /// Crashed backups whose frames no living server has taken over, and that may hold replicas of
+    /// this master. A backup that crashed before the master enlisted holds none.
+    pub(super) fn crashed_backups(&self, master: ServerId) -> Vec<ServerId> {
+        let servers = self.state.servers();
+        let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
+        let may_hold = |server: &ServerId| {
+            let crashed = servers.by_id(*server).and_then(|one| one.crashed_in);
+            *server != master && joined.is_none_or(|joined| crashed > Some(joined))
+        };
+        servers.away().into_iter().filter(may_hold).collect()
+    }
+}

@@ -1,0 +1,39 @@
+//! The table of calls in flight to servers, and its limits.
+
+use std::time::Duration;
+
+use ramkeep_rpc::wires::{CallRules, Calls, WireRules};
+use ramkeep_wire::ServerId;
+use ramkeep_wire::order::OrderCommand;
+
+/// The id space of wires to servers.
+const ROOM: u8 = 1;
+
+/// Most orders and questions in flight to one server. The core keeps the rest.
+const MAX_IN_FLIGHT: usize = 32;
+
+/// How long a server may take to answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// A call in flight to a server.
+#[derive(Debug)]
+pub(super) enum Errand {
+    /// An order.
+    Order(Box<OrderCommand>),
+    /// A question, by its token.
+    Ask(u64),
+}
+
+/// An empty table of calls.
+pub(super) fn none() -> Calls<ServerId, Errand> {
+    let wires = WireRules {
+        // The core says when a server is probed again.
+        rest: Duration::ZERO,
+        max_waiting: MAX_IN_FLIGHT,
+    };
+    let rules = CallRules {
+        patience: PATIENCE,
+        max_in_flight: MAX_IN_FLIGHT,
+    };
+    Calls::new(ROOM, wires, rules)
+}

@@ -1,0 +1,35 @@
+//! Errors of the coordinator process.
+
+use std::io;
+use std::path::PathBuf;
+
+use ramkeep_rpc::BindError;
+
+use super::files::FilesError;
+use crate::core::RecoverError;
+use crate::desk::DeskEnd;
+
+/// Why a coordinator process can't start, or can't go on.
+#[derive(Debug, thiserror::Error)]
+pub enum ShellError {
+    /// The directory can't be used.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// No coordinator can be restored from the journal.
+    #[error("{directory}: {error}")]
+    Recover {
+        /// The directory.
+        directory: PathBuf,
+        /// What is wrong.
+        error: RecoverError,
+    },
+    /// The address can't be listened at.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// This coordinator can't take part in the group any more.
+    #[error(transparent)]
+    End(#[from] DeskEnd),
+    /// The system gives no thread or no random bytes.
+    #[error("a system call failed: {0}")]
+    System(#[from] io::Error),
+}

@@ -1,0 +1,81 @@
+//! Errors of a coordinator's directory.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::journal::JournalError;
+
+/// The advice for a damaged directory. In a group an old copy must not vote: it lacks later
+/// promises and accepts.
+const REMEDY: &str = "where there are other coordinators remove the directory and start again: they take this one in \
+                      anew; only a lone coordinator can be restored from a copy";
+
+/// Why a directory can't be used, or used any longer.
+#[derive(Debug, thiserror::Error)]
+pub enum FilesError {
+    /// A system call failed.
+    #[error("{path}: {error}")]
+    Io {
+        /// Which file.
+        path: PathBuf,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// A system call failed before any valid data changed. The operation can be retried.
+    #[error("{path}: {error}")]
+    NotYet {
+        /// Which file.
+        path: PathBuf,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// Another process has locked the directory.
+    #[error("{0} is in use by another coordinator process")]
+    Locked(PathBuf),
+    /// The directory belongs to a server.
+    #[error(
+        "{0} is the directory of a server: nothing in it was changed. Start `ramkeep server` with it, and this \
+         coordinator with its own directory"
+    )]
+    Servers(PathBuf),
+    /// Another version of the program wrote the file.
+    #[error("{path}: {error}")]
+    Version {
+        /// Which file.
+        path: PathBuf,
+        /// The error from reading the file.
+        error: JournalError,
+    },
+    /// A file is damaged.
+    #[error("{path}: {error}; {REMEDY}")]
+    Bad {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong.
+        error: JournalError,
+    },
+    /// A file belongs to another peer or another directory.
+    #[error("{path} belongs to another coordinator ({found}); use its own directory")]
+    Foreign {
+        /// Which file.
+        path: PathBuf,
+        /// The file's owner.
+        found: String,
+    },
+    /// A file is missing although another file refers to it.
+    #[error("{0} is missing: what it held is lost; {REMEDY}")]
+    Missing(PathBuf),
+    /// The snapshot is not the one that the journal continues.
+    #[error("{path} has index {at}, but the journal expects index {index}; {REMEDY}")]
+    Other {
+        /// Which file.
+        path: PathBuf,
+        /// Its index.
+        at: u64,
+        /// The one that the journal names.
+        index: u64,
+    },
+    /// An earlier error left the disk in a state that is not known.
+    #[error("{0} failed before: start the process again")]
+    Failed(PathBuf),
+}
