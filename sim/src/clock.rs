@@ -12,7 +12,7 @@ pub struct Clock {
     ppm: i64,
 }
 
-// Two of them at opposite ends differ by just less than the bound that leases count on.
+// The fastest and the slowest clock differ by just less than the bound that leases assume.
 const _: () = {
     let (fast, slow) = (1_000_000 + MAX_DRIFT_PPM, 1_000_000 - MAX_DRIFT_PPM);
     assert!((fast - slow) * (CLOCK_RATE_PARTS as i64) < slow);
@@ -41,7 +41,7 @@ impl Clock {
         Self { origin, ppm }
     }
 
-    /// What it shows at `now` of true time.
+    /// The clock's reading at true time `now`.
     #[must_use]
     pub fn shows(&self, now: Micros) -> Micros {
         let scaled = i128::from(now.0) * i128::from(1_000_000 + self.ppm) / 1_000_000;

@@ -1,5 +1,5 @@
-//! Moments of recoveries and of cleaning in which somebody may die, as the simulator sees them: from what is
-//! decided, from what processes say, and from what the cleaner has counted.
+//! Crash points: moments of recovery and cleaning at which the simulator may kill a process. They
+//! are detected from decided state, messages and the cleaner's counters.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,11 @@ ramkeep_wire::named! {
     PlanDecided = "plan-decided",
     /// A backup is asked for bytes by a recovery master.
     FirstFetch = "first-fetch",
-    /// All is in a recovery master's log.
+    /// A recovery master has replayed its partition.
     Replayed = "replayed",
-    /// And durable.
+    /// The replayed entries are durable.
     Durable = "durable",
-    /// A recovery master says so.
+    /// A recovery master reports that it has finished.
     SaidSo = "said-so",
     /// A tablet has its new owner.
     Committed = "committed",
@@ -37,20 +37,20 @@ ramkeep_wire::named! {
     SurvivorSealed = "survivor-sealed",
     /// A backup has the whole of a survivor.
     SurvivorCopied = "survivor-copied",
-    /// All its backups do.
+    /// All backups of a survivor have the whole of it.
     SurvivorSafe = "survivor-safe",
-    /// A digest does not name what was cleaned any more.
+    /// A new digest omits the cleaned segment.
     SourceLeftOut = "source-left-out",
-    /// And is durable: memory and replicas are freed.
+    /// That digest is durable: memory and replicas are freed.
     SourceGone = "source-gone",
 }
 
-/// The crashed masters the end of whose logs a coordinator knows, as it was seen last.
+/// The crashed masters whose log end a coordinator knew at the last check.
 #[derive(Debug, Default)]
 pub struct EndsSeen(Vec<ServerId>);
 
 impl EndsSeen {
-    /// Whether the end of another log was found since.
+    /// Returns a crash point if the coordinator has found another log end since the last call.
     pub fn look(&mut self, core: &Coordinator) -> Option<CrashPoint> {
         let found = core.ends_found();
         let new = found.iter().any(|master| !self.0.contains(master));
@@ -62,40 +62,41 @@ impl EndsSeen {
 /// A point that was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reached {
-    /// Which.
+    /// The crash point.
     pub point: CrashPoint,
-    /// On which machine, unless it is decided by all.
+    /// The machine concerned, if there is a single one.
     pub machine: Option<usize>,
 }
 
-/// What of recoveries is decided.
+/// Tracks the coordinators' decisions about recoveries.
 #[derive(Debug, Default)]
 pub struct Decisions {
-    /// The crashed masters that wait for their logs, and whether it is planned.
+    /// The crashed masters that await recovery, and whether each has a plan.
     waiting: BTreeMap<ServerId, bool>,
-    /// Owners of tablets that were recovered.
+    /// The owner of each tablet, by table and first hash.
     owners: BTreeMap<(TableId, u64), ServerId>,
     most: Most,
 }
 
-/// How much there was at a time.
+/// The peak size of recoveries in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Most {
-    /// Crashed masters that waited for their logs.
+    /// Crashed masters that awaited recovery at the same time.
     pub masters: usize,
     /// Partitions of one log.
     pub partitions: usize,
 }
 
 impl Decisions {
-    /// How much of it there was at a time.
+    /// The peak size of recoveries so far.
     #[must_use]
     pub fn most(&self) -> Most {
         self.most
     }
 
-    /// What a newer state has decided since, and about whom: the new owner, else the crashed master.
-    pub fn follow(&mut self, state: &State) -> Vec<(CrashPoint, ServerId)> {
+    /// Returns the crash points reached since the previous state, each with the new owner or else
+    /// the crashed master.
+    pub fn new_points(&mut self, state: &State) -> Vec<(CrashPoint, ServerId)> {
         let mut points = Vec::new();
         let (mut waiting, mut owners) = (BTreeMap::new(), BTreeMap::new());
         for tablet in state

@@ -1,10 +1,9 @@
-//! A coordinator's disk: what is on it for good, and what was handed out to it and is not. The files are
-//! data: they may be copied, come back as they once were, or be lost.
+//! A coordinator's simulated disk: synced contents and pending writes. It can be copied or lost.
 //!
 //! # Invariants
-//! 1. A kill keeps all that was reported as synced, and of the rest what was handed out first: of a
-//!    torn tail a prefix, of a snapshot all or nothing.
-//! 2. What waits together is synced together, in order.
+//! 1. A kill keeps everything reported as synced, and a prefix of the pending writes. A snapshot
+//!    survives whole or not at all.
+//! 2. One sync covers all writes that were pending when it began, in order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,29 +16,31 @@ use crate::rng::Rng;
 /// A coordinator's disk.
 #[derive(Clone, Debug)]
 pub struct CoordinatorDisk {
-    /// Of this disk: another when it was wiped.
+    /// Identifies the disk. Wiping changes it.
     pub incarnation: [u8; 16],
     /// How long a sync takes, microseconds, at least and at most.
     takes: (u64, u64),
     synced: Stored,
-    /// What it held when the last snapshot took the place of that.
+    /// The contents before the last snapshot replaced them.
+    #[cfg(test)]
     before: Option<Box<Stored>>,
-    /// What is not there for good yet.
+    /// Writes that are not synced yet.
     jobs: VecDeque<DiskJob>,
     /// A sync up to here is under way.
     syncing: Option<u64>,
-    /// Syncs take so many times as long.
+    /// The factor by which syncs are slowed.
     slow: u64,
 }
 
 impl CoordinatorDisk {
-    /// A disk that was never used. A sync of it takes so many microseconds, at least and at most.
+    /// An empty disk. `takes` is the shortest and longest sync time in microseconds.
     #[must_use]
     pub fn new(incarnation: [u8; 16], takes: (u64, u64)) -> Self {
         Self {
             incarnation,
             takes,
             synced: Stored::default(),
+            #[cfg(test)]
             before: None,
             jobs: VecDeque::new(),
             syncing: None,
@@ -47,13 +48,13 @@ impl CoordinatorDisk {
         }
     }
 
-    /// What it holds for good.
+    /// The synced contents.
     #[must_use]
     pub fn stored(&self) -> Stored {
         self.synced.clone()
     }
 
-    /// Whether everything handed out is on it for good.
+    /// Whether all writes are synced.
     #[must_use]
     pub fn is_synced(&self) -> bool {
         self.jobs.is_empty()
@@ -61,16 +62,17 @@ impl CoordinatorDisk {
 
     /// Whether it holds a snapshot.
     #[must_use]
-    pub fn has_snapshot(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.synced.snapshot.is_some()
     }
 
-    /// From now on a sync takes so many times as long.
+    /// Makes later syncs take `factor` times as long.
     pub fn slow_down(&mut self, factor: u64) {
         self.slow = factor;
     }
 
-    /// The disk is as it should be: the sync that is under way, and how long it takes yet.
+    /// Restores normal speed. Returns the running sync, if any, and its new duration.
     pub fn mend(&mut self, rng: &mut Rng) -> Option<(u64, Duration)> {
         self.slow = 1;
         self.syncing.map(|seq| (seq, self.delay(rng)))
@@ -81,13 +83,13 @@ impl CoordinatorDisk {
         rng.micros(least * self.slow..most * self.slow + 1)
     }
 
-    /// Takes what is to be there for good.
+    /// Queues a write.
     pub fn hand_out(&mut self, job: DiskJob) {
         self.jobs.push_back(job);
     }
 
-    /// Begins a sync of all that waits, unless one is under way or nothing waits: which, and how long
-    /// it takes.
+    /// Begins to sync the pending writes, unless a sync is running. Returns its sequence number and
+    /// duration.
     pub fn begin_sync(&mut self, rng: &mut Rng) -> Option<(u64, Duration)> {
         if self.syncing.is_some() {
             return None;
@@ -96,7 +98,7 @@ impl CoordinatorDisk {
         self.syncing.map(|seq| (seq, self.delay(rng)))
     }
 
-    /// A sync is over: everything up to `seq` is there for good. False: it was none.
+    /// Completes the sync up to `seq`. Returns false if that sync is not running.
     pub fn sync(&mut self, seq: u64) -> bool {
         if self.syncing != Some(seq) {
             return false;
@@ -108,7 +110,7 @@ impl CoordinatorDisk {
         true
     }
 
-    /// What a copy of the files holds that is made while its process runs.
+    /// A copy of the files, taken while the process runs.
     #[must_use]
     pub fn copied(&self, rng: &mut Rng) -> Self {
         let mut copy = self.clone();
@@ -116,8 +118,9 @@ impl CoordinatorDisk {
         copy
     }
 
-    /// The files are again as they once were, since the snapshot before the last at the earliest.
-    pub fn roll_back(&mut self, rng: &mut Rng) {
+    /// Restores an earlier state, no older than the second to last snapshot.
+    #[cfg(test)]
+    pub(crate) fn roll_back(&mut self, rng: &mut Rng) {
         self.jobs.clear();
         if rng.percent(50)
             && let Some(before) = self.before.take()
@@ -136,14 +139,15 @@ impl CoordinatorDisk {
     fn take(&mut self, snapshot: Option<Snapshot>, records: Vec<Record>) {
         match snapshot {
             Some(_) => {
-                let now = Stored { snapshot, records };
-                self.before = Some(Box::new(std::mem::replace(&mut self.synced, now)));
+                #[cfg(test)]
+                self.before.replace(Box::new(self.synced.clone()));
+                self.synced = Stored { snapshot, records };
             }
             None => self.synced.records.extend(records),
         }
     }
 
-    /// What a kill leaves.
+    /// Simulates a kill: keeps a random prefix of the pending writes.
     pub fn crash(&mut self, rng: &mut Rng) {
         (self.syncing, self.slow) = (None, 1);
         let steps = |job: &DiskJob| match job.snapshot {

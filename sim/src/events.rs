@@ -1,53 +1,26 @@
-//! Virtual time: what will happen, in a stable order.
+//! Virtual time: a queue of future events in a stable order.
 //!
 //! # Invariants
 //! 1. Events come out by time, and at one time in the order in which they were put in.
 //! 2. Time never goes back: an event put in for the past happens now.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 use ramkeep_wire::Micros;
 
-/// The queue of what will happen.
+/// The queue of future events.
 #[derive(Debug)]
 pub struct Events<E> {
-    heap: BinaryHeap<Reverse<Scheduled<E>>>,
+    /// By time and sequence number.
+    queue: BTreeMap<(Micros, u64), E>,
     now: Micros,
     sequence: u64,
-}
-
-#[derive(Debug)]
-struct Scheduled<E> {
-    at: Micros,
-    sequence: u64,
-    event: E,
-}
-
-impl<E> PartialEq for Scheduled<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.sequence == other.sequence
-    }
-}
-
-impl<E> Eq for Scheduled<E> {}
-
-impl<E> PartialOrd for Scheduled<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> Ord for Scheduled<E> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.sequence).cmp(&(other.at, other.sequence))
-    }
 }
 
 impl<E> Default for Events<E> {
     fn default() -> Self {
         Self {
-            heap: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             now: Micros(0),
             sequence: 0,
         }
@@ -61,39 +34,24 @@ impl<E> Events<E> {
         self.now
     }
 
-    /// Lets `event` happen at `at`, or now if that is past.
+    /// Schedules `event` for `at`, or for now if `at` is in the past.
     pub fn at(&mut self, at: Micros, event: E) {
-        self.heap.push(Reverse(Scheduled {
-            at: at.max(self.now),
-            sequence: self.sequence,
-            event,
-        }));
+        self.queue.insert((at.max(self.now), self.sequence), event);
         self.sequence += 1;
     }
 
     /// When the next event happens.
     #[must_use]
-    pub fn next_at(&self) -> Option<Micros> {
-        self.heap.peek().map(|Reverse(next)| next.at)
+    #[cfg(test)]
+    pub(crate) fn next_at(&self) -> Option<Micros> {
+        self.queue.keys().next().map(|(at, _)| *at)
     }
 
-    /// The next event; time goes on to it.
+    /// Takes the next event and advances time to it.
     pub fn pop(&mut self) -> Option<E> {
-        let Reverse(next) = self.heap.pop()?;
-        self.now = next.at;
-        Some(next.event)
-    }
-
-    /// Events waiting.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.heap.len()
-    }
-
-    /// Whether nothing will happen any more.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
+        let ((at, _), event) = self.queue.pop_first()?;
+        self.now = at;
+        Some(event)
     }
 }
 

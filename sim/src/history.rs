@@ -10,31 +10,43 @@ use std::collections::BTreeMap;
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
 
-/// What was asked.
+/// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invocation {
     /// The object of a key. Also what a scan says of each key in its range.
     Read,
     /// Set the value.
     Write {
-        /// To this.
+        /// The new value.
         value: Vec<u8>,
-        /// Unless these apply.
+        /// Conditions that reject the write.
         rules: RejectRules,
     },
     /// Remove the object.
     Remove {
-        /// Unless these apply.
+        /// Conditions that reject the remove.
         rules: RejectRules,
     },
     /// Add to a counter.
     Increment {
-        /// This much.
+        /// The amount to add.
         by: i64,
     },
 }
 
 impl Invocation {
+    /// An unconditional write.
+    pub(crate) fn write(value: impl Into<Vec<u8>>) -> Self {
+        let (value, rules) = (value.into(), RejectRules::default());
+        Self::Write { value, rules }
+    }
+
+    /// An unconditional remove.
+    pub(crate) fn remove() -> Self {
+        let rules = RejectRules::default();
+        Self::Remove { rules }
+    }
+
     /// Whether it may change the object.
     #[must_use]
     pub fn mutates(&self) -> bool {
@@ -42,12 +54,12 @@ impl Invocation {
     }
 }
 
-/// What was answered.
+/// The outcome that the client saw.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
     /// No answer, or one that leaves open whether it took effect.
     Unknown,
-    /// Refused for a reason that is not the object's; took no effect.
+    /// Failed without effect, for a reason unrelated to the object.
     Failed,
     /// Read: the object. Increment: its new state.
     Found {
@@ -56,7 +68,7 @@ pub enum Observed {
         /// Its value.
         value: Vec<u8>,
     },
-    /// Read: there is none.
+    /// Read: the object does not exist.
     Absent,
     /// Write: the new version.
     Written {
@@ -65,17 +77,17 @@ pub enum Observed {
     },
     /// Remove: the removed version, or `None` if there was no object.
     Removed {
-        /// Of what was removed.
+        /// The removed version.
         version: Option<Version>,
     },
     /// A reject rule applied to the object of this version, or to there being none.
     Rejected {
-        /// What it applied to.
+        /// The current version, if the object exists.
         version: Option<Version>,
     },
     /// Increment of an object that is no counter.
     NotACounter,
-    /// Increment of an object to which so much can't be added.
+    /// The increment would overflow the counter.
     Overflow,
 }
 
@@ -95,7 +107,7 @@ pub struct RecordedOp {
 }
 
 impl RecordedOp {
-    /// Whether it may have changed the object without saying so.
+    /// Whether the operation is open: a mutation with an unknown outcome.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.action.mutates() && self.outcome == Observed::Unknown
@@ -121,14 +133,13 @@ pub struct History {
 }
 
 impl History {
-    /// An operation is asked for.
+    /// Records the start of an operation.
     pub fn invoke(&mut self, client: u32, place: &TableKey, action: Invocation) -> Ticket {
-        self.stamp += 1;
-        let invoked = self.stamp;
+        let invoked = self.tick();
         self.invoke_at(invoked, client, place, action)
     }
 
-    /// An operation is asked for as part of a larger one that was invoked at `invoked`.
+    /// Records the start of a part of a larger operation that began at `invoked`.
     pub fn invoke_at(
         &mut self,
         invoked: u64,
@@ -158,10 +169,9 @@ impl History {
         }
     }
 
-    /// The operation is answered.
+    /// Records the outcome of an operation.
     pub fn complete(&mut self, ticket: Ticket, outcome: Observed) {
-        self.stamp += 1;
-        let stamp = self.stamp;
+        let stamp = self.tick();
         let operation = &mut self.operations[ticket.key][ticket.operation];
         assert_eq!(operation.returned, u64::MAX, "an operation returns once");
         if outcome != Observed::Unknown {
@@ -170,7 +180,7 @@ impl History {
         operation.outcome = outcome;
     }
 
-    /// A stamp of its own: for a larger operation's invocation.
+    /// Returns a new stamp.
     pub fn tick(&mut self) -> u64 {
         self.stamp += 1;
         self.stamp

@@ -1,9 +1,9 @@
-//! Looking into a world: what its backups hold, and whether that is enough.
+//! Inspects the replicas in a world, and checks that each log can be recovered from them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ramkeep_backup::{Backup, FrameStore, MemoryStore};
+use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::coordinator::{ServerState, Tablet};
@@ -12,20 +12,19 @@ use ramkeep_wire::{KeyHasher, LogPosition, Micros, Party, SegmentId, ServerId};
 use crate::check::durable::{self, Discrepancy};
 use crate::check::log_end::{EndChoice, FoundReplica, MasterRecord, Unrecoverable, log_end};
 use crate::history::TableKey;
-use crate::world::{Disk, World};
+use crate::node::ServerNode;
+use crate::world::{Disk, MachineRole, World};
 
 /// What one machine's frames hold of one master's segments.
 #[derive(Clone, Debug)]
 pub struct HeldSegments {
     /// The machine.
     pub machine: usize,
-    /// Whether a process runs there.
-    pub running: bool,
     /// The complete replicas with their bytes.
     pub replicas: Vec<(ReplicaInfo, Vec<u8>)>,
 }
 
-/// What is wrong with what the backups hold of a master's log.
+/// Why a master's replicas would not survive a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unsafe {
     /// The end of the log can't be found.
@@ -50,7 +49,7 @@ pub enum Unsafe {
     },
 }
 
-/// What the coordinators have decided for good.
+/// The newest state that the coordinators have decided.
 #[must_use]
 pub fn recorded(world: &World) -> Option<Arc<State>> {
     world.group.state()
@@ -73,8 +72,8 @@ pub fn master_record(state: &State, master: ServerId) -> Option<MasterRecord> {
     })
 }
 
-/// How many backups short the recorded sets of a master's heads are: so many of its backups were
-/// decided crashed and are not made up for (SAFETY 9).
+/// The most backups that a recorded set of the master's heads lacks. These backups were decided
+/// crashed and are not replaced yet (SAFETY 9).
 #[must_use]
 pub fn shortfall(state: &State, master: ServerId) -> usize {
     let wanted = state.constants().map_or(0, |c| c.settings.replicas);
@@ -88,7 +87,7 @@ pub fn shortfall(state: &State, master: ServerId) -> usize {
         .unwrap_or(0)
 }
 
-/// The tablets that a master owns, or owned when it died; those of dropped tables are nobody's.
+/// The tablets that a master owns, or owned when it died, except those of dropped tables.
 #[must_use]
 pub fn tablets(state: &State, owner: ServerId) -> Vec<Tablet> {
     (state.tables().iter())
@@ -99,8 +98,8 @@ pub fn tablets(state: &State, owner: ServerId) -> Vec<Tablet> {
         .collect()
 }
 
-/// The takeover of the tablet that a key is in; `None` if it is not the master's. Entries before it are
-/// of an earlier owner, or of a replay that was given up (SAFETY 20).
+/// The takeover of the tablet that a key is in; `None` if it is not the master's. Entries before it
+/// are of an earlier owner, or of a replay that was given up (SAFETY 20).
 pub type Ownership<'a> = dyn Fn(&TableKey) -> Option<LogPosition> + 'a;
 
 /// How the cluster hashes keys.
@@ -131,36 +130,20 @@ pub fn held(world: &mut World, master: ServerId) -> Vec<HeldSegments> {
     let machines: Vec<usize> = world.server_machines().collect();
     let mut all = Vec::new();
     for machine in machines {
-        if let Some(process) = world.machines[machine].process {
-            let replicas = world.with(process, |node, _| match node {
-                crate::node::SimNode::Server(node) => node
-                    .backup()
-                    .map(|mut backup| replicas(&mut backup, master)),
-                _ => None,
-            });
-            if let Some(Some(replicas)) = replicas {
-                all.push(HeldSegments {
-                    machine,
-                    running: true,
-                    replicas,
-                });
-            }
-        } else if let Disk::Frames(frames) = &world.machines[machine].disk {
-            let boot = world.boot(machine);
-            if let Ok(mut backup) = Backup::open(frames.clone(), boot, Micros(0)) {
-                all.push(HeldSegments {
-                    machine,
-                    running: false,
-                    replicas: replicas(&mut backup, master),
-                });
-            }
-        }
+        let found = if let Disk::Frames(frames) = &world.machines[machine].disk {
+            let backup = Backup::open(frames.clone(), world.boot(machine), Micros(0)).ok();
+            backup.map(|mut backup| replicas(&mut backup, master))
+        } else {
+            let read = |node: &ServerNode| Some(replicas(&mut *node.backup()?, master));
+            world.with_server(machine, |node, _| read(node)).flatten()
+        };
+        all.extend(found.map(|replicas| HeldSegments { machine, replicas }));
     }
     all
 }
 
-/// Asked as the master itself, who needs no fence to see its own replicas, and when every lease has
-/// run out, in case it is fenced.
+/// Reads a master's replicas from a backup. Asks as that master, which needs no fence. Asks at a
+/// time when all leases have expired, in case the master is fenced.
 fn replicas<S: FrameStore>(
     backup: &mut Backup<S>,
     master: ServerId,
@@ -240,7 +223,7 @@ fn check_without(
                 })
         })
         .collect();
-    // A replica whose newest certificate is torn shows what the one before says.
+    // A replica whose newest certificate is torn falls back to the previous one.
     let older = !world.damaged.is_empty() || !world.rolled_back.is_empty();
     let may_be_old = older || world.spoiled.contains(&record.master);
     let choice = match may_be_old {
@@ -304,24 +287,15 @@ pub fn living_masters(world: &World, state: &State) -> Vec<(usize, ServerId)> {
         .collect()
 }
 
-/// The segments of a running master's log.
-#[must_use]
-pub fn segments(world: &World, machine: usize) -> Vec<SegmentId> {
-    world
-        .server(machine)
-        .and_then(|node| node.master())
-        .map(|master| master.store().writer().log().segments().collect())
-        .unwrap_or_default()
-}
-
 /// The backups of each segment of a running master's log, as it knows them.
 #[must_use]
 pub fn placement(world: &World, machine: usize) -> Vec<(SegmentId, Vec<ServerId>)> {
-    let Some(master) = world.server(machine).and_then(|node| node.master()) else {
+    let Some(master) = world.master(machine) else {
         return Vec::new();
     };
-    let segments = segments(world, machine).into_iter();
+    let segments: Vec<_> = master.store().writer().log().segments().collect();
     segments
+        .into_iter()
         .map(|segment| (segment, master.backups_of(segment)))
         .collect()
 }
@@ -333,13 +307,31 @@ pub fn head(world: &World, machine: usize) -> Option<SegmentId> {
     Some(master.store().writer().log().head())
 }
 
-/// The frames of the machine's disk, if no process runs there.
+/// Whether a master runs there.
 #[must_use]
-pub fn frames(world: &World, machine: usize) -> Option<&MemoryStore> {
-    match &world.machines[machine].disk {
-        Disk::Frames(frames) => Some(frames),
-        _ => None,
-    }
+pub fn is_master(world: &World, machine: usize) -> bool {
+    matches!(&world.machines[machine].role, MachineRole::Server(config) if config.roles.master)
+}
+
+/// Whether a backup and no master runs there.
+#[must_use]
+pub fn is_backup_only(world: &World, machine: usize) -> bool {
+    matches!(&world.machines[machine].role, MachineRole::Server(config) if !config.roles.master)
+}
+
+/// Whether a coordinator runs there.
+#[must_use]
+pub fn is_coordinator(world: &World, machine: usize) -> bool {
+    matches!(world.machines[machine].role, MachineRole::Coordinator(_))
+}
+
+/// Machines without a process, or with one that is about to die.
+#[must_use]
+pub fn down(world: &World) -> BTreeSet<usize> {
+    world
+        .server_machines()
+        .filter(|m| world.machines[*m].process.is_none() || world.is_dying(*m))
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! The deterministic simulator: a seed makes a cluster, a workload and a fault plan, runs the very
-//! cores that serve users in virtual time over the very bytes that go over sockets, and checks what
-//! came of it. The same seed gives the same run, byte by byte.
+//! The deterministic simulator. A seed generates a cluster, a workload and faults. The production
+//! cores run in virtual time and exchange real wire bytes. Checkers then judge the result. The same
+//! seed gives the same run, byte by byte.
 #![forbid(unsafe_code)]
 
 pub mod check;
 pub mod clock;
 pub mod connections;
+pub mod context;
 pub mod crash_points;
 pub mod disk;
 pub mod events;
@@ -19,6 +20,7 @@ mod right;
 pub mod rng;
 pub mod run;
 pub mod scenarios;
+pub mod schedule;
 pub mod strangers;
 pub mod trace;
 pub mod watch;

@@ -16,7 +16,7 @@ use sim::run::{Options, RunReport, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
-/// Runs whole Ramkeep clusters in virtual time, with faults, and checks what came of it.
+/// Runs whole Ramkeep clusters in virtual time, injects faults, and checks the results.
 #[derive(Debug, Parser)]
 #[command(name = "sim", version)]
 struct Arguments {
@@ -26,7 +26,7 @@ struct Arguments {
     /// Run these seeds: `A..B`, without B.
     #[arg(long, value_parser = parse_range, value_name = "A..B")]
     seeds: Option<(u64, u64)>,
-    /// Seeds run at the same time.
+    /// How many seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     /// Print everything that happens.
@@ -35,16 +35,16 @@ struct Arguments {
     /// Plant this fault (see --list).
     #[arg(long, value_parser = parse_mutant)]
     mutant: Option<Mutant>,
-    /// Somebody dies in this moment of recoveries (see --list).
+    /// Kill processes at this crash point (see --list).
     #[arg(long, value_parser = parse_point)]
     crash_at: Option<CrashPoint>,
     /// In each seed a backup lies.
     #[arg(long)]
     liar: bool,
-    /// Play this story of docs/safety.md (see --list), or `all`.
+    /// Play this scenario of docs/safety.md (see --list), or `all`.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     scenario: Option<String>,
-    /// List the stories and the faults that can be planted.
+    /// List the scenarios, the crash points and the faults that can be planted.
     #[arg(long)]
     list: bool,
 }
@@ -56,12 +56,12 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 }
 
 fn parse_point(name: &str) -> Result<CrashPoint, String> {
-    CrashPoint::from_name(name).ok_or_else(|| format!("no moment is called {name}"))
+    CrashPoint::from_name(name).ok_or_else(|| format!("unknown crash point {name}; see --list"))
 }
 
 fn parse_mutant(name: &str) -> Result<Mutant, String> {
     let found = sim::mutants().into_iter().find(|mutant| mutant.0 == name);
-    found.ok_or_else(|| format!("no planted fault is called {name}"))
+    found.ok_or_else(|| format!("unknown planted fault {name}; see --list"))
 }
 
 fn main() -> ExitCode {
@@ -115,7 +115,7 @@ fn main() -> ExitCode {
     let seconds = started.elapsed().as_secs_f64();
     let total = total.into_inner().unwrap_or_default();
     total.print(seconds, jobs);
-    // Those with a finding ended early.
+    // Seeds with a finding ended early, so they need not have cleaned.
     let uncleaned = total.seeds.saturating_sub(total.cleaned + total.findings);
     if uncleaned > 0 {
         println!("FINDING: no segment was cleaned in {uncleaned} seeds");
@@ -131,7 +131,7 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Where panics abort, no report is made: the seed must be said before.
+/// Prints the seed on a panic, because a build that aborts makes no report.
 fn name_the_seed_of_a_panic() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -197,8 +197,8 @@ struct Totals {
     reached: BTreeMap<CrashPoint, u32>,
     /// Seeds in which a segment was cleaned.
     cleaned: u64,
-    /// Seeds within the promise in which masters were recovered, several at a time, and a log in several
-    /// partitions.
+    /// Seeds within the promise in which masters were recovered, several at a time, and a log in
+    /// several partitions.
     recovered: [u64; 3],
 }
 

@@ -1,40 +1,31 @@
-//! The promise, to the machine: what a master acknowledged survives the loss of all but one of its
-//! replicas, and its own death beside all but one of them.
+//! The promise, counted in machines: an acknowledged write survives the death of its master
+//! together with the loss of all but one replica.
 //!
 //! # Invariants
-//! 1. A master's replicas are never on its own machine: what is lost there is no loss to it.
-//! 2. A replica is lost while its machine has no process, for good once its frames were lost or damaged.
-//!    A living master makes up for that; nobody does for a dead one.
-//! 3. Each loss of frames counts: before a master hears of it, it may have placed another replica of the
-//!    same segment on the next process there. Until that is back, it counts once.
+//! 1. A master's replicas are never on its own machine, so losses there do not count for it.
+//! 2. A replica is unavailable while its machine has no process. It is lost once its frames are
+//!    lost or damaged. A living master replaces it; a dead master cannot.
+//! 3. Each loss of frames counts, even on the same machine: before a master hears of the loss, it
+//!    may place another replica of the segment on the next process there. Until that process
+//!    starts, the machine counts once.
 
 use std::collections::BTreeSet;
 
 use ramkeep_coordinator::state::{Server, State};
 use ramkeep_wire::ServerId;
 
-use crate::faults;
 use crate::inspect;
 use crate::world::World;
 
-/// A loss of a machine's frames.
-#[derive(Clone, Debug)]
-pub struct FramesLost {
-    /// The machine.
-    pub machine: usize,
-    /// The servers whose frames they were.
-    pub owners: Vec<ServerId>,
-}
-
-/// What was lost of a master's replicas, as machines.
+/// The copies that a master's log may lack.
 #[derive(Clone, Debug, Default)]
 pub struct Lost {
-    /// Until their processes are back.
+    /// Machines whose replicas are unavailable until they restart.
     pub down: BTreeSet<usize>,
-    /// Times that some were lost for good, and not made up for.
+    /// Permanent losses that are not repaired yet.
     pub gone: usize,
-    /// Replicas that the recorded sets of its heads are short of (SAFETY 9), or that are damaged wherever
-    /// they are.
+    /// Replicas that the recorded sets of its heads are short of (SAFETY 9), or that are damaged
+    /// wherever they are.
     pub shortfall: usize,
 }
 
@@ -60,8 +51,8 @@ pub fn machine_of(world: &World, state: &State, server: ServerId) -> Option<usiz
     world.server_machines().find(is_there)
 }
 
-/// What a living master lacks. For one that died the losses are those since then, and those that were
-/// not made up for then.
+/// Counts the copies that `master` may lack. `losses` holds the indexes in `world.losses` that it
+/// has not repaired.
 #[must_use]
 pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<usize>) -> Lost {
     let own = machine_of(world, state, master);
@@ -72,7 +63,7 @@ pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<us
         let last = world.machines[*machine].lost;
         world.damaged.contains(machine) || last.is_some_and(|number| losses.contains(&number))
     };
-    let down = faults::down(world).into_iter();
+    let down = inspect::down(world).into_iter();
     Lost {
         down: (down.filter(|machine| world.has_frames(*machine)))
             .filter(|machine| elsewhere(machine) && !is_counted(machine))
@@ -85,9 +76,8 @@ pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<us
     }
 }
 
-/// Whether the promise still covers everything when the processes on some machines die and the frames of
-/// others are damaged: the log of each master that is dead then keeps a copy. One that lives has it in
-/// memory, and may lack `most` copies.
+/// Whether the promise holds if the machines in `dying` die and those in `damaged` are damaged. A
+/// dead master's log must keep a copy. A living master may lack `most` copies.
 #[must_use]
 pub fn covers(
     world: &World,
@@ -132,8 +122,8 @@ fn replicas(state: &State) -> usize {
         .map_or(0, |c| usize::from(c.settings.replicas))
 }
 
-/// Masters that own tablets, or did when they died, or may get some: who has died since, before anybody
-/// has decided so, may be given a table.
+/// Masters that own tablets, owned some when they died, or may get some. A dead master may still
+/// get a table until it is decided crashed.
 #[must_use]
 pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
     let may_get = |found: &Server| found.roles.master && !found.is_crashed();
@@ -143,14 +133,14 @@ pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
         .filter(|(server, found)| has_log(*server, found))
         .map(|(server, _)| server)
         .collect();
-    // What is recovered may be taken over before that is decided.
-    found.extend(running(world, |machine| faults::is_master(world, machine)));
+    // A recovery master may take over tablets before that is decided.
+    found.extend(running(world, |machine| inspect::is_master(world, machine)));
     found.sort_unstable();
     found.dedup();
     found
 }
 
-/// Servers that live, and go on living.
+/// Servers that are alive and not about to die.
 fn running(world: &World, stays: impl Fn(usize) -> bool) -> BTreeSet<ServerId> {
     let now = world.events.now();
     let is_doomed = |server: ServerId| {
@@ -166,11 +156,27 @@ fn running(world: &World, stays: impl Fn(usize) -> bool) -> BTreeSet<ServerId> {
         .collect()
 }
 
+/// Masters with a log that are decided crashed or have no process.
+pub(crate) fn dead_with_logs(world: &World) -> usize {
+    let Some(state) = inspect::recorded(world) else {
+        return 0;
+    };
+    let running: BTreeSet<_> = world
+        .server_machines()
+        .filter_map(|m| Some(world.server(m)?.server()))
+        .collect();
+    let is_dead = |server: &ServerId| {
+        let found = state.servers().by_id(*server);
+        found.is_some_and(|found| found.is_crashed()) || !running.contains(server)
+    };
+    let all = with_logs(world, &state);
+    all.iter().filter(|server| is_dead(server)).count()
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use paxos::limits::Timing;
     use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
     use ramkeep_wire::coordinator::Roles;
 
@@ -192,7 +198,6 @@ mod tests {
                 late: (500, 8_000),
             },
             sync: vec![(100, 500)],
-            timing: Timing::default(),
             partition_bytes: 1 << 30,
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(1),

@@ -1,35 +1,29 @@
-//! The right to answer (SAFETY 1), judged by one who knows the true time and sees everybody.
+//! Checks a master's right to answer (SAFETY 1), using true time and a view of all processes.
 //!
 //! # Invariants
-//! 1. When a reply leaves that appended nothing, nobody can have the right to serve the same data:
-//!    no backup would show a recovery a head of that master that counts as the log's end, and the
-//!    coordinators have not taken the master for fenced.
+//! 1. When a master sends a reply that appended nothing, no other master can have the right to
+//!    serve that data. No backup would show a recovery a valid head of its log, and the
+//!    coordinators do not consider it fenced.
 
 use ramkeep_backup::{Backup, MemoryStore};
 use ramkeep_coordinator::State;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
-use ramkeep_wire::{BootId, Micros, Party, SegmentKind, ServerId};
+use ramkeep_wire::{Micros, Party, ServerId};
 
-use crate::check::log_end::MasterRecord;
 use crate::inspect;
 use crate::network::ProcessId;
 use crate::node::SimNode;
 use crate::world::World;
 
 impl World {
-    /// Notes it if a process has just done what it must not, or told a client of something that it had no
-    /// right to tell.
+    /// Collects a server's violations, and checks its right to answer the reads that it just
+    /// answered.
     pub(crate) fn judge_answers(&mut self, process: ProcessId) {
-        let seen = self.with_node(process, |node| match node {
-            SimNode::Server(node) => {
-                let (told, wrongs) = (node.watch.take_told(), node.watch.take_wrongs());
-                (told, node.server(), wrongs)
-            }
-            _ => (false, ServerId(0), Vec::new()),
-        });
-        let Some((told, master, wrongs)) = seen else {
+        let Some(SimNode::Server(node)) = self.node_mut(process) else {
             return;
         };
+        let (told, wrongs) = (node.watch.take_told(), node.watch.take_wrongs());
+        let master = node.server();
         self.wrongs.extend(wrongs);
         if !told {
             return;
@@ -37,42 +31,33 @@ impl World {
         if let Some(why) = self.no_right(master) {
             let now = self.events.now().0 as f64 / 1000.0;
             self.wrongs.push(format!(
-                "{master:?} told what it looked up: {why} (at {now:.3} ms)"
+                "{master:?} answered a read without the right to: {why} (at {now:.3} ms)"
             ));
         }
     }
 
     /// Why this master must not answer now, if so.
-    fn no_right(&mut self, master: ServerId) -> Option<String> {
+    fn no_right(&self, master: ServerId) -> Option<String> {
         let state = inspect::recorded(self)?;
         let found = state.servers().by_id(master);
         if found.is_none_or(|server| server.fenced) && !self.has_zombie_backups(&state) {
-            return Some("the coordinators have taken it for fenced".into());
+            return Some("the coordinators consider it fenced".into());
         }
-        let machines: Vec<usize> = self.server_machines().collect();
         let mut record = None;
-        for machine in machines {
+        for machine in self.server_machines() {
             let now = self.shown(machine);
             let boot = self.boot(machine);
-            let Some(process) = self.machines[machine].process else {
-                continue;
+            let shown = match self.backup(machine) {
+                Some(mut backup) if backup.has_fenced(master) => shown(&mut backup, now, master),
+                _ => continue,
             };
-            let shown = self.with_node(process, |node| match node {
-                SimNode::Server(node) => match node.backup() {
-                    Some(mut backup) if backup.has_fenced(master) => {
-                        shown(&mut backup, now, master)
-                    }
-                    _ => Vec::new(),
-                },
-                _ => Vec::new(),
-            });
-            let shown = shown.unwrap_or_default();
             if shown.is_empty() {
                 continue;
             }
             let record = record.get_or_insert_with(|| inspect::master_record(&state, master));
             let record = record.as_ref()?;
-            if let Some(head) = shown.iter().find(|info| counts(record, boot, info)) {
+            let counts = |info: &&ReplicaInfo| info.boot == boot && record.accepts_head(info);
+            if let Some(head) = shown.iter().find(counts) {
                 return Some(format!(
                     "machine {machine} would show {:?} of {:?} as a head",
                     head.segment, head.epoch
@@ -82,9 +67,8 @@ impl World {
         None
     }
 
-    /// Whether a backup that was decided crashed lives on and doesn't know: it grants what the
-    /// coordinators can't know of. Who recovers asks the backups themselves; the coordinators by
-    /// themselves go by what the living know.
+    /// Whether a backup that was decided crashed still runs. It grants leases that the coordinators
+    /// cannot know of, because they hear only living backups. A recovery asks the backups directly.
     fn has_zombie_backups(&self, state: &State) -> bool {
         let servers = state.servers();
         self.server_machines().any(|machine| {
@@ -96,7 +80,7 @@ impl World {
     }
 }
 
-/// What a recovery that asks now would be shown.
+/// The inventory that a recovery would get now.
 fn shown(backup: &mut Backup<MemoryStore>, now: Micros, master: ServerId) -> Vec<ReplicaInfo> {
     let after = None;
     let request = BackupRequest::Inventory { master, after };
@@ -104,21 +88,4 @@ fn shown(backup: &mut Backup<MemoryStore>, now: Micros, master: ServerId) -> Vec
         BackupResponse::Inventory(page) => page,
         _ => Vec::new(),
     }
-}
-
-/// Whether recovery may take a replica for the log's end.
-fn counts(record: &MasterRecord, boot: BootId, info: &ReplicaInfo) -> bool {
-    let epoch = record
-        .epochs
-        .get(&info.segment)
-        .copied()
-        .unwrap_or_default();
-    let low = record
-        .floor
-        .is_some_and(|floor| (info.segment, info.epoch) < floor);
-    info.kind == SegmentKind::Head
-        && !info.closed
-        && info.boot == boot
-        && info.epoch >= epoch
-        && !low
 }

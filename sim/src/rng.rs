@@ -64,6 +64,11 @@ impl Rng {
         &items[self.index(items.len())]
     }
 
+    /// One of `items`. Draws nothing if there are none.
+    pub fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| *self.choose(items))
+    }
+
     /// True `percent` times in a hundred.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(0..100) < percent

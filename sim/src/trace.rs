@@ -57,7 +57,7 @@ impl Trace {
         self.events += 1;
     }
 
-    /// Tells of an event in words.
+    /// Prints or keeps a line of text.
     pub fn line(&mut self, now: Micros, text: fmt::Arguments<'_>) {
         match self.lines {
             Lines::No => {}

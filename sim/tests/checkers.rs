@@ -1,4 +1,4 @@
-//! The checkers bite: hand-made good and bad histories, and the fast checker against the search.
+//! Tests the checkers with hand-made histories, and compares the fast checker with the search.
 
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
@@ -495,8 +495,8 @@ fn opening_an_operation_never_makes_a_good_history_bad() {
     }
 }
 
-/// Whether an order of the rest explains all answers, by trying them all. A key's object is its version
-/// and value.
+/// Tries every order of the remaining operations, to see whether one explains all answers. A key's
+/// object is its version and value.
 fn any_order(left: &[RecordedOp], object: &Option<(u64, Vec<u8>)>, highest: u64) -> bool {
     if left.iter().all(RecordedOp::is_open) {
         return true;
@@ -622,8 +622,8 @@ fn open_increments_and_removes_that_fill_a_gap_are_found() {
     assert_eq!(check_key(&history), Err(Violation::NoOrder));
 }
 
-/// Few answers over a long time, as where most backups are gone: the sums of those between have to fit all of
-/// them at once.
+/// Few answers over a long time, as when most backups are gone. The open increments must explain
+/// all gaps together.
 #[test]
 fn many_open_increments_over_several_gaps_are_decided() {
     let (mut accepted, mut refused) = (0, 0);
@@ -662,8 +662,8 @@ fn many_open_increments_over_several_gaps_are_decided() {
     assert!(accepted > 100 && refused > 100, "{accepted} {refused}");
 }
 
-/// As where a table can't be written to for long: what is seen first afterwards says which of the writes came last,
-/// and how many before it.
+/// A table refuses writes for a long time. The first read afterwards shows which write came last,
+/// and how many came before it.
 #[test]
 fn many_open_writes_and_removes_at_once_are_decided() {
     const COUNT: usize = 250;

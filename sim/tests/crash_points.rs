@@ -1,10 +1,10 @@
-//! In every named moment of a recovery and of cleaning somebody dies, and nothing is found.
+//! Killing a process at any crash point causes no violation.
 
 use sim::crash_points::CrashPoint;
 use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
-/// The fixed range of seeds; of each moment as many are run as it takes until it is hit.
+/// The most seeds tried for each crash point until a kill hits it.
 const SEEDS: u64 = 30;
 
 fn play(seed: u64, point: CrashPoint) -> RunReport {

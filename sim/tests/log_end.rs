@@ -1,4 +1,4 @@
-//! The end of a log is chosen by SAFETY 11 to 14, and what it lacks is found.
+//! The checker chooses the end of a log by SAFETY 11 to 14, and finds lost writes.
 
 use std::collections::BTreeMap;
 

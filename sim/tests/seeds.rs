@@ -64,7 +64,8 @@ fn nothing_that_one_backup_forges_withholds_or_brings_back_is_served() {
     }
 }
 
-/// All backups but one are nearly full of what is alive, while masters have memory left: nothing new is taken.
+/// All backups but one are nearly full of live data. New objects are refused although masters have
+/// memory left.
 #[test]
 fn where_frames_are_short_new_objects_may_be_refused() {
     assert_eq!(play(3_174, Lines::No).findings, Vec::<String>::new());

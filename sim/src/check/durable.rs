@@ -1,4 +1,4 @@
-//! Durability: what a log replays to, against what clients were told.
+//! Durability: compares a replayed log with the answers that clients received.
 //!
 //! # Invariants
 //! 1. Replay is in any order: the highest version of a key wins, a tombstone wins over the object
@@ -15,20 +15,20 @@ use ramkeep_wire::{LogPosition, Version};
 use super::zones::KeyState;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 
-/// What a log replays to.
+/// The result of replaying a log.
 #[derive(Clone, Debug, Default)]
 pub struct Replayed {
     /// The last state of each key, with the value if there is an object.
     pub keys: BTreeMap<TableKey, (KeyState, Vec<u8>)>,
-    /// Versions that two different objects of one key bear.
+    /// Versions that two different objects of one key share.
     pub reused: Vec<(TableKey, KeyState)>,
-    /// The highest safe version: what was removed below it need not be told of any more.
+    /// The highest safe version. The log may omit tombstones below it.
     pub safe: Version,
     /// Objects by key and version.
     objects: BTreeMap<(TableKey, KeyState), Vec<u8>>,
 }
 
-/// Whether what a log says of a key at a position counts.
+/// Decides whether the entry for a key at a position is replayed.
 pub type EntryFilter<'a> = dyn Fn(&TableKey, LogPosition) -> bool + 'a;
 
 /// Replays a log.
@@ -87,8 +87,8 @@ impl Replayed {
         }
     }
 
-    /// Whether the log lacks a state that was told of. That of a removal may be gone with what it
-    /// removed, once versions below the safe one are never used again.
+    /// Whether the log lacks a state that a client saw. A tombstone below the safe version may have
+    /// been cleaned together with its object.
     #[must_use]
     fn lacks(&self, told: KeyState, place: &TableKey) -> bool {
         let state = self.state(place);
@@ -105,27 +105,10 @@ impl Replayed {
     }
 }
 
-/// What clients were told of one key: the log must have at least this.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
-    /// The highest state that an answer named.
-    pub state: KeyState,
-    /// The answer.
-    pub operation: RecordedOp,
-}
-
-/// What the answers to the operations on a key say must be durable.
+/// The highest state of a key that any answer named. This state must be durable.
 #[must_use]
-pub fn told(operations: &[RecordedOp]) -> Option<Told> {
-    operations
-        .iter()
-        .filter_map(|operation| {
-            named_state(operation).map(|state| Told {
-                state,
-                operation: operation.clone(),
-            })
-        })
-        .max_by_key(|told| told.state)
+pub fn told(operations: &[RecordedOp]) -> Option<KeyState> {
+    operations.iter().filter_map(named_state).max()
 }
 
 /// The state that an answer proves to have been reached.
@@ -145,7 +128,7 @@ pub fn named_state(operation: &RecordedOp) -> Option<KeyState> {
     }
 }
 
-/// What a replayed log lacks of what a client was told, or has that nobody asked for.
+/// A difference between a replayed log and the clients' history.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Discrepancy {
     /// An answer named a state that the log does not reach.
@@ -200,13 +183,13 @@ pub fn check_key(
 ) -> Result<(), Discrepancy> {
     let state = replayed.state(place);
     if let Some(told) = told(operations)
-        && replayed.lacks(told.state, place)
-        && !may_be_removed(operations, told.state, replayed)
+        && replayed.lacks(told, place)
+        && !may_be_removed(operations, told, replayed)
     {
         return Err(Discrepancy::Lost {
             place: place.clone(),
             replayed: state,
-            told: told.state,
+            told,
         });
     }
     let Some(version) = state.version() else {
@@ -249,8 +232,8 @@ pub fn check_key(
     }
 }
 
-/// Whether a removal without an answer may have taken what a client was told of, and be gone with it
-/// from a log that was replayed since.
+/// Whether an unanswered remove may have removed the object that a client saw. The log may then
+/// hold neither the object nor its tombstone.
 fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed) -> bool {
     let removes = |operation: &RecordedOp| {
         operation.is_open() && matches!(operation.action, Invocation::Remove { .. })

@@ -1,10 +1,11 @@
-//! What open operations must have done to a counter between two states that answers name.
+//! Prunes the search for counters: can the open operations explain the gap between two answers?
 //!
-//! An overwrite takes the next version. So two versions say how many changes lie between them, and two values
-//! what those come to. Where no choice of the open increments comes to that, no order of them does.
+//! An overwrite takes the next version. So two versions give the number of changes between them,
+//! and two values give the sum of those changes. If no subset of the open increments has that size
+//! and sum, no order of them needs to be tried.
 
+use super::model::{Fingerprint, KeyModel, SearchOp};
 use super::sums::Sums;
-use super::wgl::{Fingerprint, KeyModel, SearchOp};
 use super::zones::KeyState;
 use crate::history::{Invocation, Observed};
 
@@ -14,13 +15,14 @@ struct NamedState {
     state: KeyState,
     /// The key in that state, with its value if an answer has it.
     model: KeyModel,
-    /// The version before the answered change that made it; its own if an open one did.
+    /// The version before the answered change that made this state. If an open operation made the
+    /// state, its own version.
     version: u64,
-    /// The number that is left to open increments, if it is known.
+    /// The counter value that open increments must reach, if known.
     number: Option<i128>,
-    /// Answers have one value for it.
+    /// All answers agree on the value.
     agreed: bool,
-    /// What was asked for later comes after it.
+    /// Operations invoked after this stamp come after this state.
     until: u64,
     /// An answer that names no state may depend on a value between the state before and this one.
     told: bool,
@@ -33,7 +35,7 @@ struct NamedState {
 struct Open {
     index: usize,
     invoked: u64,
-    /// An increment's; a removal has none.
+    /// The amount of an increment; `None` for a remove.
     by: Option<i64>,
 }
 
@@ -41,14 +43,14 @@ struct Open {
 #[derive(Debug)]
 pub(super) struct Gaps {
     named: Vec<NamedState>,
-    /// In the order in which they were asked for. None: what they do is not told by sums.
+    /// In order of invocation. Empty if sums cannot describe their effect.
     open: Vec<Open>,
     /// As [`NamedState::told`], after the last state.
     told_last: bool,
 }
 
 impl Gaps {
-    /// `by_state`: the operations that name a state, by that.
+    /// `by_state` lists the operations that name a state, sorted by state.
     pub(super) fn new(operations: &[SearchOp<'_>], by_state: &[(KeyState, usize)]) -> Self {
         let mut gaps = Self {
             named: Vec::new(),
@@ -87,9 +89,9 @@ impl Gaps {
         gaps
     }
 
-    /// Whether the open operations that are left can fill what lies ahead, each gap by itself and all of them
-    /// by their number. An object that was changed since the last named state, and is removed before the
-    /// next, need not have been changed: that is no order to look for.
+    /// Whether the remaining open operations can fill each gap ahead, and are enough for all gaps
+    /// together. Orders that change an object and remove it within one gap are pruned: the change
+    /// explains nothing.
     pub(super) fn can_be_filled(&self, model: &KeyModel, is_done: impl Fn(usize) -> bool) -> bool {
         if self.open.is_empty() {
             return true;
@@ -169,7 +171,8 @@ impl NamedState {
         named
     }
 
-    /// The fewest open increments that lead here, if any do. `anew`: an open operation may remove the object.
+    /// The fewest open increments that lead here, if any do. `anew`: an open operation may remove
+    /// the object.
     fn fewest(&self, from: &KeyModel, sums: &Sums, anew: bool) -> Option<usize> {
         if !self.agreed {
             return None;
@@ -193,7 +196,7 @@ impl NamedState {
     }
 }
 
-/// Whether it made the version that its answer names.
+/// Whether the operation created the version that its answer names.
 fn is_change(known: &SearchOp<'_>) -> bool {
     match known.operation.outcome {
         Observed::Written { .. } => true,
@@ -202,7 +205,7 @@ fn is_change(known: &SearchOp<'_>) -> bool {
     }
 }
 
-/// The open operations, if all of them add or remove whatever is there.
+/// The open operations, if each is an increment or a remove without a version condition.
 fn open(operations: &[SearchOp<'_>]) -> Option<Vec<Open>> {
     let open = operations.iter().enumerate();
     let open = open.filter(|(_, known)| known.operation.is_open());

@@ -1,11 +1,11 @@
-//! The group of coordinators, looked at from outside, where one sees all of them at one instant.
+//! Checks the coordinators from outside, with a view of all of them at the same instant.
 //!
 //! # Invariants, each a finding when it does not hold
 //! 1. Agreement: two coordinators that have applied the same slots have the same state, byte by
 //!    byte.
-//! 2. No two lead with a valid lease at one instant.
-//! 3. Nobody answers from its state once a higher ballot is decided, and what is told of lists and
-//!    maps never goes back.
+//! 2. No two coordinators lead with a valid lease at the same instant.
+//! 3. No coordinator answers from its state once a higher ballot is decided. The versions of server
+//!    lists and maps in answers never decrease.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher};
@@ -26,10 +26,10 @@ use crate::network::ProcessId;
 pub struct GroupWatch {
     /// By slot: a hash over the state after it.
     states: BTreeMap<u64, u64>,
-    /// The last slot that each has applied in this life.
+    /// The last slot that each process has applied.
     applied: BTreeMap<ProcessId, u64>,
     newest: Option<(u64, Arc<State>)>,
-    /// Who leads, and until when of true time its lease is valid.
+    /// The leaders, each with its ballot and the end of its lease in true time.
     leading: BTreeMap<ProcessId, (Ballot, Micros)>,
     map: MapVersion,
     list: ListVersion,
@@ -49,18 +49,18 @@ impl GroupWatch {
         self.newest.as_ref().map(|(_, state)| state.clone())
     }
 
-    /// What was found.
+    /// The violations found so far.
     #[must_use]
     pub fn findings(&self) -> &[String] {
         &self.findings
     }
 
-    /// Something is not as it should be.
+    /// Records a violation.
     pub fn find(&mut self, what: String) {
         self.findings.push(what);
     }
 
-    /// Looks at a coordinator that has handled something.
+    /// Checks a coordinator after it has handled an input.
     pub fn acted(&mut self, now: Micros, clock: Clock, process: ProcessId, core: &Coordinator) {
         let slot = core.node().decided().0;
         if self.applied.insert(process, slot) != Some(slot) {
@@ -77,7 +77,7 @@ impl GroupWatch {
         }
     }
 
-    /// A coordinator can't go on.
+    /// Checks the reason for which a coordinator stops.
     pub fn ended(&mut self, why: &DeskEnd) {
         if let DeskEnd::Unreadable(why) = why {
             self.find(format!("a coordinator can't go on: {why}"));
@@ -119,11 +119,11 @@ impl GroupWatch {
         }
     }
 
-    /// A coordinator gives an answer, in this envelope.
+    /// Checks an answer that a coordinator sends.
     pub fn answers(&mut self, envelope: &Envelope<'_>) {
         match postcards::decode(envelope.payload) {
             Ok(response) => self.says(&response),
-            Err(error) => self.find(format!("an answer is none: {error}")),
+            Err(error) => self.find(format!("a coordinator's answer cannot be decoded: {error}")),
         }
     }
 

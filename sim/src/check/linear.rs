@@ -7,7 +7,7 @@ use crate::history::{History, Observed, RecordedOp, TableKey};
 /// Configurations that the search may visit for one key.
 pub const SEARCH_BUDGET: usize = 1_000_000;
 
-/// Checks every key of a history: those whose answers contradict each other.
+/// Checks every key of a history. Returns the keys that are not linearizable.
 #[must_use]
 pub fn check_history(history: &History) -> Vec<(TableKey, Violation)> {
     let wrong = |(place, operations): (&TableKey, &[RecordedOp])| {

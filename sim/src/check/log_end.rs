@@ -2,14 +2,14 @@
 //! function, written down independently of any role so that it can judge them.
 //!
 //! # Invariants
-//! 1. Only replicas whose certificate, header and entries hold count.
+//! 1. A replica counts only if its certificate, header and entries are valid.
 //! 2. An open replica counts only at an epoch that is at least the recorded one, and not below the
 //!    floor.
 //! 3. An open replica from before a reboot of its machine never counts: old pages may have come
 //!    back.
-//! 4. Among replicas that count equally, the one that loses most is taken: if that one is enough,
-//!    every choice is. Where one may have been brought back from earlier, it is the one that loses
-//!    least, open or closed, as a recovery has to take it.
+//! 4. Among equally valid replicas the shortest is taken: if it is enough, every choice is. If a
+//!    replica may have been rolled back, the longest is taken, open or closed, as in a real
+//!    recovery.
 
 use std::collections::BTreeMap;
 
@@ -37,38 +37,38 @@ pub struct MasterRecord {
 /// Which replica of the last head is the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndChoice {
-    /// The one that loses most.
+    /// The shortest open replica: the worst case.
     Shortest,
-    /// The one that loses least, open or closed.
+    /// The longest replica, open or closed.
     Longest,
 }
 
 /// A replica as found on a backup.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundReplica<'a> {
-    /// On which.
+    /// The backup that holds the replica.
     pub backup: ServerId,
-    /// What the backup says of it.
+    /// The metadata that the backup reports.
     pub info: ReplicaInfo,
     /// Its machine has booted since it was written (SAFETY 14).
     pub before_reboot: bool,
-    /// What the backup has of it.
+    /// The bytes of the replica.
     pub contents: &'a [u8],
 }
 
-/// The log cannot be had from these replicas.
+/// Why the log cannot be recovered from these replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unrecoverable {
     /// No open head counts.
-    #[error("no replica of a head was found that counts")]
+    #[error("no valid replica of an open head was found")]
     NoHead,
     /// The head has no digest.
     #[error("{0:?} has no digest")]
     NoDigest(SegmentId),
-    /// The digest names a segment that is nowhere to be found as it was closed.
+    /// The digest names a segment that has no valid closed replica.
     #[error("{segment:?}, which the digest of {head:?} names with length {length}, was not found")]
     Missing {
-        /// Whose digest.
+        /// The head that holds the digest.
         head: SegmentId,
         /// Which segment.
         segment: SegmentId,
@@ -100,7 +100,8 @@ pub fn log_end<'a>(
 ) -> Result<ProvedLog<'a>, Unrecoverable> {
     let mut bad = Vec::new();
     let mut heads: BTreeMap<SegmentId, Head<'a>> = BTreeMap::new();
-    for replica in found.iter().filter(|f| counts_as_head(record, f)) {
+    let is_head = |f: &&FoundReplica<'_>| !f.before_reboot && record.accepts_head(&f.info);
+    for replica in found.iter().filter(is_head) {
         let Some(segment) = verified(record, replica) else {
             bad.push((replica.backup, replica.info.segment));
             continue;
@@ -132,17 +133,18 @@ pub fn log_end<'a>(
     Ok(ProvedLog { segments, bad })
 }
 
-fn counts_as_head(record: &MasterRecord, replica: &FoundReplica<'_>) -> bool {
-    let info = &replica.info;
-    let recorded = record.epochs.get(&info.segment).copied();
-    info.master == record.master
-        && info.kind == SegmentKind::Head
-        && !info.closed
-        && !replica.before_reboot
-        && info.epoch >= recorded.unwrap_or_default()
-        && record
-            .floor
-            .is_none_or(|floor| (info.segment, info.epoch) >= floor)
+impl MasterRecord {
+    /// Whether a replica is an open head of this master, with an epoch that is not outdated.
+    pub(crate) fn accepts_head(&self, info: &ReplicaInfo) -> bool {
+        let recorded = self.epochs.get(&info.segment).copied();
+        info.master == self.master
+            && info.kind == SegmentKind::Head
+            && !info.closed
+            && info.epoch >= recorded.unwrap_or_default()
+            && self
+                .floor
+                .is_none_or(|floor| (info.segment, info.epoch) >= floor)
+    }
 }
 
 fn verified<'a>(record: &MasterRecord, replica: &FoundReplica<'a>) -> Option<VerifiedSegment<'a>> {
@@ -180,8 +182,8 @@ fn is_closed(record: &MasterRecord, replica: &FoundReplica<'_>, segment: Segment
         && info.closed
 }
 
-/// Of the replicas of one head: an active one beats one that does not know yet that it is, and
-/// among equals the shortest is kept, for it lacks most; or the longest.
+/// Keeps the better replica of a head. One with the active mark wins; among equals, `choice`
+/// decides.
 fn keep<'a>(
     heads: &mut BTreeMap<SegmentId, Head<'a>>,
     segment: VerifiedSegment<'a>,
@@ -211,7 +213,7 @@ fn read_head(segment: VerifiedSegment<'_>) -> Head<'_> {
     for (_, entry) in segment.entries() {
         match entry {
             Entry::Digest(digest) => head.digest = Some(digest.iter().collect()),
-            // What was written while the log rolled over stands before it.
+            // Entries written during the roll over precede the active mark.
             Entry::Active(_) => head.active = true,
             _ => {}
         }

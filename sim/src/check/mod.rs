@@ -1,10 +1,11 @@
-//! The checkers: what a history and what the backups hold are judged by.
+//! The checkers for client histories, replicas and coordinators.
 
 pub mod durable;
 mod gaps;
 pub mod group;
 pub mod linear;
 pub mod log_end;
+mod model;
 mod sums;
 pub mod wgl;
 pub mod zones;

@@ -1,26 +1,27 @@
-//! Which sums some of a few numbers come to.
+//! Subset sums of a few numbers.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// A larger number is not in the table: it is tried how many of each are taken. Counters overflow by them.
+/// Larger numbers (which make counters overflow) stay out of the bit sets. Their combinations are
+/// enumerated.
 const LARGE: u64 = 1 << 12;
-/// With more different large numbers every sum is taken for possible.
+/// With more distinct large numbers than this, every sum counts as possible.
 const MOST_LARGE: usize = 4;
 
-/// By how many numbers are taken, the sums they come to: a bit for each. So that all shift the same way, the
-/// least number is taken off each first.
+/// For each subset size, a bit set of the reachable sums. The least number is subtracted from each
+/// number first, so that all shifts go the same way.
 #[derive(Clone, Debug)]
 pub(super) struct Sums {
     least: i64,
     by_count: Vec<Vec<u64>>,
-    /// How often there is which.
+    /// How often each large number occurs.
     large: BTreeMap<i64, usize>,
     small: usize,
 }
 
 impl Sums {
-    /// None yet; of these some will be added.
+    /// An empty set with room for the numbers in `all`.
     pub(super) fn of_none(all: impl Iterator<Item = i64> + Clone) -> Self {
         let small = all.filter(|number| number.unsigned_abs() <= LARGE);
         let least = small.clone().min().unwrap_or(0);
@@ -37,12 +38,12 @@ impl Sums {
         }
     }
 
-    /// How many there are.
+    /// How many numbers were added.
     pub(super) fn len(&self) -> usize {
         self.small + self.large.values().sum::<usize>()
     }
 
-    /// One more may be taken.
+    /// Adds a number that subsets may use.
     pub(super) fn add(&mut self, number: i64) {
         if number.unsigned_abs() > LARGE {
             *self.large.entry(number).or_default() += 1;
@@ -56,7 +57,7 @@ impl Sums {
         }
     }
 
-    /// The fewest, within `counts`, that come to `sum`, or to any if there is none.
+    /// The smallest subset size in `counts` that adds up to `sum`. `None` accepts any sum.
     pub(super) fn fewest(&self, counts: RangeInclusive<usize>, sum: Option<i128>) -> Option<usize> {
         let mut counts = counts;
         let Some(sum) = sum.filter(|_| self.large.len() <= MOST_LARGE) else {
@@ -66,7 +67,7 @@ impl Sums {
         counts.find(|count| self.come_to(&large, *count, sum))
     }
 
-    /// Whether `count` of the small numbers and these come to `sum`.
+    /// Whether `count` numbers, small ones or from `large`, add up to `sum`.
     fn come_to(&self, large: &[(i64, usize)], count: usize, sum: i128) -> bool {
         let Some(((number, most), others)) = large.split_first() else {
             return self.small_come_to(count, sum);
@@ -86,7 +87,7 @@ impl Sums {
     }
 }
 
-/// Sets the bits that `from` has, `by` places higher. None is too high for `to`.
+/// Computes `to |= from << by`. The result must fit in `to`.
 fn add_shifted(to: &mut [u64], from: &[u64], by: usize) {
     let (words, bits) = (by / 64, by % 64);
     let mut carried = 0;

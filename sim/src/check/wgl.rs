@@ -1,16 +1,16 @@
 //! Linearizability of one key by search: Wing and Gong's algorithm with Lowe's memory of
 //! configurations. Exact also with open operations, but exponential at worst, so it is bounded.
 //!
-//! What keeps it small, and takes away no order that counts:
-//! 1. What was only looked at, and fits now, happens now: it changes nothing for the others.
-//! 2. Versions name the order of all that was answered: once a state is passed, nothing that names an
-//!    earlier one may be left.
+//! These rules prune the search without losing a solution:
+//! 1. An answered operation that fits now and changes nothing is placed at once.
+//! 2. Versions order all answered operations: once a state is passed, no operation that names an
+//!    earlier state may remain.
 //! 3. An overwrite takes the next version, so that a gap says how many open operations fill it.
-//! 4. Of open operations that do the same the one asked for first happens first. Writes of values that
-//!    nobody saw do the same.
-//! 5. What lies between two versions of a counter is made up of open increments: where those that are left do
-//!    not come to it, nothing is tried (`gaps.rs`).
-//! 6. Who wrote a value that nobody else writes made the version that it was seen at.
+//! 4. Equivalent open operations are placed in order of invocation. Writes of values that no client
+//!    saw are equivalent.
+//! 5. Open increments must explain the gap between two versions of a counter. If the remaining ones
+//!    cannot, the branch is dropped (`gaps.rs`).
+//! 6. The only write of a value created the version at which that value was seen.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -19,6 +19,7 @@ use ramkeep_wire::Version;
 use ramkeep_wire::data::RejectRules;
 
 use super::gaps::Gaps;
+use super::model::{Fingerprint, KeyModel, SearchOp};
 use super::zones::{KeyState, counter};
 use crate::history::{Invocation, Observed, RecordedOp};
 
@@ -27,66 +28,10 @@ use crate::history::{Invocation, Observed, RecordedOp};
 pub enum SearchResult {
     /// An order explains all answers.
     Linearizable,
-    /// None does.
+    /// No order explains all answers.
     NotLinearizable,
     /// Too many configurations.
     GaveUp,
-}
-
-/// A value, told from others in little memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Fingerprint {
-    Counter(i64),
-    /// By its place among all values that are no counters and were seen.
-    Bytes(usize),
-    /// No counter, and nobody was shown it.
-    Unseen,
-}
-
-/// A key as the search sees it. `low` is the least that the highest version used can be; a
-/// version of `None` is not known yet (its write is open) and at least `low`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct KeyModel {
-    pub(super) low: u64,
-    pub(super) object: Option<(Option<u64>, Fingerprint)>,
-}
-
-/// An operation with its values as the search has them.
-pub(super) struct SearchOp<'a> {
-    pub(super) operation: &'a RecordedOp,
-    pub(super) writes: Option<Fingerprint>,
-    pub(super) found: Option<Fingerprint>,
-    /// The version that an open write made, if its value was seen, and is nobody else's.
-    made: Option<Version>,
-    /// The open operation before it that does the same.
-    twin: Option<usize>,
-}
-
-impl SearchOp<'_> {
-    /// The state that the answer names, in the order in which a key passes through them.
-    fn state(&self) -> Option<KeyState> {
-        match &self.operation.outcome {
-            Observed::Found { version, .. }
-            | Observed::Written { version }
-            | Observed::Rejected {
-                version: Some(version),
-            } => Some(KeyState::present(*version)),
-            Observed::Removed {
-                version: Some(version),
-            } => Some(KeyState::removed(*version)),
-            _ => self.made.map(KeyState::present),
-        }
-    }
-}
-
-impl KeyModel {
-    /// The first state that may still be ahead, or be the present one.
-    pub(super) fn state(&self) -> KeyState {
-        match self.object {
-            Some(_) => KeyState::present(Version(self.low)),
-            None => KeyState::removed(Version(self.low)),
-        }
-    }
 }
 
 /// The operations that count, in order of their invocations.
@@ -210,7 +155,7 @@ impl Configuration {
 
 struct Searcher<'a> {
     operations: Vec<SearchOp<'a>>,
-    /// Operations that name a state, by that.
+    /// The operations that name a state, sorted by state.
     by_state: Vec<(KeyState, usize)>,
     gaps: Gaps,
     seen: HashSet<Configuration, FixedState>,
@@ -240,15 +185,15 @@ impl<'a> Searcher<'a> {
             .all(|(index, known)| known.operation.is_open() || configuration.has(index))
     }
 
-    /// Something is left that names a state before the present one.
+    /// Whether a remaining operation names a state before the present one.
     fn is_dead(&self, configuration: &Configuration) -> bool {
         let mut left = self.by_state.iter();
         let first = left.find(|(_, index)| !configuration.has(*index));
         first.is_some_and(|(state, _)| *state < configuration.model.state())
     }
 
-    /// What could have happened next. The stack is last in first out: answered operations are tried first,
-    /// open removes last, since what is absent may take any version next.
+    /// The possible next configurations, in stack order. Answered operations are tried first. Open
+    /// removes are tried last, because an absent key may take any version next.
     fn steps(&self, configuration: &Configuration) -> Vec<Configuration> {
         let waiting = || (0..self.operations.len()).filter(|index| !configuration.has(*index));
         let deadline = waiting()

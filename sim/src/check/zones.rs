@@ -1,14 +1,14 @@
 //! Linearizability of one key by version order, in the manner of Gibbons and Korach's zones.
 //!
 //! Every answer names the object's version, so the order of all changes is known: version v is
-//! state 2v, its removal state 2v + 1, and a key starts in state 0. What remains to be shown is that
-//! each operation can be given a moment between its invocation and its return such that the moments
-//! follow the order of states. With moments chosen greedily that holds just if no operation on an
-//! earlier state was invoked after one on a later state had returned.
+//! state 2v, its removal state 2v + 1, and a key starts in state 0. What remains to be shown is
+//! that each operation can be given a moment between its invocation and its return such that the
+//! moments follow the order of states. With moments chosen greedily that holds just if no operation
+//! on an earlier state was invoked after one on a later state had returned.
 //!
 //! # Invariants
 //! 1. Without open operations the verdict is exact.
-//! 2. With them, what is reported is a violation however they are taken to have ended.
+//! 2. With open operations, a reported violation is real whatever their outcome was.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ impl KeyState {
         Self(version.0 * 2 + 1)
     }
 
-    /// Whether there is an object.
+    /// The version of the object, if one exists in this state.
     #[must_use]
     pub fn version(self) -> Option<Version> {
         (self.0 != 0 && self.0.is_multiple_of(2)).then_some(Version(self.0 / 2))
@@ -61,7 +61,7 @@ pub enum Violation {
     /// A value nobody wrote under that version.
     #[error("version {version} was seen with a value that its write did not have")]
     WrongValue {
-        /// Seen.
+        /// The version that was seen.
         version: Version,
     },
     /// A version nobody wrote.
@@ -84,7 +84,7 @@ pub enum Violation {
     BackInTime {
         /// The state that came first.
         earlier: KeyState,
-        /// The one that was seen to be over it.
+        /// The state that had already replaced it.
         later: KeyState,
     },
     /// An answer of "absent" with no moment at which the key was absent.
@@ -99,7 +99,7 @@ pub enum Violation {
     /// The exhaustive search found no order.
     #[error("no order of the operations explains the answers")]
     NoOrder,
-    /// It gave up before it had found one, or that there is none.
+    /// The search used up its budget without a verdict.
     #[error("no order of the operations was found, and not all were tried")]
     Undecided,
 }
@@ -129,14 +129,14 @@ type StateStamps = Vec<(u64, KeyState)>;
 #[derive(Debug, Default)]
 struct States<'a> {
     zones: BTreeMap<KeyState, Zone>,
-    /// Changes with what they made.
+    /// For each state, the change that created it.
     changes: BTreeMap<KeyState, &'a RecordedOp>,
     values: BTreeMap<Version, Vec<u8>>,
     absent: Vec<&'a RecordedOp>,
 }
 
-/// Checks the operations of one key. Open operations are left out of account, except that with any
-/// of them only what they can't explain is reported.
+/// Checks the operations of one key. If some are open, reports only violations that they cannot
+/// explain.
 pub fn check(operations: &[RecordedOp]) -> Result<(), Violation> {
     let open = operations.iter().any(RecordedOp::is_open);
     let mut states = States::default();
@@ -274,8 +274,9 @@ impl<'a> States<'a> {
         Ok(())
     }
 
-    /// Each change follows from the state before it: only when no operation is open. An overwrite takes
-    /// the version after the one before, so that a change that took effect twice leaves a gap.
+    /// Each change follows from the state before it: only when no operation is open. An overwrite
+    /// takes the version after the one before, so that a change that took effect twice leaves a
+    /// gap.
     fn check_changes(&self) -> Result<(), Violation> {
         let mut before = KeyState::INITIAL;
         for (state, change) in &self.changes {
@@ -323,24 +324,22 @@ impl<'a> States<'a> {
         }
     }
 
-    /// Each answer of "absent" fits a moment at which the key was absent. The lowest fitting state
-    /// is the best for all, so going through them by invocation decides.
+    /// Checks that each "absent" answer fits a moment at which the key was absent. Greedy choice is
+    /// exact: each answer, in order of invocation, takes the lowest state that fits.
     fn check_absent(&self) -> Result<(), Violation> {
         let states: Vec<KeyState> = std::iter::once(KeyState::INITIAL)
             .chain(self.changes.keys().copied().filter(|s| s.0 % 2 == 1))
             .collect();
         let (returns, invokes) = self.bounds();
-        let mut placed: Vec<(u64, KeyState)> = Vec::new();
         let mut waiting = std::collections::BinaryHeap::new();
         let mut sorted = self.absent.clone();
         sorted.sort_by_key(|operation| operation.invoked);
         let mut floor = KeyState::INITIAL;
         for operation in sorted {
-            while let Some(std::cmp::Reverse((returned, index))) = waiting.peek().copied() {
+            while let Some(std::cmp::Reverse((returned, state))) = waiting.peek().copied() {
                 if returned >= operation.invoked {
                     break;
                 }
-                let (_, state): (u64, KeyState) = placed[index];
                 floor = floor.max(state);
                 waiting.pop();
             }
@@ -352,8 +351,7 @@ impl<'a> States<'a> {
             if *state >= upper(&invokes, operation.returned) {
                 return Err(Violation::NeverAbsent);
             }
-            placed.push((operation.returned, *state));
-            waiting.push(std::cmp::Reverse((operation.returned, placed.len() - 1)));
+            waiting.push(std::cmp::Reverse((operation.returned, *state)));
         }
         Ok(())
     }

@@ -5,13 +5,13 @@ use ramkeep_rpc::{Batch, Expect, Handshake, Parting, Proved};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Party};
 
+use super::states::{Endpoint, HandshakeSide, Happening};
 use super::table::Connections;
-use super::words::{Endpoint, HandshakeSide, Happening};
+use crate::context::Context;
 use crate::network::ConnectionId;
-use crate::node::Context;
 
 impl Connections {
-    /// Who is at the other end of an accepted connection.
+    /// The peer of an accepted connection.
     #[must_use]
     pub fn peer(&self, inbound: ConnectionId) -> Option<Party> {
         match self.ends.get(&inbound)? {
@@ -33,7 +33,7 @@ impl Connections {
         context.close(inbound);
     }
 
-    /// Says why, and closes an accepted connection.
+    /// Sends the refusal and closes an accepted connection.
     pub fn refuse_inbound(
         &mut self,
         context: &mut Context<'_>,

@@ -1,4 +1,5 @@
-//! What carries replication, which leaves by whatever its master does, not by what its core puts out.
+//! A queue for replication traffic, which a master sends directly and not as an output of the
+//! server core.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub struct WireCarrier {
     carried: Carried,
 }
 
-/// What carriers were given and the process has not done yet. Clones share it.
+/// Sends and closes that the process has not performed yet. Clones share the queue.
 #[derive(Clone, Debug, Default)]
 pub struct Carried(Arc<Mutex<VecDeque<WireOutput>>>);
 
@@ -26,7 +27,7 @@ impl Carried {
         WireCarrier { wire, carried }
     }
 
-    /// What is to be done next.
+    /// Takes the next queued action.
     #[must_use]
     pub fn pop(&self) -> Option<WireOutput> {
         self.0.lock().pop_front()

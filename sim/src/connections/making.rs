@@ -4,16 +4,17 @@ use ramkeep_rpc::wires::{Attempt, Reach, WireEnd, WireId};
 use ramkeep_rpc::{Batch, Closed, Expect, Handshake, Opened, Proved, hand_over};
 use ramkeep_wire::Party;
 
+use super::states::{Endpoint, HandshakeSide, Happening, Making};
 use super::table::Connections;
-use super::words::{Endpoint, HandshakeSide, Happening, Making};
+use crate::context::Context;
 use crate::network::{ConnectionId, Unmade};
-use crate::node::Context;
 
-/// The room of the wires that [`Connections::connect`] makes.
+/// The [`WireId::room`] of the wires that [`Connections::connect`] makes.
 const PLAIN_ROOM: u8 = u8::MAX;
 
 impl Connections {
-    /// Makes a wire outside of any table, to `to` (`NONE`: whoever is there) at one of these addresses.
+    /// Connects to `to` (`NONE`: any peer) at one of these addresses. The wire belongs to no wire
+    /// table.
     pub fn connect(
         &mut self,
         context: &mut Context<'_>,
@@ -53,7 +54,7 @@ impl Connections {
             self.take_end(connection);
             context.close(connection);
         }
-        // What it came to may wait to be told.
+        // Drop a `Down` event that is still queued for this wire.
         self.news
             .retain(|news| !matches!(news, Happening::Down { wire: down, .. } if *down == wire));
     }
@@ -168,7 +169,7 @@ impl Connections {
         }
     }
 
-    /// A wire that was up is no more.
+    /// Reports the end of a wire that was up.
     pub(super) fn is_down(&mut self, wire: WireId, why: &Closed) {
         self.wires.remove(&wire);
         let end = WireEnd::Closed(why.to_string());

@@ -1,24 +1,24 @@
-//! The connections of a simulated process, between its cores and the network: hellos, addresses
-//! tried in turn, envelopes that are not for it, refusals. A node sees none of that.
+//! The connection layer of a simulated process. It hides handshakes, trying addresses in turn,
+//! misdirected envelopes and refusals from the node.
 //!
 //! # Invariants
-//! 1. Whether a connection comes to be, what may come on it and why it ends is judged by
-//!    `ramkeep_rpc`, as it is over sockets; here bytes and time are carried.
-//! 2. A wire's up comes before anything received on it, its down once and last. Nothing is heard of a
-//!    wire that the process has closed.
-//! 3. An accepted connection is told of once its peer is known, its end once and last, but for one
-//!    that the process closed.
+//! 1. `ramkeep_rpc` decides whether a connection opens, what it may carry and why it ends, as it
+//!    does over sockets. This layer only passes bytes and time.
+//! 2. A wire reports `Up` before any data, and `Down` once and last. It reports nothing after the
+//!    process has closed it.
+//! 3. An accepted connection reports `Accepted` once its peer is known. It reports `Gone` once and
+//!    last, unless the process closed it.
 
 mod accepting;
 mod carrier;
 mod making;
+mod states;
 mod table;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 pub(crate) mod toys;
-mod words;
 
 pub use carrier::{Carried, WireCarrier};
+pub use states::Happening;
 pub use table::Connections;
-pub use words::Happening;

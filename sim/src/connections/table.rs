@@ -1,4 +1,4 @@
-//! The connections of one process, and what it hears of them.
+//! The connections of one process, and the handling of network events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 
-use super::words::{Endpoint, HandshakeSide, Happening, Making};
+use super::states::{Endpoint, HandshakeSide, Happening, Making};
+use crate::context::Context;
 use crate::network::{ConnectionId, NetEvent};
-use crate::node::Context;
 
 /// The connections of one process.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct Connections {
     pub(super) ends: BTreeMap<ConnectionId, Endpoint>,
     /// When handshakes are given up.
     deadlines: BTreeSet<(Micros, ConnectionId)>,
-    /// What the process has not heard yet.
+    /// Events not yet returned to the process.
     pub(super) news: Vec<Happening>,
     pub(super) last_plain: u64,
 }
@@ -44,13 +44,13 @@ impl Connections {
         }
     }
 
-    /// Who this process is on its connections.
+    /// The identity that this process presents in handshakes.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Does what a core wants of a wire.
+    /// Performs a core's request to connect, send or close.
     pub fn perform(&mut self, context: &mut Context<'_>, output: WireOutput) {
         match output {
             WireOutput::Connect {
@@ -63,7 +63,7 @@ impl Connections {
         }
     }
 
-    /// What the process hears of an event of the network.
+    /// Handles a network event. Returns the events for the process.
     #[must_use]
     pub fn handle(&mut self, context: &mut Context<'_>, event: &NetEvent) -> Vec<Happening> {
         match event {
@@ -80,7 +80,7 @@ impl Connections {
         std::mem::take(&mut self.news)
     }
 
-    /// Lets time pass: what the process hears that no event of the network told.
+    /// Ends handshakes that have timed out. Returns the pending events for the process.
     #[must_use]
     pub fn handle_tick(&mut self, context: &mut Context<'_>) -> Vec<Happening> {
         while let Some((until, connection)) = self.deadlines.first().copied()
@@ -105,7 +105,7 @@ impl Connections {
         self.deadlines.first().map(|(until, _)| *until)
     }
 
-    /// Ends all connections, as a process that stops does: peers that it accepted are told so.
+    /// Closes all connections. Accepted peers are told that the process stops.
     pub fn stop(&mut self, context: &mut Context<'_>) {
         for wire in self.wires.keys().copied().collect::<Vec<_>>() {
             self.close(context, wire);
@@ -123,7 +123,7 @@ impl Connections {
         Some(end)
     }
 
-    /// A handshake has begun.
+    /// Registers a handshake and its deadline.
     pub(super) fn shake(
         &mut self,
         context: &mut Context<'_>,
@@ -189,7 +189,7 @@ impl Connections {
         self.not_opened(context, side, Attempt::from(error));
     }
 
-    /// What was to be a connection is none.
+    /// Handles a connection that failed before it opened.
     fn not_opened(&mut self, context: &mut Context<'_>, side: HandshakeSide, attempt: Attempt) {
         match side {
             HandshakeSide::Connecting(wire) => self.attempt_failed(context, wire, attempt),

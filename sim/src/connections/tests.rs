@@ -1,4 +1,4 @@
-//! Toy processes over the simulated network: what each hears of its connections.
+//! Tests the connection layer with toy processes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -11,14 +11,14 @@ use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
 use crate::connections::{Connections, Happening};
+use crate::context::Context;
 use crate::events::Events;
 use crate::history::History;
 use crate::network::{ConnectionId, Delays, NetEvent, Network, ProcessId};
-use crate::node::Context;
 use crate::rng::Rng;
+use crate::schedule::{DriverStep, Event};
 use crate::strangers::{StrangerConfig, StrangerNode};
 use crate::trace::{Lines, Trace};
-use crate::world::Event;
 
 pub(crate) const OURS: ClusterId = ClusterId([1; 16]);
 pub(crate) const OTHER: ClusterId = ClusterId([2; 16]);
@@ -42,7 +42,7 @@ pub(crate) fn enveloped(kind: Kind, to: Party, from: Party) -> Vec<u8> {
 
 pub(crate) struct Toy {
     pub(crate) connections: Connections,
-    /// What it heard and was not looked at.
+    /// Events that the test has not taken yet.
     pub(crate) heard: Vec<Happening>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Toys {
     pub(crate) events: Events<Event>,
     pub(crate) toys: BTreeMap<ProcessId, Toy>,
     pub(crate) strangers: BTreeMap<ProcessId, StrangerNode>,
-    /// What came to processes without a layer, that speak bytes.
+    /// Events for processes that have no connection layer.
     pub(crate) raw: Vec<NetEvent>,
     rng: Rng,
     /// The clock and the chance of each process.
@@ -60,7 +60,7 @@ pub(crate) struct Toys {
     others: Others,
 }
 
-/// What a context has that no toy needs.
+/// The parts of a context that toys do not use.
 struct Others {
     history: History,
     group: GroupWatch,
@@ -165,7 +165,7 @@ impl Toys {
     /// Lets everything happen that happens within `time`.
     pub(crate) fn pass(&mut self, time: Duration) {
         let until = self.now() + time;
-        self.events.at(until, Event::Step(0));
+        self.events.at(until, Event::Step(DriverStep::Wake));
         while self.step() {}
     }
 
@@ -256,7 +256,7 @@ impl Toys {
         wire
     }
 
-    /// How a wire to addresses ends that can't be made.
+    /// Returns why a connection to these addresses fails.
     pub(crate) fn end(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> WireEnd {
         let wire = self.connect(from, addresses, to);
         match &self.heard(from)[..] {

@@ -1,43 +1,29 @@
-//! What goes wrong with frames: bits flip, old pages come back, and of a dead master's segments but one
-//! copy each is left.
+//! Faults of frames: flipped bits, old pages, and damage to all but one replica of each segment of
+//! a dead master.
 //!
 //! # Invariants
-//! 1. A machine whose frames were damaged is taken for lost from then on.
-//! 2. Where all copies but one of a master's segments are damaged, nothing else of it is lost until it is
-//!    recovered.
+//! 1. A machine with damaged frames counts as lost from then on.
+//! 2. A master with only one good replica of each segment loses no more until it is recovered.
 
 use std::collections::BTreeMap;
 
 use ramkeep_backup::layout::HEADER;
-use ramkeep_backup::{Area, FrameStore, MemoryStore};
+use ramkeep_backup::{Area, FrameStore};
 use ramkeep_wire::backup::ReplicaInfo;
-use ramkeep_wire::{BootId, SegmentId, ServerId};
+use ramkeep_wire::{SegmentId, ServerId};
 
-use super::masters::has_frames;
-use super::{Fault, Faults, is_master, process};
-use crate::node::SimNode;
+use super::Faults;
+use crate::inspect::is_master;
 use crate::rng::Rng;
 use crate::world::{Death, Disk, World};
 use crate::{inspect, promise};
 
-/// Frames as they were, by machine.
-pub(super) type Older = BTreeMap<usize, (BootId, MemoryStore)>;
-
 impl Faults {
-    pub(super) fn of_frames(&mut self, world: &mut World, fault: Fault) -> Option<()> {
-        match fault {
-            Fault::OldPages => self.old_pages(world),
-            _ => self.damage(world),
-        }
-    }
-
-    /// Bits of the frames of one backup flip. From then on it is taken for lost. Beyond the promise they
-    /// are of segments, not of certificates: the certificate before is as valid, and where that is all
-    /// that is left of a head nobody can tell it from what was acknowledged last (seed 3523).
-    fn damage(&mut self, world: &mut World) -> Option<()> {
-        let machine = self.pick(world, |world, m| {
-            world.server(m).is_some_and(|node| node.backup().is_some())
-        })?;
+    /// Flips bits in one backup's frames. Beyond the promise, certificates are spared: the previous
+    /// certificate is valid too, so the last replica of a head would get shorter undetectably (seed
+    /// 3523).
+    pub(super) fn damage(&mut self, world: &mut World) -> Option<()> {
+        let machine = self.pick(world, |world, m| world.backup(m).is_some())?;
         if !self.may_damage(world, machine) {
             return None;
         }
@@ -45,8 +31,7 @@ impl Faults {
         let flips = self.rng.below(1..40);
         let beyond = self.beyond;
         let rng = &mut self.rng;
-        world.with(process(world, machine)?, |node, _| {
-            let SimNode::Server(node) = node else { return };
+        world.with_server(machine, |node, _| {
             let Some(mut backup) = node.backup() else {
                 return;
             };
@@ -68,8 +53,8 @@ impl Faults {
     }
 
     /// A backup is killed and comes back, in the same boot, with some frames as they were earlier.
-    fn old_pages(&mut self, world: &mut World) -> Option<()> {
-        let machine = self.pick(world, has_frames)?;
+    pub(super) fn old_pages(&mut self, world: &mut World) -> Option<()> {
+        let machine = self.pick(world, World::has_frames)?;
         let boot = world.boot(machine);
         let known = self.older.get(&machine).is_some_and(|(of, _)| *of == boot);
         if !known || self.rng.percent(30) {
@@ -81,8 +66,7 @@ impl Faults {
             return None;
         }
         world.damaged.insert(machine);
-        world.kill(process(world, machine)?, Death::Kill);
-        self.restart_later(world, machine);
+        self.kill_and_restart(world, machine, Death::Kill)?;
         let (_, older) = self.older.get(&machine)?;
         let Disk::Frames(frames) = &mut world.machines[machine].disk else {
             return None;
@@ -113,12 +97,10 @@ impl Faults {
         if !self.may_lose(world, &[machine]) || !self.may_kill_masters(1) {
             return None;
         }
-        world.kill(process(world, machine)?, Death::Kill);
-        self.restart_later(world, machine);
-        Some(())
+        self.kill_and_restart(world, machine, Death::Kill)
     }
 
-    /// A master was decided dead.
+    /// Damages the replicas of a master that was just decided crashed, if that fault is pending.
     pub fn crash_decided(&mut self, world: &mut World, master: ServerId) {
         let Some(state) = inspect::recorded(world) else {
             return;
@@ -131,7 +113,7 @@ impl Faults {
     }
 }
 
-/// Damages all replicas of a master but an honest one of each segment.
+/// Damages a master's replicas, except one valid replica of each segment.
 pub fn spoil(world: &mut World, rng: &mut Rng, master: ServerId) {
     let Some(record) =
         inspect::recorded(world).and_then(|state| inspect::master_record(&state, master))
@@ -184,15 +166,15 @@ fn flip_replica(
     flip(world, machine, (info.master, info.segment), &flips)
 }
 
-/// Flips bits of the replica of a segment on a machine, if there is one: offset in the segment, and bit.
+/// Flips bits of the replica of a segment on a machine, if there is one: offset in the segment, and
+/// bit.
 pub fn flip(
     world: &mut World,
     machine: usize,
     (master, segment): (ServerId, SegmentId),
     bits: &[(usize, u8)],
 ) -> Option<()> {
-    world.with(process(world, machine)?, |node, _| {
-        let SimNode::Server(node) = node else { return };
+    world.with_server(machine, |node, _| {
         let Some(mut backup) = node.backup() else {
             return;
         };

@@ -1,59 +1,39 @@
-//! What goes wrong with the coordinators.
+//! Faults of the coordinators.
 
 use ramkeep_wire::PeerId;
 
-use super::{Fault, Faults, is_coordinator, process};
+use super::{Fault, Faults, process};
+use crate::inspect::is_coordinator;
 use crate::network::Direction;
-use crate::node::SimNode;
-use crate::world::{Death, Event, World};
+use crate::schedule::Event;
+use crate::world::{Death, World};
 
-/// The faults of coordinators.
-pub(super) const KINDS: &[Fault] = &[
-    Fault::KillCoordinator,
-    Fault::KillLeader,
-    Fault::PauseCoordinator,
-    Fault::CutCoordinator,
-    Fault::SlowDisk,
-    Fault::WipeCoordinator,
-    Fault::LoseGroup,
-];
+/// How the whole group is lost.
+#[derive(Clone, Copy)]
+enum GroupOutage {
+    Kill,
+    Pause,
+    Cut,
+}
 
 impl Faults {
-    pub(super) fn of_the_group(&mut self, world: &mut World, fault: Fault) -> Option<()> {
-        match fault {
-            Fault::KillLeader => {
-                let machine = world.leader()?;
-                self.kill_coordinator(world, machine)
-            }
-            Fault::PauseCoordinator => {
-                let machine = self.pick(world, is_coordinator)?;
-                let machine = if self.rng.percent(50) {
-                    world.leader().unwrap_or(machine)
-                } else {
-                    machine
-                };
-                let time = self.rng.micros(1_000..2_000_000);
-                world.pause(process(world, machine)?, time);
-                Some(())
-            }
-            Fault::CutCoordinator => self.cut_coordinator(world),
-            Fault::SlowDisk => {
-                let machine = self.pick(world, is_coordinator)?;
-                let factor = *self.rng.choose(&[1, 5, 50]);
-                world.with(process(world, machine)?, |node, _| {
-                    if let SimNode::Coordinator(node) = node {
-                        node.disk_mut().slow_down(factor);
-                    }
-                })
-            }
-            Fault::WipeCoordinator => self.wipe(world),
-            Fault::LoseGroup => self.lose_group(world),
-            Fault::ReplaceCoordinator => self.replace_coordinator(world),
-            _ => {
-                let machine = self.pick(world, is_coordinator)?;
-                self.kill_coordinator(world, machine)
-            }
+    pub(super) fn kill_leader(&mut self, world: &mut World) -> Option<()> {
+        let machine = world.leader()?;
+        self.kill_coordinator(world, machine)
+    }
+
+    pub(super) fn pause_coordinator(&mut self, world: &mut World) -> Option<()> {
+        let mut machine = self.pick(world, is_coordinator)?;
+        if self.rng.percent(50) {
+            machine = world.leader().unwrap_or(machine);
         }
+        self.pause(world, machine, 2_000_000)
+    }
+
+    pub(super) fn slow_disk(&mut self, world: &mut World) -> Option<()> {
+        let machine = self.pick(world, is_coordinator)?;
+        let factor = *self.rng.choose(&[1, 5, 50]);
+        world.with_coordinator(machine, |node, _| node.disk_mut().slow_down(factor))
     }
 
     pub(super) fn kill_coordinator(&mut self, world: &mut World, machine: usize) -> Option<()> {
@@ -63,7 +43,7 @@ impl Faults {
         Some(())
     }
 
-    fn cut_coordinator(&mut self, world: &mut World) -> Option<()> {
+    pub(super) fn cut_coordinator(&mut self, world: &mut World) -> Option<()> {
         let machine = self.pick(world, is_coordinator)?;
         let others: Vec<usize> = world.coordinator_machines().collect();
         let time = self.rng.micros(1_000..2_500_000);
@@ -76,8 +56,8 @@ impl Faults {
         Some(())
     }
 
-    /// A coordinator has made up for its lost disk once it is a member again and has on its disk
-    /// all that was decided by then.
+    /// Stops counting a coordinator as wiped once it is a member again and has synced all decided
+    /// slots.
     fn note_taken_in(&mut self, world: &World) {
         let slot = world.group.slot();
         self.wiped.retain(|machine| {
@@ -89,37 +69,38 @@ impl Faults {
         });
     }
 
-    /// One in a run at most: whoever asks nothing meanwhile still knows where others are.
-    fn replace_coordinator(&mut self, world: &mut World) -> Option<()> {
+    /// At most once a run, so that an idle process still knows the addresses of other coordinators.
+    pub(super) fn replace_coordinator(&mut self, world: &mut World) -> Option<()> {
         if self.done.contains_key(&Fault::ReplaceCoordinator) {
             return None;
         }
         self.note_taken_in(world);
         let leader = world.leader()?;
         let machine = self.pick(world, is_coordinator)?;
-        let all: Vec<usize> = world.coordinator_machines().collect();
-        let mut lost = self.wiped.clone();
-        lost.extend(all.iter().filter(|m| world.machines[**m].process.is_none()));
-        lost.insert(machine);
-        if machine == leader || lost.len() > (all.len() - 1) / 2 {
+        if machine == leader || self.loses_majority(world, machine) {
             return None;
         }
-        let number = u32::try_from(all.len()).ok()? + 1;
+        let number = u32::try_from(world.coordinator_machines().count()).ok()? + 1;
         let newcomer = world.replace_coordinator(machine, PeerId(number))?;
         self.wiped.insert(newcomer);
         Some(())
     }
 
-    fn wipe(&mut self, world: &mut World) -> Option<()> {
-        self.note_taken_in(world);
-        let machine = self.pick(world, is_coordinator)?;
-        // Before there is a leader there may be no group that it could be taken into.
-        world.leader()?;
+    /// Whether losing `machine` too would leave no healthy majority.
+    fn loses_majority(&self, world: &World, machine: usize) -> bool {
         let all: Vec<usize> = world.coordinator_machines().collect();
         let mut lost = self.wiped.clone();
         lost.extend(all.iter().filter(|m| world.machines[**m].process.is_none()));
         lost.insert(machine);
-        if lost.len() > (all.len() - 1) / 2 {
+        lost.len() > (all.len() - 1) / 2
+    }
+
+    pub(super) fn wipe(&mut self, world: &mut World) -> Option<()> {
+        self.note_taken_in(world);
+        let machine = self.pick(world, is_coordinator)?;
+        // Without a leader there may be no group yet for the coordinator to rejoin.
+        world.leader()?;
+        if self.loses_majority(world, machine) {
             return None;
         }
         self.kill_coordinator(world, machine)?;
@@ -128,11 +109,12 @@ impl Faults {
         Some(())
     }
 
-    fn lose_group(&mut self, world: &mut World) -> Option<()> {
+    pub(super) fn lose_group(&mut self, world: &mut World) -> Option<()> {
         world.leader()?;
         let all: Vec<usize> = world.coordinator_machines().collect();
         let time = self.rng.micros(100_000..3_000_000);
-        let how = self.rng.below(0..3);
+        let ways = [GroupOutage::Kill, GroupOutage::Pause, GroupOutage::Cut];
+        let how = *self.rng.choose(&ways);
         world.say(format_args!(
             "-- the group is lost for {} ms",
             time.as_millis()
@@ -142,14 +124,14 @@ impl Faults {
                 continue;
             };
             match how {
-                0 => {
+                GroupOutage::Kill => {
                     world.kill(process, Death::Kill);
                     let late = self.rng.micros(0..500_000);
                     let at = world.events.now() + time + late;
                     world.events.at(at, Event::Restart(*machine));
                 }
-                1 => world.pause(process, time),
-                _ => {
+                GroupOutage::Pause => world.pause(process, time),
+                GroupOutage::Cut => {
                     for other in &all {
                         if other != machine {
                             self.cut_pair(world, *machine, *other, Direction::Both, time);

@@ -1,9 +1,9 @@
-//! What goes wrong between processes: connections break or are half open, links are cut or slow, listeners
-//! are full.
+//! Network faults: broken and half-open connections, cut and slow links, full backlogs.
 
 use std::time::Duration;
 
-use super::{Faults, MASTER_AWAY, is_backup_only, is_coordinator, is_master, process};
+use super::{Faults, MASTER_AWAY, process};
+use crate::inspect::{is_backup_only, is_coordinator, is_master};
 use crate::network::Direction;
 use crate::world::World;
 
@@ -39,7 +39,7 @@ impl Faults {
         Some(())
     }
 
-    /// How long two machines may be apart.
+    /// Draws the length of a cut between two machines.
     pub(super) fn apart(&mut self, world: &World, one: usize, two: usize) -> Duration {
         let delicate = is_master(world, one) && is_coordinator(world, two)
             || is_master(world, two) && is_coordinator(world, one);
@@ -83,7 +83,7 @@ impl Faults {
     pub(super) fn isolate(&mut self, world: &mut World) -> Option<()> {
         let machine = self.pick(world, |_, _| true)?;
         for other in 0..world.machines.len() {
-            if other != machine && !world.is_strangers(other) && self.rng.percent(60) {
+            if other != machine && !world.is_stranger(other) && self.rng.percent(60) {
                 let time = self.apart(world, machine, other);
                 self.cut_pair(world, machine, other, Direction::Both, time);
             }
@@ -100,15 +100,12 @@ impl Faults {
         Some(())
     }
 
-    /// One end of a connection is gone, and the other goes on until the system gives it up.
+    /// Closes one end of a connection. The other end notices only later.
     pub(super) fn half_open(&mut self, world: &mut World) -> Option<()> {
-        let machine = self.pick(world, self.meets())?;
+        let machine = self.pick(world, self.meetings.targets())?;
         let one = process(world, machine)?;
         let connections = world.network.connections_of(one);
-        if connections.is_empty() {
-            return None;
-        }
-        let connection = *self.rng.choose(&connections);
+        let connection = self.rng.pick(&connections)?;
         let other = world.network.other_end(connection, one)?;
         let peer = world.machine_of(other)?;
         let time = self.apart(world, machine, peer);
@@ -128,7 +125,7 @@ impl Faults {
 
     /// A listener takes no more connections for a time; those that it has go on.
     pub(super) fn full_backlog(&mut self, world: &mut World) -> Option<()> {
-        let listens = self.meets();
+        let listens = self.meetings.targets();
         let machine = self.pick(world, listens)?;
         let most = match is_backup_only(world, machine) {
             true => 2_500_000,

@@ -1,28 +1,18 @@
-//! What goes wrong with masters: they die.
+//! Faults that kill masters.
 
-use std::collections::BTreeSet;
-
-use ramkeep_wire::ServerId;
-
-use super::{Fault, Faults, is_master, process};
-use crate::world::{Death, Event, World};
-use crate::{inspect, promise};
+use super::{Fault, Faults, process};
+use crate::inspect::is_master;
+use crate::promise;
+use crate::schedule::Event;
+use crate::world::{Death, World};
 
 impl Faults {
-    pub(super) fn of_masters(&mut self, world: &mut World, fault: Fault) -> Option<()> {
-        match fault {
-            Fault::KillMaster => self.kill_master(world),
-            Fault::KillEverything => self.kill_everything(world),
-            _ => self.spoil_next(world),
-        }
-    }
-
-    /// One dies, or with it another master, a backup or both.
-    fn kill_master(&mut self, world: &mut World) -> Option<()> {
+    /// Kills a master, sometimes together with another master, a backup or both.
+    pub(super) fn kill_master(&mut self, world: &mut World) -> Option<()> {
         let mut dying = vec![self.pick(world, is_master)?];
         for (percent, wanted) in [
             (self.pairs, is_master as fn(&World, usize) -> bool),
-            (40, has_frames),
+            (40, World::has_frames),
         ] {
             if self.rng.percent(percent) {
                 dying.extend(
@@ -45,15 +35,13 @@ impl Faults {
             } else {
                 Death::Kill
             };
-            world.kill(process(world, machine)?, death);
-            self.restart_later(world, machine);
+            self.kill_and_restart(world, machine, death)?;
         }
         Some(())
     }
 
-    /// Servers and coordinators, all at once: what they start again with is what their disks and
-    /// their tmpfs have.
-    fn kill_everything(&mut self, world: &mut World) -> Option<()> {
+    /// Kills all servers and coordinators at once. They restart from their disks and tmpfs.
+    pub(super) fn kill_everything(&mut self, world: &mut World) -> Option<()> {
         if self.done.contains_key(&Fault::KillEverything)
             || !(self.beyond || promise::covers_a_cold_start(world))
         {
@@ -73,25 +61,4 @@ impl Faults {
         }
         Some(())
     }
-}
-
-pub(super) fn has_frames(world: &World, machine: usize) -> bool {
-    world.has_frames(machine)
-}
-
-/// Masters with a log that are decided crashed or have no process.
-pub(super) fn dead_with_logs(world: &World) -> usize {
-    let Some(state) = inspect::recorded(world) else {
-        return 0;
-    };
-    let running: BTreeSet<_> = world
-        .server_machines()
-        .filter_map(|m| Some(world.server(m)?.server()))
-        .collect();
-    let is_dead = |server: &ServerId| {
-        let found = state.servers().by_id(*server);
-        found.is_some_and(|found| found.is_crashed()) || !running.contains(server)
-    };
-    let all = promise::with_logs(world, &state);
-    all.iter().filter(|server| is_dead(server)).count()
 }

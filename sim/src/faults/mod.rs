@@ -1,11 +1,10 @@
-//! What goes wrong in a run, drawn from its seed while it runs: within the promise, so that nothing
-//! may be lost.
+//! The fault injector. It draws faults from the seed during a run. Unless the run goes beyond the
+//! promise, no fault may lose data.
 //!
 //! # Invariants
-//! 1. What is lost stays within the promise: the log of a dead master keeps a copy, and a living
-//!    one, which has everything in memory, lacks at most `most_lost` copies (see [`promise`]).
-//! 2. Of the coordinators, those whose disk is lost and not made up for, those that are down and
-//!    those that are about to be wiped are a minority.
+//! 1. Losses stay within the promise. A dead master's log keeps a copy. A living master, which has
+//!    its log in memory, lacks at most `most_lost` copies (see [`promise`]).
+//! 2. A coordinator is wiped only if the wiped and the stopped ones together remain a minority.
 //! 3. No pause or cut but [`Fault::LoseMaster`] lasts long enough for a living master to be decided
 //!    dead.
 //! 4. A directory is never started while a process runs that has another copy of it.
@@ -13,6 +12,7 @@
 mod directories;
 mod frames;
 mod group;
+mod kinds;
 mod liar;
 mod links;
 mod masters;
@@ -20,119 +20,28 @@ mod meetings;
 mod points;
 mod strangers;
 
-use meetings::Meetings;
+pub(crate) use meetings::Meetings;
 
 pub use frames::{flip, spoil};
-pub use points::Dying;
+pub use kinds::{Dying, Fault};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::ServerId;
+use ramkeep_backup::MemoryStore;
 use ramkeep_wire::coordinator::ServerState;
+use ramkeep_wire::{BootId, ServerId};
 
 use crate::crash_points::CrashPoint;
+use crate::inspect::{down, is_backup_only, is_coordinator, is_master};
 use crate::network::{Direction, ProcessId};
 use crate::node::ServerNode;
 use crate::promise;
 use crate::rng::Rng;
-use crate::world::{Death, Event, MachineRole, World};
+use crate::schedule::Event;
+use crate::world::{Death, MachineRole, World};
 
-/// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    /// A connection breaks.
-    Sever,
-    /// Two processes can't reach each other, one way or both.
-    Cut,
-    /// A process can't reach some of the others.
-    Isolate,
-    /// A link is slow.
-    Slow,
-    /// A backup is killed and started again with its frames.
-    KillBackup,
-    /// A backup is killed in the middle of a store.
-    KillStoring,
-    /// A backup's machine loses power and with it the frames, or gets old pages back.
-    PowerLoss,
-    /// A coordinator is killed and started again.
-    KillCoordinator,
-    /// The coordinator that leads is killed and started again.
-    KillLeader,
-    /// A backup stands still.
-    PauseBackup,
-    /// A master stands still.
-    PauseMaster,
-    /// A coordinator stands still.
-    PauseCoordinator,
-    /// A coordinator can't reach some of the others.
-    CutCoordinator,
-    /// A coordinator's disk is slow.
-    SlowDisk,
-    /// A coordinator is killed and its disk is lost.
-    WipeCoordinator,
-    /// All coordinators are killed, stand still, or can't reach each other.
-    LoseGroup,
-    /// Every process that only holds replicas is killed in the middle of a store.
-    KillAllBackups,
-    /// A master can't reach the coordinator for so long that it is decided dead.
-    LoseMaster,
-    /// A server with a master is killed or loses power, and is started again.
-    KillMaster,
-    /// Every server and every coordinator is killed at once.
-    KillEverything,
-    /// Bits of a backup's frames flip.
-    DamageFrames,
-    /// Frames of a backup are as they were earlier in the same boot of its machine.
-    OldPages,
-    /// A master dies, and all copies of its segments but one each are damaged.
-    SpoilReplicas,
-    /// One end of a connection is gone, and the other is not told for a time.
-    HalfOpen,
-    /// A listener's backlog is full: who connects is not answered.
-    FullBacklog,
-    /// Processes come that do not belong, and say what they must not.
-    Strangers,
-    /// The address of a server that is dead is another's for a time: one's of another cluster, or of an
-    /// older life.
-    TakenAddress,
-    /// A server is killed, and its directory of frames started at another address, an empty one at its own.
-    MovedDirectory,
-    /// A coordinator is lost with its machine, and another at a new address takes its place.
-    ReplaceCoordinator,
-    /// A backup is killed and comes back with its whole directory as it was earlier in the same boot.
-    RolledBack,
-    /// A backup lies from then on.
-    Lies,
-}
-
-const ALL: [Fault; 23] = [
-    Fault::Sever,
-    Fault::Cut,
-    Fault::Isolate,
-    Fault::Slow,
-    Fault::KillBackup,
-    Fault::KillStoring,
-    Fault::PowerLoss,
-    Fault::KillCoordinator,
-    Fault::KillLeader,
-    Fault::CutCoordinator,
-    Fault::SlowDisk,
-    Fault::WipeCoordinator,
-    Fault::LoseGroup,
-    Fault::PauseBackup,
-    Fault::PauseMaster,
-    Fault::PauseCoordinator,
-    Fault::KillAllBackups,
-    Fault::LoseMaster,
-    Fault::KillMaster,
-    Fault::KillEverything,
-    Fault::DamageFrames,
-    Fault::OldPages,
-    Fault::SpoilReplicas,
-];
-
-/// Master deaths of one run at most: what they had alive has to fit into the others.
+/// The most masters killed in one run. Their live data must fit into the other masters.
 const MOST_DEATHS: usize = 4;
 
 /// Longest that a master is paused or cut off from the coordinator, microseconds.
@@ -143,31 +52,33 @@ const MASTER_AWAY: u64 = 600_000;
 pub struct Faults {
     rng: Rng,
     enabled: Vec<Fault>,
-    /// Mean time between two, microseconds.
+    /// The mean time between two faults, in microseconds.
     gap: u64,
     most_lost: usize,
     beyond: bool,
     masters_killed: usize,
-    /// How often another master dies with one, percent.
+    /// The chance that a second master dies with the first, in percent.
     pairs: u64,
     /// Snapshots that pages may come back from.
-    older: frames::Older,
+    older: BTreeMap<usize, (BootId, MemoryStore)>,
     /// The next master that is decided dead keeps one copy of each segment.
     spoils: bool,
     /// Coordinators whose disk was lost, until they have everything again.
     wiped: BTreeSet<usize>,
-    /// What processes meet beside what breaks.
-    meetings: Meetings,
-    /// The moment of a recovery in which somebody dies.
+    /// The rare faults of the environment.
+    pub(crate) meetings: Meetings,
+    /// A directory saved for a rollback, with its machine and boot.
+    earlier: Option<(usize, BootId, MemoryStore)>,
+    /// The crash point at which processes are killed.
     at: Option<CrashPoint>,
-    /// How often who died in which moment.
+    /// Kills by crash point and role.
     pub struck: BTreeMap<(CrashPoint, Dying), u32>,
-    /// How many of each there were.
+    /// Injected faults by kind.
     pub done: BTreeMap<Fault, u32>,
 }
 
 impl Faults {
-    /// A random selection of kinds, so that some runs have much of few kinds.
+    /// Enables a random subset of the kinds, so that some runs concentrate on a few.
     #[must_use]
     pub fn new(mut rng: Rng, most_lost: usize) -> Self {
         let share = rng.below(20..101);
@@ -179,7 +90,7 @@ impl Faults {
             ];
             rare.contains(&fault)
         };
-        let enabled = (ALL.into_iter())
+        let enabled = (kinds::ALL.into_iter())
             .filter(|fault| rng.percent(if rare(*fault) { share / 6 } else { share }))
             .collect();
         let gap = *rng.choose(&[20_000, 60_000, 150_000, 400_000]);
@@ -191,10 +102,11 @@ impl Faults {
             beyond: false,
             masters_killed: 0,
             pairs: 30,
-            older: frames::Older::new(),
+            older: BTreeMap::new(),
             spoils: false,
             wiped: BTreeSet::new(),
-            meetings: Meetings::default(),
+            meetings: Meetings::none(),
+            earlier: None,
             at: None,
             struck: BTreeMap::new(),
             done: BTreeMap::new(),
@@ -205,7 +117,7 @@ impl Faults {
     #[must_use]
     pub fn of_the_group_only(rng: Rng) -> Self {
         let mut faults = Self::new(rng, 1);
-        faults.enabled = group::KINDS.to_vec();
+        faults.enabled = kinds::OF_COORDINATORS.to_vec();
         faults
     }
 
@@ -221,8 +133,8 @@ impl Faults {
         self.enabled.iter().any(|fault| kills.contains(fault))
     }
 
-    /// Whatever the promise says. Then nobody can tell old pages from what was acknowledged: where they
-    /// are all that is left, nothing is refused.
+    /// Allows losses beyond the promise. Disables old pages, which are undetectable if no other
+    /// replica is left.
     pub fn go_beyond(&mut self) {
         self.beyond = true;
         self.enabled.retain(|fault| *fault != Fault::OldPages);
@@ -234,33 +146,31 @@ impl Faults {
         self.enable(Fault::KillMaster);
     }
 
-    /// This happens, too.
+    /// Enables one more kind of fault.
     fn enable(&mut self, fault: Fault) {
         if !self.enabled.contains(&fault) {
             self.enabled.push(fault);
         }
     }
 
-    /// So many copies may a living master lack.
+    /// Sets how many copies a living master may lack.
     pub fn may_lack(&mut self, most: usize) {
         self.most_lost = most;
     }
 
-    /// Time to the next one.
+    /// Draws the time until the next fault.
     pub fn next_gap(&mut self) -> Duration {
         self.rng.micros(1_000..self.gap * 2)
     }
 
-    /// Lets one happen, if any may now.
+    /// Injects a random fault, if it is allowed now.
     pub fn strike(&mut self, world: &mut World) {
-        if self.enabled.is_empty() {
-            return;
+        if let Some(fault) = self.rng.pick(&self.enabled) {
+            self.strike_with(world, fault);
         }
-        let fault = *self.rng.choose(&self.enabled);
-        self.strike_with(world, fault);
     }
 
-    /// Lets this one happen, if it may now. Whether it has.
+    /// Injects `fault`, if it is allowed now. Returns whether it happened.
     pub fn strike_with(&mut self, world: &mut World, fault: Fault) -> bool {
         let happened = self.happen(world, fault).is_some();
         if happened {
@@ -269,41 +179,53 @@ impl Faults {
         happened
     }
 
+    /// Injects a random meeting, if it is allowed now.
+    pub fn meet(&mut self, world: &mut World) {
+        // The fault draws from the meetings' stream.
+        std::mem::swap(&mut self.rng, &mut self.meetings.rng);
+        let fault = *self.rng.choose(&self.meetings.enabled);
+        self.keep_a_directory(world);
+        if self.strike_with(world, fault) {
+            self.meetings.left -= 1;
+        }
+        std::mem::swap(&mut self.rng, &mut self.meetings.rng);
+    }
+
     fn happen(&mut self, world: &mut World, fault: Fault) -> Option<()> {
         match fault {
             Fault::Sever => self.sever(world),
             Fault::Cut => self.cut(world),
             Fault::Isolate => self.isolate(world),
             Fault::Slow => self.slow(world),
-            Fault::KillBackup => self.kill(world, Death::Kill),
-            Fault::PowerLoss => self.kill(world, Death::PowerLoss),
+            Fault::KillBackup => self.kill_backup(world, Death::Kill).map(drop),
+            Fault::PowerLoss => self.kill_backup(world, Death::PowerLoss).map(drop),
             Fault::KillStoring => self.kill_storing(world),
-            Fault::KillCoordinator
-            | Fault::KillLeader
-            | Fault::PauseCoordinator
-            | Fault::CutCoordinator
-            | Fault::SlowDisk
-            | Fault::WipeCoordinator
-            | Fault::ReplaceCoordinator
-            | Fault::LoseGroup => self.of_the_group(world, fault),
+            Fault::KillCoordinator => {
+                let machine = self.pick(world, is_coordinator)?;
+                self.kill_coordinator(world, machine)
+            }
+            Fault::KillLeader => self.kill_leader(world),
+            Fault::PauseCoordinator => self.pause_coordinator(world),
+            Fault::CutCoordinator => self.cut_coordinator(world),
+            Fault::SlowDisk => self.slow_disk(world),
+            Fault::WipeCoordinator => self.wipe(world),
+            Fault::ReplaceCoordinator => self.replace_coordinator(world),
+            Fault::LoseGroup => self.lose_group(world),
             Fault::PauseBackup => {
                 let machine = self.backup(world)?;
-                let time = self.rng.micros(1_000..1_500_000);
-                world.pause(world.machines[machine].process?, time);
-                Some(())
+                self.pause(world, machine, 1_500_000)
             }
             Fault::PauseMaster => {
                 let machine = self.pick(world, is_master)?;
-                let time = self.rng.micros(1_000..MASTER_AWAY);
-                world.pause(world.machines[machine].process?, time);
-                Some(())
+                self.pause(world, machine, MASTER_AWAY)
             }
             Fault::KillAllBackups => self.kill_all(world),
             Fault::LoseMaster => self.lose_master(world),
-            Fault::KillMaster | Fault::KillEverything | Fault::SpoilReplicas => {
-                self.of_masters(world, fault)
-            }
-            Fault::DamageFrames | Fault::OldPages => self.of_frames(world, fault),
+            Fault::KillMaster => self.kill_master(world),
+            Fault::KillEverything => self.kill_everything(world),
+            Fault::SpoilReplicas => self.spoil_next(world),
+            Fault::DamageFrames => self.damage(world),
+            Fault::OldPages => self.old_pages(world),
             Fault::HalfOpen => self.half_open(world),
             Fault::FullBacklog => self.full_backlog(world),
             Fault::Strangers => self.strangers_come(world),
@@ -350,9 +272,9 @@ impl Faults {
     fn pick(&mut self, world: &World, wanted: fn(&World, usize) -> bool) -> Option<usize> {
         let machines: Vec<usize> = (0..world.machines.len())
             .filter(|m| wanted(world, *m) && world.machines[*m].process.is_some())
-            .filter(|m| !world.is_strangers(*m))
+            .filter(|m| !world.is_stranger(*m))
             .collect();
-        (!machines.is_empty()).then(|| *self.rng.choose(&machines))
+        self.rng.pick(&machines)
     }
 
     fn backup(&mut self, world: &World) -> Option<usize> {
@@ -364,7 +286,7 @@ impl Faults {
         self.beyond || promise::covers(world, &machines, &BTreeSet::new(), self.most_lost)
     }
 
-    /// Whether so many more masters may be killed in this run; they are counted.
+    /// Takes `masters` deaths from the run's budget. Returns false if too few are left.
     fn may_kill_masters(&mut self, masters: usize) -> bool {
         let may = self.masters_killed + masters <= MOST_DEATHS;
         if may {
@@ -386,18 +308,26 @@ impl Faults {
         world.events.at(at, Event::Restart(machine));
     }
 
-    fn kill(&mut self, world: &mut World, death: Death) -> Option<()> {
-        self.kill_backup(world, death).map(drop)
+    fn kill_and_restart(&mut self, world: &mut World, machine: usize, death: Death) -> Option<()> {
+        world.kill(process(world, machine)?, death);
+        self.restart_later(world, machine);
+        Some(())
     }
 
-    /// A backup dies and is started again later: its machine.
+    /// Pauses a process for less than `most` microseconds.
+    fn pause(&mut self, world: &mut World, machine: usize, most: u64) -> Option<()> {
+        let time = self.rng.micros(1_000..most);
+        world.pause(process(world, machine)?, time);
+        Some(())
+    }
+
+    /// Kills a backup and schedules its restart. Returns its machine.
     fn kill_backup(&mut self, world: &mut World, death: Death) -> Option<usize> {
         let machine = self.backup(world)?;
         if !self.may_lose(world, &[machine]) {
             return None;
         }
-        world.kill(process(world, machine)?, death);
-        self.restart_later(world, machine);
+        self.kill_and_restart(world, machine, death)?;
         Some(machine)
     }
 
@@ -417,33 +347,6 @@ fn process(world: &World, machine: usize) -> Option<ProcessId> {
     world.machines[machine].process
 }
 
-/// Whether a master runs there.
-#[must_use]
-pub fn is_master(world: &World, machine: usize) -> bool {
-    matches!(&world.machines[machine].role, MachineRole::Server(config) if config.roles.master)
-}
-
-/// Whether a backup and no master runs there.
-#[must_use]
-pub fn is_backup_only(world: &World, machine: usize) -> bool {
-    matches!(&world.machines[machine].role, MachineRole::Server(config) if !config.roles.master)
-}
-
-/// Whether a coordinator runs there.
-#[must_use]
-pub fn is_coordinator(world: &World, machine: usize) -> bool {
-    matches!(world.machines[machine].role, MachineRole::Coordinator(_))
-}
-
-/// Machines without a process, or with one that is about to die.
-#[must_use]
-pub fn down(world: &World) -> BTreeSet<usize> {
-    world
-        .server_machines()
-        .filter(|m| world.machines[*m].process.is_none() || world.is_dying(*m))
-        .collect()
-}
-
 /// Whether a server has heard that another was decided crashed.
 fn knows_crashed(node: &ServerNode, server: ServerId) -> bool {
     let list = node.core.list();
@@ -452,15 +355,11 @@ fn knows_crashed(node: &ServerNode, server: ServerId) -> bool {
     server == ServerId(0) || listed.is_some_and(|e| e.state == ServerState::Crashed)
 }
 
-/// Forgets losses that every master has made up for.
+/// Forgets the losses after which every master has restored its replicas.
 pub fn note_recovered(world: &mut World) {
-    let masters: Vec<usize> = world
-        .server_machines()
-        .filter(|m| is_master(world, *m))
-        .collect();
     let whole = |world: &World, old: &[ServerId]| {
-        masters.iter().all(|m| {
-            world.server(*m).is_none_or(|node| {
+        world.server_machines().all(|m| {
+            world.server(m).is_none_or(|node| {
                 node.master().is_none_or(|master| {
                     old.iter().all(|old| knows_crashed(node, *old))
                         && master.stats().under_replicated == 0
@@ -468,7 +367,7 @@ pub fn note_recovered(world: &mut World) {
             })
         })
     };
-    if masters::dead_with_logs(world) > 0 {
+    if promise::dead_with_logs(world) > 0 {
         return;
     }
     let mut wiped = std::mem::take(&mut world.wiped);
@@ -490,7 +389,7 @@ pub fn restart_stopped(world: &mut World) {
     }
 }
 
-/// Everything works again: links, processes, machines.
+/// Ends the faults: heals links, resumes paused processes and restarts dead ones.
 pub fn end(world: &mut World) {
     world.dismiss_strangers();
     world.network.heal(&mut world.events);

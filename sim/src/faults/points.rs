@@ -1,29 +1,30 @@
-//! Deaths in named moments of a recovery, or of cleaning.
+//! Kills processes at crash points.
 
 use ramkeep_wire::ServerId;
 
-use super::{Faults, is_backup_only, is_master, process};
+use super::{Dying, Faults, process};
 use crate::crash_points::{CrashPoint, Reached};
+use crate::inspect::{is_backup_only, is_master};
 use crate::world::{Death, World};
 use crate::{inspect, promise};
 
-/// Deaths in moments of recoveries of one run, at most.
+/// The most kills at crash points in one run.
 const MOST: u32 = 4;
 
 impl Faults {
-    /// From now on somebody dies in such a moment, now and then.
+    /// From now on, sometimes kills a process when `point` is reached.
     pub fn strike_at(&mut self, point: CrashPoint) {
         self.at = Some(point);
         self.enable(super::Fault::KillMaster);
     }
 
-    /// Whether somebody does.
+    /// Whether a crash point is set.
     #[must_use]
     pub fn strikes_at_points(&self) -> bool {
         self.at.is_some()
     }
 
-    /// A moment has come.
+    /// May kill a process at the crash point that was just reached.
     pub fn reached(&mut self, world: &mut World, reached: Reached) {
         let so_far: u32 = self.struck.values().sum();
         if self.at != Some(reached.point) || so_far >= MOST || !self.rng.percent(60) {
@@ -33,7 +34,7 @@ impl Faults {
         let roles = Dying::ALL.iter().cycle().skip(first);
         for role in roles.take(Dying::ALL.len()) {
             let died = match role {
-                Dying::Leader => self.the_leader_dies(world),
+                Dying::Leader => self.kill_leader(world),
                 Dying::RecoveryMaster => self.the_recovery_master_dies(world, reached.machine),
                 Dying::Backup => self.a_backup_dies(world, reached.machine),
             };
@@ -46,11 +47,6 @@ impl Faults {
                 return;
             }
         }
-    }
-
-    fn the_leader_dies(&mut self, world: &mut World) -> Option<()> {
-        let machine = world.leader()?;
-        self.kill_coordinator(world, machine)
     }
 
     fn the_recovery_master_dies(&mut self, world: &mut World, here: Option<usize>) -> Option<()> {
@@ -90,20 +86,4 @@ impl Faults {
         self.restart_later(world, machine);
         Some(())
     }
-}
-
-/// Who dies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dying {
-    /// The coordinator that leads.
-    Leader,
-    /// Who replays, or cleans.
-    RecoveryMaster,
-    /// Who has replicas.
-    Backup,
-}
-
-impl Dying {
-    /// All of them.
-    pub const ALL: [Self; 3] = [Self::Leader, Self::RecoveryMaster, Self::Backup];
 }

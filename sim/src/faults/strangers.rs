@@ -1,8 +1,8 @@
-//! Those who do not belong: they come, and they have the addresses of the dead.
+//! Faults with strangers: they connect to the cluster, or take the addresses of dead servers.
 //!
 //! # Invariants
-//! 1. Nobody has the address of a process that lives.
-//! 2. Nobody says that it is a server of this cluster that lives, or may yet be started again.
+//! 1. No stranger takes the address of a living process.
+//! 2. No stranger poses as a server of this cluster that is alive or may restart.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::inspect;
 use crate::strangers::{Manner, StrangerConfig, VISITOR};
 use crate::world::{Death, World};
 
-/// Of nobody.
+/// An id that no server has.
 const NOBODY: ServerId = ServerId(1_000_000);
 
 impl Faults {
-    /// A few come and visit everybody, again and again.
+    /// Starts a few strangers that keep connecting to servers and coordinators.
     pub(super) fn strangers_come(&mut self, world: &mut World) -> Option<()> {
         let state = inspect::recorded(world)?;
         let ours = state.constants()?.cluster;
@@ -48,12 +48,18 @@ impl Faults {
                 .with_party(Party::client(VISITOR));
             let rest = *self.rng.choose(&[20, 50, 300]);
             let rest = Duration::from_millis(rest);
-            self.stranger(world, identity, manner, visits.clone(), rest);
+            world.add_stranger(StrangerConfig {
+                number: world.machines.len() as u32,
+                identity,
+                manner,
+                visits: visits.clone(),
+                rest,
+            });
         }
         Some(())
     }
 
-    /// While a server is dead its address is one's of another cluster, or of an older life.
+    /// Gives a dead server's address to a stranger.
     pub(super) fn taken_address(&mut self, world: &mut World) -> Option<()> {
         let state = inspect::recorded(world)?;
         let ours = state.constants()?.cluster;
@@ -68,34 +74,23 @@ impl Faults {
             Some(older) if self.rng.percent(50) => Identity::new(None)
                 .with_cluster(ours)
                 .with_party(Party::server(older)),
-            // By its number it could be the one that is looked for.
+            // The server id matches, but the cluster does not.
             _ => Identity::new(None)
                 .with_cluster(self.another_cluster())
                 .with_party(Party::server(owner)),
         };
         let manners = [Manner::Hello, Manner::WrongKinds, Manner::Silent];
         let manner = *self.rng.choose(&manners);
-        let by = self.stranger(world, identity, manner, Vec::new(), Duration::ZERO);
-        world.occupy(&address, by);
-        world.say(format_args!("-- {address} is a stranger's, {manner:?}"));
-        Some(())
-    }
-
-    fn stranger(
-        &mut self,
-        world: &mut World,
-        identity: Identity,
-        manner: Manner,
-        visits: Vec<String>,
-        rest: Duration,
-    ) -> usize {
-        world.add_stranger(StrangerConfig {
+        let by = world.add_stranger(StrangerConfig {
             number: world.machines.len() as u32,
             identity,
             manner,
-            visits,
-            rest,
-        })
+            visits: Vec::new(),
+            rest: Duration::ZERO,
+        });
+        world.occupy(&address, by);
+        world.say(format_args!("-- {address} is a stranger's, {manner:?}"));
+        Some(())
     }
 
     fn another_cluster(&mut self) -> ClusterId {
@@ -108,7 +103,7 @@ impl Faults {
             .server_machines()
             .filter(|machine| world.machines[*machine].process.is_none())
             .collect();
-        (!machines.is_empty()).then(|| *self.rng.choose(&machines))
+        self.rng.pick(&machines)
     }
 
     /// A server that was decided crashed.
@@ -117,7 +112,7 @@ impl Faults {
             .filter(|(server, found)| found.is_crashed() && wanted(*server))
             .map(|(server, _)| server)
             .collect();
-        (!dead.is_empty()).then(|| *self.rng.choose(&dead))
+        self.rng.pick(&dead)
     }
 }
 

@@ -1,4 +1,4 @@
-//! What goes wrong with connections: breaks, cuts, slow links, ends that are gone without a word.
+//! Faults of connections: breaks, cuts, slow links and half-open ends.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::events::Events;
 
 /// A cut connection breaks at the latest after this.
 pub const CUT_BREAKS_AFTER: Duration = Duration::from_secs(2);
-/// What a link carries late when everything is mended arrives within this.
+/// After healing, delayed envelopes arrive within this time, or their connection breaks.
 const HEALED_AFTER: Duration = Duration::from_millis(50);
 
 /// Which way a cut goes.
@@ -113,7 +113,8 @@ impl Network {
         }
     }
 
-    /// Connects to a process are not answered until `until`, although it listens: its backlog is full.
+    /// Connects to a process are not answered until `until`, although it listens: its backlog is
+    /// full.
     pub fn fill_backlog(&mut self, of: ProcessId, until: Micros) {
         self.full.insert(of, until);
     }
@@ -145,8 +146,8 @@ impl Network {
         self.slow.insert((one, two), (factor, until));
     }
 
-    /// All cuts, slow links and full backlogs end; connections that they hold up for long yet break, and who has
-    /// not been told of a break is.
+    /// Ends all cuts, slow links and full backlogs. Breaks connections that still have long delays.
+    /// Both ends of every broken connection are notified soon.
     pub fn heal<E: From<NetEvent>>(&mut self, events: &mut Events<E>) {
         self.cuts.clear();
         self.slow.clear();

@@ -1,10 +1,10 @@
 //! The network between simulated processes: connections that carry whole envelopes.
 //!
 //! A connection behaves as TCP does. Within it, what is sent in one direction arrives in order and
-//! once. When it breaks, a prefix of what is under way in each direction may still arrive, each side
-//! learns of it at a time of its own, and so bytes of an old connection may be taken after those of a
-//! new one: that is where loss, repetition (by the sender's retries) and reordering come from.
-//! A cut holds bytes back, as retransmission would, until it ends or the connection breaks.
+//! once. When it breaks, a prefix of what is under way in each direction may still arrive, each
+//! side learns of it at a time of its own, and so bytes of an old connection may be taken after
+//! those of a new one: that is where loss, repetition (by the sender's retries) and reordering come
+//! from. A cut holds bytes back, as retransmission would, until it ends or the connection breaks.
 //!
 //! # Invariants
 //! 1. In one direction of one connection, envelopes arrive in the order sent, none twice.
@@ -40,37 +40,37 @@ pub enum Unmade {
     NoAnswer,
 }
 
-/// What the network does to a process.
+/// A network event for a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetEvent {
     /// The connection that `at` asked for is there.
     Opened {
-        /// Which.
+        /// The connection.
         connection: ConnectionId,
-        /// Who asked.
+        /// The connecting process.
         at: ProcessId,
     },
     /// The connection that `at` asked for could not be made.
     Failed {
-        /// Which.
+        /// The connection.
         connection: ConnectionId,
-        /// Who asked.
+        /// The connecting process.
         at: ProcessId,
         /// Why.
         why: Unmade,
     },
-    /// Someone has connected to `at`.
+    /// A process has connected to `at`.
     Accepted {
-        /// Which.
+        /// The connection.
         connection: ConnectionId,
-        /// Who listens.
+        /// The listening process.
         at: ProcessId,
     },
     /// One envelope arrives.
     Deliver {
         /// On which connection.
         connection: ConnectionId,
-        /// At whom.
+        /// The receiver.
         at: ProcessId,
         /// Its number in its direction.
         number: u64,
@@ -79,15 +79,15 @@ pub enum NetEvent {
     },
     /// `at` learns that the connection is gone.
     Broken {
-        /// Which.
+        /// The connection.
         connection: ConnectionId,
-        /// Who learns it.
+        /// The notified process.
         at: ProcessId,
     },
 }
 
 impl NetEvent {
-    /// Whom it happens to.
+    /// The process that gets the event.
     #[must_use]
     pub fn at(&self) -> ProcessId {
         match self {
@@ -100,7 +100,7 @@ impl NetEvent {
     }
 }
 
-/// How long things take.
+/// Network delays, as ranges in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Delays {
     /// Usual delay of an envelope.
@@ -146,7 +146,7 @@ impl Pipe {
 
 #[derive(Debug)]
 struct VirtualConnection {
-    /// Who asked for it, and who listens.
+    /// The connecting and the listening process.
     ends: [ProcessId; 2],
     /// What each end sends.
     lanes: [Pipe; 2],
@@ -179,8 +179,6 @@ pub struct Network {
     full: BTreeMap<ProcessId, Micros>,
     /// Envelopes sent, for the report.
     pub envelopes: u64,
-    /// Bytes sent, for the report.
-    pub bytes: u64,
 }
 
 impl Network {
@@ -196,7 +194,6 @@ impl Network {
             slow: BTreeMap::new(),
             full: BTreeMap::new(),
             envelopes: 0,
-            bytes: 0,
         }
     }
 
@@ -222,7 +219,7 @@ impl Network {
         };
         let there = self.arrival(now, from, to);
         let back = self.arrival(there, to, from);
-        // A full backlog swallows what asks for a connection, as the system does.
+        // A full backlog drops connection requests silently, as the kernel does.
         let is_full = self.full.get(&to).is_some_and(|until| *until > now);
         if is_full || back > now + CONNECT_TIMEOUT {
             events.at(now + CONNECT_TIMEOUT, failed(Unmade::NoAnswer).into());
@@ -275,7 +272,6 @@ impl Network {
         bytes: &[u8],
     ) {
         self.envelopes += 1;
-        self.bytes += bytes.len() as u64;
         let Some(known) = self.connections.get(&connection) else {
             return;
         };
@@ -304,7 +300,7 @@ impl Network {
         );
     }
 
-    /// Whether an event that has come due really happens; keeps the connection's books.
+    /// Whether a due event still happens. Updates the state of its connection.
     pub fn happens(&mut self, event: &NetEvent) -> bool {
         match event {
             NetEvent::Failed { .. } => true,
@@ -322,8 +318,7 @@ impl Network {
         }
     }
 
-    /// When an event that has come due happens instead: what a broken connection still delivers may
-    /// come late.
+    /// The new time of a due event, if it is postponed: a broken connection may deliver late.
     #[must_use]
     pub fn postponed(&self, now: Micros, event: &NetEvent) -> Option<Micros> {
         let NetEvent::Deliver { connection, at, .. } = event else {
@@ -368,7 +363,7 @@ impl Network {
         Some(known.ends[1 - known.side(of)])
     }
 
-    /// `side` closes its end: it gets nothing more, and what it sent before still arrives first.
+    /// `by` closes its end and receives nothing more. Its earlier envelopes still arrive.
     pub fn close<E: From<NetEvent>>(
         &mut self,
         events: &mut Events<E>,
@@ -413,15 +408,10 @@ impl Network {
     }
 
     fn delay(&mut self, now: Micros, from: ProcessId, to: ProcessId) -> Duration {
-        let Delays {
-            usual,
-            late_per_mille,
-            late,
-        } = self.delays;
-        let range = if self.rng.per_mille(late_per_mille) {
-            late
-        } else {
-            usual
+        let is_late = self.rng.per_mille(self.delays.late_per_mille);
+        let range = match is_late {
+            true => self.delays.late,
+            false => self.delays.usual,
         };
         let factor = match self.slow.get(&(from, to)) {
             Some((factor, until)) if *until > now => *factor,

@@ -1,16 +1,16 @@
-//! A process of one who makes and drops tables: a conversation over the network.
+//! An admin process, which creates and drops tables through the coordinators.
 
 use ramkeep_control::{Asking, Sequencing};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
 
-use super::{Context, delivered};
 use crate::connections::{Connections, Happening};
+use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::tables::{Admin, TableBooks};
 
-/// Of its one table of wires.
+/// The room in the ids of this process's wires.
 const ROOM: u8 = 0;
 
 /// A process that makes and drops tables.
@@ -18,12 +18,12 @@ const ROOM: u8 = 0;
 pub struct AdminNode {
     asking: Asking<Admin>,
     connections: Connections,
-    /// What it does and was told.
+    /// The workload and its results.
     pub books: TableBooks,
 }
 
 impl AdminNode {
-    /// Knows these coordinators.
+    /// An admin that talks to these coordinators.
     #[must_use]
     pub fn new(coordinators: &[String], books: TableBooks) -> Self {
         let (identity, coordinators) = (Identity::new(None), coordinators.to_vec());
@@ -56,15 +56,15 @@ impl AdminNode {
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
         self.asking.handle_tick(context.now);
         let news = self.connections.handle_tick(context);
-        self.heed(context, news);
+        self.handle_news(context, news);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
         let news = self.connections.handle(context, event);
-        self.heed(context, news);
+        self.handle_news(context, news);
     }
 
-    fn heed(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
+    fn handle_news(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
         let now = context.now;
         for happening in news {
             match happening {
@@ -88,7 +88,7 @@ impl AdminNode {
         self.poke(context);
     }
 
-    /// Does what is to be done now.
+    /// Advances the workload and sends its requests.
     pub fn poke(&mut self, context: &mut Context<'_>) {
         self.books.act(context, &mut self.asking);
         while let Some(output) = self.asking.poll_output() {

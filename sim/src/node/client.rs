@@ -8,8 +8,8 @@ use ramkeep_rpc::Identity;
 use ramkeep_rpc::wires::{WireEnd, WireId};
 use ramkeep_wire::Micros;
 
-use super::{Context, delivered};
 use crate::connections::{Connections, Happening};
+use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::client::ClientBooks;
 
@@ -17,10 +17,10 @@ use crate::workload::client::ClientBooks;
 #[derive(Debug)]
 pub struct ClientNode {
     sessions: Vec<ClientSession<WireId>>,
-    /// Whose connection each wire is: the session, the target, the number.
+    /// For each wire: its session, target and connection number.
     wires: BTreeMap<WireId, (usize, Target, u64)>,
     connections: Connections,
-    /// What it does and was told.
+    /// The workload and its results.
     pub books: ClientBooks,
 }
 
@@ -39,7 +39,7 @@ impl ClientNode {
         }
     }
 
-    /// It ends, and says so.
+    /// Sends farewells and closes all connections.
     pub fn leave(&mut self, context: &mut Context<'_>) {
         for (wire, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
             self.connections.send(context, wire, &bytes);
@@ -58,15 +58,15 @@ impl ClientNode {
             session.handle_tick(context.now);
         }
         let news = self.connections.handle_tick(context);
-        self.heed(context, news);
+        self.handle_news(context, news);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
         let news = self.connections.handle(context, event);
-        self.heed(context, news);
+        self.handle_news(context, news);
     }
 
-    fn heed(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
+    fn handle_news(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
         for happening in news {
             self.hear(context.now, happening);
         }
@@ -89,7 +89,7 @@ impl ClientNode {
                 session.connected(target, number, wire, cluster);
             }
             Happening::Received { bytes, .. } => {
-                // What is wrong with it has closed the connection.
+                // On an error, the session closes the connection itself.
                 let _ = session.receive(now, target, number, &delivered(&bytes));
             }
             Happening::Down { end, .. } => {
@@ -106,7 +106,7 @@ impl ClientNode {
         }
     }
 
-    /// Does what is to be done now.
+    /// Advances the workload and sends its requests.
     pub fn poke(&mut self, context: &mut Context<'_>) {
         while self.books.act(context, &mut self.sessions) {
             self.pump(context);

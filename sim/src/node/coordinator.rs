@@ -12,17 +12,17 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::{ClusterId, Micros, Party, postcards};
 
-use super::{Context, delivered};
 use crate::connections::{Connections, Happening};
+use crate::context::{Context, delivered};
 use crate::crash_points::{CrashPoint, EndsSeen};
 use crate::disk::CoordinatorDisk;
 use crate::network::{ConnectionId, NetEvent};
-use crate::world::Event;
+use crate::schedule::Event;
 
 /// What a coordinator process starts with.
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
-    /// The core's; its disk's incarnation and entropy come with each start.
+    /// The core's configuration. Incarnation and entropy are set at each start.
     pub core: Config,
     /// Bytes of a crashed master's log for one recovery master.
     pub partition_bytes: u64,
@@ -36,7 +36,7 @@ pub struct CoordinatorNode {
     desk: Desk,
     disk: CoordinatorDisk,
     connections: Connections,
-    /// What sessions brought that the desk has not taken yet.
+    /// Received requests that the desk has not taken yet.
     left: BTreeMap<SessionId, VecDeque<Vec<u8>>>,
     ended: bool,
     ends: EndsSeen,
@@ -89,13 +89,13 @@ impl CoordinatorNode {
         self.ended
     }
 
-    /// What is left of the process when it is killed.
+    /// The disk that a killed process leaves.
     #[must_use]
     pub fn into_disk(self) -> CoordinatorDisk {
         self.disk
     }
 
-    /// Moments of recoveries that came since this was asked last.
+    /// The crash points reached since the last call.
     pub fn take_points(&mut self) -> Vec<CrashPoint> {
         self.ends.look(self.desk.core()).into_iter().collect()
     }
@@ -105,7 +105,7 @@ impl CoordinatorNode {
         &mut self.disk
     }
 
-    /// The disk is as it should be, and what is under way takes no longer than it should.
+    /// Restores the disk's normal speed, also for the running sync.
     pub fn mend_disk(&mut self, context: &mut Context<'_>) {
         let under_way = self.disk.mend(context.rng);
         await_sync(context, under_way);
@@ -127,7 +127,7 @@ impl CoordinatorNode {
         due.into_iter().flatten().min()
     }
 
-    /// An operator asks something here, and does not wait for the answer.
+    /// Submits an operator's request and ignores the answer.
     pub fn ask(&mut self, context: &mut Context<'_>, request: &Request) {
         let session = SessionId(u64::MAX);
         let (me, payload) = (Party::NONE, postcards::encode(request));
@@ -210,8 +210,8 @@ impl CoordinatorNode {
         context.group.acted(now, context.clock, context.me, core);
     }
 
-    /// What a session brought that the desk takes now. The network swallows answers at once, so that
-    /// none wait to be sent.
+    /// The next request that the desk can take. The simulated network accepts answers at once, so
+    /// no session has unsent bytes.
     fn next_request(&mut self) -> Option<(SessionId, Vec<u8>)> {
         let takes = |session: &&SessionId| self.desk.takes(**session, 0);
         let session = *self.left.keys().find(takes)?;
@@ -258,7 +258,7 @@ impl CoordinatorNode {
     }
 }
 
-/// Has the process hear when a sync is over that has begun.
+/// Schedules the completion of a sync that has begun.
 fn await_sync(context: &mut Context<'_>, begun: Option<(u64, Duration)>) {
     if let Some((index, delay)) = begun {
         let process = context.me;

@@ -1,8 +1,8 @@
-//! A backup that lies: what it says in place of what is so.
+//! A lying backup: replaces honest answers with false ones.
 //!
 //! # Invariants
-//! 1. It says nothing but what has the form of an answer: anything else only ends a connection.
-//! 2. It has seen what it was sent, and knows no master's key.
+//! 1. The liar sends only well-formed answers. Anything else would just end the connection.
+//! 2. The liar knows the messages that it received, but no master's key.
 
 use std::collections::BTreeMap;
 
@@ -15,29 +15,29 @@ use ramkeep_wire::{BootId, ReplicationEpoch, SegmentId, ServerId, Version, postc
 
 use crate::rng::Rng;
 
-/// States of one replica that it keeps, to show them later.
+/// How many old states of one replica the liar keeps.
 const KEPT: usize = 8;
 
 /// A way to lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// It acknowledges what it does not store.
+    /// Acknowledges bytes without storing them.
     Drops,
-    /// It refuses what it could take, or says what can't be.
+    /// Refuses valid messages, or sends impossible acknowledgements.
     Refuses,
     /// It says that the coordinators have decided the master crashed.
     Fences,
-    /// It has nothing, or not all of it.
+    /// Hides some or all replicas.
     Withholds,
-    /// It says that it must wait, for ever.
+    /// Answers "not yet" to inventories and fetches.
     Delays,
-    /// It shows what was so earlier.
+    /// Shows an earlier state of a replica.
     Outdated,
-    /// It shows segments that never were, and longer ones than there are.
+    /// Lists segments that never existed, and false metadata.
     Invents,
-    /// It changes an object, so that all but the certificate fits.
+    /// Changes an object, so that only the certificate reveals it.
     Forges,
-    /// It gives one segment for another, certificate and all.
+    /// Returns another segment, with that segment's certificate.
     Splices,
 }
 
@@ -58,7 +58,7 @@ type ReplicaKey = (ServerId, SegmentId);
 /// A replica as it was at some time.
 type ReplicaSnapshot = (ReplicaInfo, Vec<u8>);
 
-/// What makes a backup lie.
+/// The state of a lying backup.
 #[derive(Debug)]
 pub struct Liar {
     rng: Rng,
@@ -66,14 +66,14 @@ pub struct Liar {
     /// How often it lies, percent.
     often: u64,
     boot: BootId,
-    /// What it was sent of each segment.
+    /// The received bytes of each segment.
     sent: BTreeMap<ReplicaKey, Vec<u8>>,
-    /// How some of them were at earlier times, with certificates that fit.
+    /// Earlier states of replicas, with valid certificates.
     seen: BTreeMap<ReplicaKey, Vec<ReplicaSnapshot>>,
 }
 
 impl Liar {
-    /// One that lies in some ways, now and then or always; or always in this one.
+    /// A liar with random lies at a random rate. With `only`, it always tells that one lie.
     #[must_use]
     pub fn new(mut rng: Rng, boot: BootId, only: Option<Lie>) -> Self {
         let mut ways = WAYS.to_vec();
@@ -95,7 +95,8 @@ impl Liar {
         self.ways.contains(&way) && self.rng.percent(self.often)
     }
 
-    /// Hears a request: what is acknowledged instead of being done, if it is not done.
+    /// Sees a request before the backup does. Returns a false acknowledgement if it drops the
+    /// request.
     pub fn hear(&mut self, request: &Envelope<'_>) -> Option<Vec<u8>> {
         if request.header.kind != Kind::Replicate {
             return None;
@@ -119,7 +120,7 @@ impl Liar {
         *self.rng.choose(&[0, 60_000, u32::MAX])
     }
 
-    /// What is said in place of an honest answer.
+    /// Returns the honest answer, or a lie in its place.
     pub fn answer(&mut self, request: &Envelope<'_>, honest: Vec<u8>) -> Vec<u8> {
         let Ok(Some((answer, _))) = envelope::parse(&honest) else {
             return honest;
@@ -309,7 +310,7 @@ impl Liar {
     }
 }
 
-/// Changes the first object that there is, and has its own checksum fit.
+/// Changes the first object and recomputes its entry checksum.
 fn forge(bytes: &mut [u8]) {
     let found = entries(bytes).map_while(Result::ok);
     let mut objects = found.filter_map(|(at, entry)| match entry {

@@ -1,9 +1,10 @@
 //! A server process: its core, with a simulated network, memory and time around it.
 //!
 //! # Invariants
-//! 1. Nothing is decided here: envelopes, bytes of frames and time go between the cores and the world.
-//! 2. A replayer does a few steps for each input, as many and as often as its process drew, and so does the
-//!    cleaner: whatever may happen between two steps of a real one may happen here.
+//! 1. Nothing is decided here: envelopes, bytes of frames and time go between the cores and the
+//!    world.
+//! 2. Replayers and the cleaner do a few steps for each input, at a pace drawn for the process. So
+//!    they interleave with other work as real threads do.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -24,15 +25,16 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ServerId};
 
-use super::{Context, Liar, Lie, delivered};
+use super::{Liar, Lie};
 use crate::connections::{Carried, Connections, Happening, WireCarrier};
+use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
 use crate::rng::Rng;
 use crate::watch::ServerWatch;
 
 /// Steps of one replayer for each input.
 const STEPS: [usize; 4] = [1, 3, 3, 20];
-/// A replayer that has work goes on after so long, microseconds.
+/// Pauses between the turns of a replayer or the cleaner, in microseconds.
 const PACES: [u64; 5] = [30, 300, 300, 2_000, 8_000];
 /// A replica is read back every so many milliseconds.
 const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
@@ -44,24 +46,24 @@ struct DataConnection {
     wake: Wake,
 }
 
-/// What replays, and how fast.
+/// The running replayers and their pace.
 #[derive(Debug)]
 struct ReplayThreads {
     replayers: Vec<(RecoveryId, Box<Replayer>)>,
     steps: usize,
     pace: Duration,
-    /// When they go on.
+    /// The time of their next turn.
     next: Micros,
 }
 
 /// How the log is cleaned.
 #[derive(Debug)]
 struct Cleaning {
-    /// Segments that are to be free; none: as many as usually.
+    /// How many segments to keep free; `None` for the default.
     free: Option<usize>,
     steps: usize,
     pace: Duration,
-    /// When it goes on, unless it rests.
+    /// The time of the next turn; `None` while the cleaner is idle.
     next: Option<Micros>,
 }
 
@@ -77,15 +79,15 @@ pub struct ServerNode {
     cleaning: Cleaning,
     carried: Carried,
     stopped: bool,
-    /// What has its backup lie.
+    /// Set if the backup lies.
     liar: Option<Liar>,
-    /// What was seen of it.
+    /// Observations for the checkers.
     pub watch: ServerWatch,
 }
 
 impl ServerNode {
-    /// A process that listens at `address` and starts with the frames given, if it is a backup. What
-    /// is drawn from the seed is its own.
+    /// A process that listens at `address`, with `frames` if it is a backup. Its paces are drawn
+    /// from `config.seed`.
     #[must_use]
     pub fn new(
         address: String,
@@ -100,7 +102,7 @@ impl ServerNode {
             pace: Duration::from_micros(*rng.choose(&PACES)),
             next: now,
         };
-        // Forks of their own: they change nothing else of a process.
+        // A separate stream, so that these draws do not shift the others.
         let mut rng_of_cleaner = Rng::new(config.seed).fork(8);
         let cleaning = Cleaning {
             free: *rng_of_cleaner.choose(&[None, Some(1_000), Some(1_000)]),
@@ -157,7 +159,7 @@ impl ServerNode {
     pub fn into_frames(self) -> Option<MemoryStore> {
         let backup = self.core.backup().cloned();
         drop(self.core);
-        let backup = Arc::into_inner(backup?).expect("the core's is gone");
+        let backup = Arc::into_inner(backup?).expect("the core was dropped");
         Some(backup.into_inner().into_store())
     }
 
@@ -257,7 +259,7 @@ impl ServerNode {
         }
     }
 
-    /// What the backup answers.
+    /// Answers a request to the backup.
     fn copy(
         &mut self,
         now: Micros,
@@ -301,7 +303,7 @@ impl ServerNode {
         line.data.handle(&mut Batch::new(bytes), out, &|| now)
     }
 
-    /// Does all that the core wants, and what comes of that.
+    /// Runs background work, then performs the core's outputs until none are left.
     fn act(&mut self, context: &mut Context<'_>) {
         self.replay(context.now);
         self.clean(context.now);
@@ -346,7 +348,7 @@ impl ServerNode {
         }
     }
 
-    /// Only what the coordinators have decided ends a server as crashed.
+    /// Checks that a server stops as crashed only if the coordinators decided so.
     fn judge_end(&self, context: &mut Context<'_>, end: &ServerEnd) {
         let state = context.group.state();
         let found = state
@@ -354,7 +356,7 @@ impl ServerNode {
             .and_then(|state| state.servers().by_id(self.server()));
         if matches!(end, ServerEnd::Crashed) && found.is_some_and(|found| !found.is_crashed()) {
             let server = self.server();
-            (context.group).find(format!("{server:?} ends, and nobody has decided so"));
+            (context.group).find(format!("{server:?} stops as crashed without a decision"));
         }
     }
 
@@ -407,7 +409,7 @@ impl ServerNode {
         }
     }
 
-    /// Has those connections look again that were woken, or asked for it.
+    /// Releases held replies on the connections that were woken or want a turn.
     fn release(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         for (inbound, line) in &mut self.lines {

@@ -1,4 +1,4 @@
-//! Who works on the cluster in a run: clients that stay, and guests that come and go.
+//! The clients of a run: permanent ones, and short-lived guests.
 
 use std::time::Duration;
 
@@ -6,18 +6,16 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
 
 use crate::history::Invocation;
-use crate::node::SimNode;
 use crate::rng::Rng;
 use crate::workload::client::ClientConfig;
 use crate::workload::{ClientStep, Mix, Workload};
 use crate::world::World;
 
-/// Guests that leave before they have done what they came for, in a hundred.
+/// The percentage of busy guests that leave early.
 const LEAVE_EARLY: u64 = 20;
-/// Guests that leave without a farewell, in a hundred.
+/// The percentage of guests that leave without a farewell.
 const DIE: u64 = 40;
-/// How long operations may take where only coordinators are harmed: whoever comes then must wait for
-/// them first.
+/// The deadline in runs that harm only coordinators. A new client must wait for them to return.
 const PATIENT: Duration = Duration::from_secs(20);
 
 /// The clients of a run.
@@ -27,17 +25,17 @@ pub(super) struct RunClients {
     mix: Mix,
     guests: Vec<usize>,
     next: u32,
-    /// Between two looks at the guests, microseconds.
+    /// The typical time between changes of guests, in microseconds.
     every: u64,
     patient: bool,
     /// Tables that they work on.
     tables: usize,
-    /// Where the rest is drawn from, so that it changes nothing else of a seed.
+    /// A separate stream for tables, so that these draws do not shift the others.
     more: Rng,
 }
 
 impl RunClients {
-    /// None yet.
+    /// Draws the workload mix. Starts no clients yet.
     pub(super) fn new(mut rng: Rng, patient: bool) -> Self {
         let mut more = rng.fork(9);
         let mix = Mix {
@@ -62,7 +60,7 @@ impl RunClients {
         }
     }
 
-    /// Those that stay come first.
+    /// Starts all clients. Returns their machines, permanent clients first.
     pub(super) fn all_come(&mut self, world: &mut World) -> Vec<usize> {
         let steps = self.rng.below(50..500);
         let stay: Vec<_> = (0..self.rng.below(2..5))
@@ -82,11 +80,11 @@ impl RunClients {
     }
 
     fn one_comes(&mut self, world: &mut World, steps: u64) -> usize {
-        let (config, workload) = self.one(world, steps);
+        let (config, workload) = self.one(steps);
         world.add_client(config, workload)
     }
 
-    fn one(&mut self, world: &World, steps: u64) -> (ClientConfig, Workload) {
+    fn one(&mut self, steps: u64) -> (ClientConfig, Workload) {
         let number = self.next;
         self.next += 1;
         let deadline =
@@ -95,7 +93,6 @@ impl RunClients {
                 .choose(&[Duration::from_millis(500), Duration::from_secs(3), PATIENT]);
         let config = ClientConfig {
             number,
-            coordinators: world.coordinators(),
             tables: self.tables,
             sessions: *self.rng.choose(&[1, 1, 2, 3]),
             deadline: if self.patient { PATIENT } else { deadline },
@@ -108,25 +105,19 @@ impl RunClients {
         (config, Workload::new(rng, number, mix))
     }
 
-    /// Somebody fills a table that an admin has made, and will drop.
+    /// Makes random clients use the tables that admins have created and will drop.
     pub(super) fn fill(&mut self, world: &mut World, clients: &[usize], admins: &[usize]) {
         for admin in admins {
             let table = world.admin(*admin).and_then(|admin| admin.table());
             let client = *self.more.choose(clients);
             let process = world.machines[client].process;
-            let (Some(table), Some(process)) = (table, process) else {
+            let (Some(table), Some(_)) = (table, process) else {
                 continue;
             };
             let writes: Vec<_> = (0..self.more.below(0..8))
                 .map(|_| self.one_in(table))
                 .collect();
-            world.with(process, |node, context| {
-                if let SimNode::Client(client) = node {
-                    let add = |step| client.books.workload_mut().add(step);
-                    writes.into_iter().for_each(add);
-                    client.poke(context);
-                }
-            });
+            world.instruct_client(client, writes);
         }
     }
 
@@ -142,13 +133,13 @@ impl RunClients {
         ClientStep::Doomed((table, key), action)
     }
 
-    /// Some guests leave, and others come in their place. Returns when to look again.
+    /// Replaces some guests with new ones. Returns the time until the next call.
     pub(super) fn come_and_go(&mut self, world: &mut World) -> Duration {
         for machine in self.guests.clone() {
             let done = world.client(machine).is_none_or(|books| books.is_idle());
             if done || self.rng.percent(LEAVE_EARLY) {
                 let steps = self.rng.below(2..20);
-                let (config, workload) = self.one(world, steps);
+                let (config, workload) = self.one(steps);
                 let farewell = !self.rng.percent(DIE);
                 world.replace_client(machine, farewell, config, workload);
             }

@@ -1,4 +1,4 @@
-//! Whether everything acknowledged survives, looked into again and again while a run goes on.
+//! Checks repeatedly during a run that all acknowledged writes would survive.
 
 use std::collections::BTreeSet;
 
@@ -6,22 +6,23 @@ use ramkeep_coordinator::state::State;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::ReplicaInfo;
 
-use super::{CrashPoint, CrashedMaster, Reached, Run};
+use super::{CrashedMaster, Run};
 use crate::check::log_end::MasterRecord;
+use crate::crash_points::{CrashPoint, Reached};
 use crate::history::TableKey;
 use crate::promise::{self, Lost};
 use crate::{faults, inspect};
 
 impl Run {
-    /// What is left right after a death is what counts; and what is recorded of a master when it is
-    /// decided dead is what its recovery goes by (SAFETY 4).
+    /// Checks durability right after each death. Saves a master's record when it is decided
+    /// crashed, because its recovery uses that record (SAFETY 4).
     pub(super) fn notice_deaths(&mut self) {
         let slot = self.world.group.slot();
         if self.slot != slot
             && let Some(state) = inspect::recorded(&self.world)
         {
             self.slot = slot;
-            for (point, server) in self.decisions.follow(&state) {
+            for (point, server) in self.decisions.new_points(&state) {
                 let owner = (point == CrashPoint::Committed).then_some(server);
                 let machine = owner.and_then(|one| promise::machine_of(&self.world, &state, one));
                 self.world.reached.push(Reached { point, machine });
@@ -53,7 +54,7 @@ impl Run {
         }
     }
 
-    /// Takes every master for dead, one at a time, and recovers its log from what backups hold.
+    /// Recovers each master's log from the backups, as if that master had died.
     pub(super) fn check_durability(&mut self) {
         if self.beyond {
             return;
@@ -86,10 +87,9 @@ impl Run {
             let tablet = inspect::tablet_of(&hasher, &owned, place);
             tablet.map(|tablet| tablet.takeover)
         };
-        // Frames that were lost count against the promise until they are made up for, though their
-        // machine may hold new ones by now. A killed process comes back with its frames: it may be
-        // taken for lost, or not.
-        let without = faults::down(&self.world).into_iter();
+        // Lost frames count against the promise until they are repaired, even if their machine has
+        // new ones. A killed process returns with its frames, so check both with and without them.
+        let without = inspect::down(&self.world).into_iter();
         let without = without.filter(|m| self.world.machines[*m].process.is_none());
         let (without, none) = (without.collect(), BTreeSet::new());
         for (down, lost) in [(&without, lost.copies()), (&none, lost.for_good())] {
@@ -106,7 +106,7 @@ impl Run {
         }
     }
 
-    /// Nobody makes up for what a dead master's replicas lose.
+    /// The copies that a dead master lacks. Its losses are never repaired.
     fn lost_of_dead(&self, coordinator: &State, master: ServerId, dead: &CrashedMaster) -> Lost {
         let since = dead.since..self.world.losses.len();
         let losses = dead.lost.iter().copied().chain(since).collect();
@@ -119,7 +119,7 @@ impl Run {
             |(server, _): &(&ServerId, _)| !inspect::tablets(coordinator, **server).is_empty();
         let promised = |(server, dead): (&ServerId, &CrashedMaster)| {
             let lost = self.lost_of_dead(coordinator, *server, dead);
-            // What is lost beyond the promise is given up.
+            // Beyond the promise, the operator accepts the loss, so the tablets must return too.
             let promised = lost.for_good() < self.replicas || self.beyond;
             (*server, promised && self.fits(coordinator, *server))
         };

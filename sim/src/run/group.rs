@@ -1,5 +1,5 @@
-//! What must hold of the coordinators: at the end of a run they work again soon, agree on all that
-//! was decided, and have done each thing that was asked of them once.
+//! Checks the coordinators at the end of a run: they soon work again, agree on the state, and have
+//! executed each request once.
 
 use std::time::Duration;
 
@@ -7,38 +7,26 @@ use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::{Micros, ServerId, postcards};
 
 use super::Run;
-use crate::node::SimNode;
+use crate::node::CoordinatorNode;
 
-/// Once faults have stopped: how soon there is a leader, a server can join, a table can be made and
-/// dropped. Beside what disks take.
+/// How soon after the faults the group must work again, not counting disk syncs.
 const WORKS_AFTER: Duration = Duration::from_secs(2);
 /// Syncs, one after another, that a leader's election and a few decisions may need.
 const SYNCS_NEEDED: u32 = 12;
 
 impl Run {
-    /// Faults have stopped: from now on a server joins, and tables are made.
+    /// Repairs the disks and gives the group work: a new server and more tables.
     pub(super) fn group_must_work(&mut self) {
         for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
-            if let Some(process) = self.world.machines[machine].process {
-                self.world.with(process, |node, context| {
-                    if let SimNode::Coordinator(node) = node {
-                        node.mend_disk(context);
-                    }
-                });
-            }
+            self.world
+                .with_coordinator(machine, CoordinatorNode::mend_disk);
         }
         let (master, backup) = (false, true);
         let machine = (self.world).add_server(Roles { master, backup }, self.frames, 0);
         self.joined = Some(machine);
         for admin in self.admins.clone() {
-            if let Some(process) = self.world.machines[admin].process {
-                self.world.with(process, |node, context| {
-                    if let SimNode::Admin(node) = node {
-                        node.books.more_rounds(2);
-                        node.poke(context);
-                    }
-                });
-            }
+            self.world
+                .instruct_admin(admin, |books| books.more_rounds(2));
         }
     }
 
@@ -48,8 +36,8 @@ impl Run {
         self.quiet_since + WORKS_AFTER + syncs
     }
 
-    /// Whether what must work again does so in time.
-    pub(super) fn look_at_group(&mut self, now: Micros) {
+    /// Checks that a leader exists and the new server has joined in time.
+    pub(super) fn check_group_works(&mut self, now: Micros) {
         if now < self.works_by() {
             return;
         }
@@ -63,7 +51,7 @@ impl Run {
         }
     }
 
-    /// What is not as it should be in a group without faults.
+    /// Lists the reasons why the group is not healthy yet.
     pub(super) fn group_lacks(&self) -> Vec<String> {
         let mut lacking = Vec::new();
         for machine in &self.admins {

@@ -1,5 +1,5 @@
-//! The operator: where more is lost than the promise covers, what is left must be served once that is
-//! given up, and everything else works all along.
+//! The simulated operator, who accepts losses beyond the promise. The remaining data must then be
+//! served.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use ramkeep_wire::coordinator::{AcceptedLoss, RecoveryReport, Request};
 use super::Run;
 use crate::node::SimNode;
 
-/// How long after the faults the operator looks what has not come back.
+/// How long after the faults the operator looks for stuck recoveries.
 const LOOKS_AFTER: Duration = Duration::from_secs(10);
 
 impl Run {
-    /// What the leader says of dead masters' logs.
+    /// The leader's reports on recoveries.
     pub(super) fn recoveries(&self) -> Vec<RecoveryReport> {
         let leader = self.world.leader();
         let leader = leader.and_then(|machine| self.world.coordinator(machine));
         leader.map_or_else(Vec::new, |leader| leader.core().recovery_reports())
     }
 
-    /// Gives up what a log can't be recovered without, if there is such a one.
+    /// Accepts the loss that blocks a recovery, if one is stuck.
     pub(super) fn give_up_losses(&mut self, now: Micros) {
         if !self.beyond || now < self.quiet_since + LOOKS_AFTER {
             return;
@@ -35,9 +35,9 @@ impl Run {
         let (Some(accepted), Some(process)) = (lost, process) else {
             return;
         };
-        if !self.gave_up {
+        if !self.report.gave_up {
             self.judge_history();
-            self.gave_up = true;
+            self.report.gave_up = true;
         }
         self.world.with(process, |node, context| {
             if let SimNode::Admin(admin) = node

@@ -1,55 +1,58 @@
-//! The end of a run: faults have stopped, everything must become whole, then everything is read.
+//! The end of a run: faults have stopped, the cluster must become healthy, then every key is read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
-use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::{CONVERGENCE, LOOK, Run, STEP_LOOK};
+use super::{CONVERGENCE, POLL, Run};
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::node::SimNode;
+use crate::schedule::DriverStep;
 use crate::workload::ClientStep;
 use crate::{faults, inspect};
 
-/// How long what is being decided when it is given up may take.
+/// How long after the faults unfinished workloads and a liar may go on.
+const PATIENCE: Duration = Duration::from_secs(CONVERGENCE.as_secs() / 4);
+
+/// Extra time after the deadline for decisions in progress.
 const SETTLES: Duration = Duration::from_secs(1);
+
 /// Bytes of each value written at the end.
 const LAST_VALUE: usize = 1_000;
-/// So many keys are written to then for each master, and so many segments are filled with that.
+/// The final writes use this many keys and fill this many segments for each master.
 const LAST_KEYS: usize = 4;
 const LAST_SEGMENTS: usize = 6;
 
 impl Run {
-    /// Looks whether the cluster is whole again; true when the run is over.
-    pub(super) fn look(&mut self, now: Micros) -> bool {
-        // Whatever was about to be killed or restarted when faults stopped.
+    /// Checks whether the cluster is healthy again. Returns true when the run is over.
+    pub(super) fn check_health(&mut self, now: Micros) -> bool {
+        // Kills and restarts may still have been pending when the faults stopped.
         faults::end(&mut self.world);
         faults::note_recovered(&mut self.world);
-        self.look_at_group(now);
+        self.check_group_works(now);
         self.give_up_losses(now);
         if self.waits_for_a_liar(now) {
-            self.world
-                .events
-                .at(now + LOOK, crate::world::Event::Step(STEP_LOOK));
+            self.world.schedule(now + POLL, DriverStep::Health);
             return false;
         }
         let lacking = self.lacking();
         if lacking.is_empty() {
-            if self.read_since.is_some() {
-                self.judge_last_calls();
+            if let Some(since) = self.read_since {
+                self.judge_last_calls(since);
                 return true;
             }
             self.read_since = Some(self.world.history.tick());
             self.read_everything();
-        } else if now > self.patience && self.read_since.is_none() {
+        } else if now > self.quiet_since + PATIENCE && self.read_since.is_none() {
             self.stop_workloads();
         }
-        // What is being decided just now is not waited for longer.
-        let settles = now < self.gives_up + SETTLES && !self.group_lacks().is_empty();
-        if !lacking.is_empty() && now > self.gives_up && !settles {
+        let gives_up = self.quiet_since + CONVERGENCE;
+        // Decisions in progress get a little extra time.
+        let settles = now < gives_up + SETTLES && !self.group_lacks().is_empty();
+        if !lacking.is_empty() && now > gives_up && !settles {
             let lacking = lacking.join("; ");
             let free = self.free_frames();
             self.find(&format!(
@@ -57,21 +60,19 @@ impl Run {
             ));
             return true;
         }
-        self.world
-            .events
-            .at(now + LOOK, crate::world::Event::Step(STEP_LOOK));
+        self.world.schedule(now + POLL, DriverStep::Health);
         false
     }
 
-    /// Every tablet must be served although a backup lies. Then, or when that has taken too long, its machine
-    /// is set up anew.
+    /// Every tablet must be served although a backup lies. Then, or when that has taken too long,
+    /// its machine is set up anew.
     fn waits_for_a_liar(&mut self, now: Micros) -> bool {
         if self.world.liar.is_none() {
             return false;
         }
         let state = inspect::recorded(&self.world);
         let down = state.map_or_else(Vec::new, |state| self.down(&state));
-        if !down.is_empty() && now < self.patience {
+        if !down.is_empty() && now < self.quiet_since + PATIENCE {
             return true;
         }
         self.report.held_up |= !down.is_empty();
@@ -79,7 +80,7 @@ impl Run {
             self.world
                 .say(format_args!("-- a liar holds up: {}", down.join("; ")));
         }
-        self.world.set_up_anew_who_lies();
+        self.world.reset_liar();
         false
     }
 
@@ -115,7 +116,7 @@ impl Run {
         report.map_or_else(|| "nobody leads".into(), |report| report.phase)
     }
 
-    /// What is not as it should be in a cluster without faults.
+    /// Lists the reasons why the cluster is not healthy yet.
     pub(super) fn lacking(&mut self) -> Vec<String> {
         let mut lacking = Vec::new();
         for machine in &self.clients {
@@ -138,8 +139,7 @@ impl Run {
         for (machine, server) in &masters {
             let stats = self
                 .world
-                .server(*machine)
-                .and_then(|node| node.master())
+                .master(*machine)
                 .map(|master| master.stats())
                 .unwrap_or_default();
             if stats.under_replicated > 0 {
@@ -157,7 +157,7 @@ impl Run {
         lacking
     }
 
-    /// Tablets that are not served by their owner, but for those for which there is no memory.
+    /// Tablets that their owner does not serve, except those that the promise does not cover.
     fn not_served(&self, state: &State, unserved: &[(ServerId, bool)]) -> Vec<String> {
         let mut lacking = Vec::new();
         let excused =
@@ -191,11 +191,9 @@ impl Run {
         lacking
     }
 
-    /// Nothing is broken any more: every key that is served can be read, and written where there is memory.
-    fn judge_last_calls(&mut self) {
-        let Some(since) = self.read_since else {
-            return;
-        };
+    /// Nothing is broken any more: every key that is served can be read, and written where there is
+    /// memory.
+    fn judge_last_calls(&mut self, since: u64) {
         let Some(state) = inspect::recorded(&self.world) else {
             return;
         };
@@ -205,7 +203,7 @@ impl Run {
         let hasher = inspect::hasher(&state);
         let failed = |place: &TableKey, operation: &&RecordedOp| {
             let ended = matches!(operation.outcome, Observed::Failed | Observed::Unknown);
-            // What gives memory back is always taken.
+            // A remove frees memory, so it must always succeed.
             let grows = operation.action.mutates()
                 && !matches!(operation.action, Invocation::Remove { .. });
             let may_fail = grows && inspect::tablet_of(&hasher, &full, place).is_some();
@@ -234,11 +232,8 @@ impl Run {
     pub(super) fn leaks(&mut self, masters: &[(usize, ServerId)], all_served: bool) -> Vec<String> {
         let mut wanted = BTreeSet::new();
         for (machine, server) in masters {
-            let Some(master) = self.world.server(*machine).and_then(|node| node.master()) else {
-                continue;
-            };
-            for segment in inspect::segments(&self.world, *machine) {
-                for backup in master.backups_of(segment) {
+            for (segment, backups) in inspect::placement(&self.world, *machine) {
+                for backup in backups {
                     wanted.insert((backup, *server, segment));
                 }
             }
@@ -256,7 +251,7 @@ impl Run {
             .difference(&found)
             .map(|(backup, master, segment)| format!("{backup:?} lacks {master:?} {segment:?}"))
             .collect();
-        // What a change of an open head's backups left behind is kept until that head is closed.
+        // Former backups of an open head keep their replicas until that head is closed.
         let heads: Vec<(ServerId, SegmentId)> = masters
             .iter()
             .filter_map(|(machine, server)| Some((*server, inspect::head(&self.world, *machine)?)))
@@ -313,62 +308,39 @@ impl Run {
         let Some(first) = self.clients.first().copied() else {
             return;
         };
-        let tables = self.world.client(first);
-        let tables = tables.map_or_else(Vec::new, |client| client.tables().to_vec());
-        let hasher = inspect::hasher(&coordinator);
-        let is_served = |place: &TableKey| inspect::tablet_of(&hasher, &dead, place).is_none();
-        let keys: Vec<Vec<u8>> = (self.world.history.keys())
-            .filter(|(place, _)| tables.contains(&place.0) && is_served(place))
-            .map(|(place, _)| place.1.clone())
-            .collect();
-        let whole = self.unserved(&coordinator).is_empty();
-        let Some(process) = self.world.machines[first].process else {
+        let Some(client) = self.world.client(first) else {
             return;
         };
-        // All that is dead is cleaned now.
-        for machine in self.world.server_machines().collect::<Vec<_>>() {
-            if let Some(process) = self.world.machines[machine].process {
-                self.world.with(process, |node, context| {
-                    if let SimNode::Server(server) = node {
-                        server.clean_all(context.now);
-                    }
-                });
-            }
-        }
-        // Enough overwrites that every head rolls over and something can be cleaned, then a look at everything.
+        let hasher = inspect::hasher(&coordinator);
+        let is_served = |place: &TableKey| inspect::tablet_of(&hasher, &dead, place).is_none();
+        let reads = (self.world.history.keys())
+            .filter(|(place, _)| client.tables().contains(&place.0) && is_served(place))
+            .map(|(place, _)| ClientStep::Key(place.1.clone(), Invocation::Read));
+        // Enough overwrites that every head rolls over and something can be cleaned, then a look at
+        // everything.
         let segment = self.world.config.settings.segment_size as usize;
         let masters = (self.world.server_machines())
-            .filter(|m| faults::is_master(&self.world, *m))
+            .filter(|m| inspect::is_master(&self.world, *m))
             .count();
         let writes = masters * LAST_SEGMENTS * segment / LAST_VALUE;
-        self.world.with(process, |node, context| {
-            if let SimNode::Client(client) = node {
-                for number in 0..writes {
-                    let key = format!("last{}", number % (LAST_KEYS * masters)).into_bytes();
-                    if !client
-                        .books
-                        .place(&key)
-                        .is_some_and(|place| is_served(&place))
-                    {
-                        continue;
-                    }
-                    let mut value = format!("last{number}-").into_bytes();
-                    value.resize(LAST_VALUE, b'.');
-                    let rules = RejectRules::default();
-                    let write = Invocation::Write { value, rules };
-                    client.books.workload_mut().add(ClientStep::Key(key, write));
-                }
-                if whole {
-                    client.books.workload_mut().add(ClientStep::Scan);
-                }
-                for key in keys {
-                    client
-                        .books
-                        .workload_mut()
-                        .add(ClientStep::Key(key, Invocation::Read));
-                }
-                client.poke(context);
+        let mut steps = Vec::new();
+        for number in 0..writes {
+            let key = format!("last{}", number % (LAST_KEYS * masters)).into_bytes();
+            if client.place(&key).is_some_and(|place| is_served(&place)) {
+                let mut value = format!("last{number}-").into_bytes();
+                value.resize(LAST_VALUE, b'.');
+                steps.push(ClientStep::Key(key, Invocation::write(value)));
             }
-        });
+        }
+        if self.unserved(&coordinator).is_empty() {
+            steps.push(ClientStep::Scan);
+        }
+        steps.extend(reads);
+        // From now on the cleaners free all dead entries.
+        for machine in self.world.server_machines().collect::<Vec<_>>() {
+            self.world
+                .with_server(machine, |node, context| node.clean_all(context.now));
+        }
+        self.world.instruct_client(first, steps);
     }
 }

@@ -1,4 +1,4 @@
-//! Where memory is short: what can't be held is not promised.
+//! Limits of the promise: data need not be served or accepted if memory or frames are short.
 
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::ServerId;
@@ -8,14 +8,14 @@ use super::Run;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::inspect;
 
-/// A dead master's tablets must be served again if a segment is free, and so many times the memory that they took,
-/// in hundredths: they are cut by hashes, which fall unevenly where there are few keys.
+/// A dead master must be recovered if this percentage of its memory is free, plus one segment. The
+/// margin is needed because hashes split few keys unevenly.
 const FITS: u128 = 150;
-/// What an object takes of the index.
+/// Index bytes for each object.
 const OF_INDEX: u64 = 16;
 
 impl Run {
-    /// Whether the living have memory for what is down of a dead master, with [`FITS`] to spare.
+    /// Whether the living masters have memory for a dead master's tablets (see [`FITS`]).
     pub(super) fn fits(&self, state: &State, dead: ServerId) -> bool {
         let Some(stats) = (self.dead.get(&dead))
             .and_then(|dead| self.world.left.get(&dead.record.master).copied())
@@ -26,7 +26,7 @@ impl Run {
         let living = inspect::living_masters(&self.world, state).into_iter();
         let nodes = living.filter_map(|(machine, _)| self.world.server(machine)?.master());
         let mut room: u64 = nodes.map(|master| master.stats().room).sum();
-        // Where memory was full it shows how much large objects leave unused in segments as small as these.
+        // A master that was full shows how much space large objects waste in these small segments.
         if stats.room < u64::from(self.world.config.settings.segment_size) {
             room = room * stats.live / (stats.used - stats.index).max(1);
         }
@@ -35,7 +35,7 @@ impl Run {
         u128::from(room) * 100 >= takes * FITS
     }
 
-    /// Memory for what was written last, and not removed since, under the keys of a dead master's tablets.
+    /// The memory that the live objects in a dead master's tablets need, according to the history.
     fn takes(&self, state: &State, dead: ServerId) -> u64 {
         let tablets = inspect::tablets(state, dead);
         let keys = self.world.history.keys();
@@ -70,17 +70,18 @@ impl Run {
         dead.filter(|server| !self.fits(&state, **server)).count()
     }
 
-    /// Masters that have no memory left for what is written at the end, or no frames for its copies.
+    /// Masters that have no memory left for what is written at the end, or no frames for its
+    /// copies.
     pub(super) fn full_masters(&self, state: &State) -> Vec<ServerId> {
         let least = 3 * u64::from(self.world.config.settings.segment_size);
         let replicas = usize::from(self.world.config.settings.replicas);
-        // Those who have frames to spare, whoever the master is.
+        // The backups with spare frames.
         let backups = (self.world.server_machines())
             .filter_map(|machine| Some((machine, self.world.server(machine)?.backup()?)))
             .filter(|(_, backup)| !backup.has_few_frames());
         let spare: Vec<usize> = backups.map(|(machine, _)| machine).collect();
         let is_full = |machine: usize| {
-            let master = self.world.server(machine).and_then(|node| node.master());
+            let master = self.world.master(machine);
             let others = spare.iter().filter(|other| **other != machine).count();
             others < replicas || master.is_none_or(|master| master.stats().room < least)
         };

@@ -1,27 +1,33 @@
-//! Failure detection: servers that can't reach each other, and that say so.
+//! Scenarios of failure detection.
 
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::SuspicionCounts;
 
 use super::Played;
-use super::group::dead;
+use super::group::{dead, none_is_dead};
 use super::stage::{ScenarioStage, ensure};
 use crate::network::Direction;
 use crate::trace::Lines;
-use crate::world::Death;
 
-/// What the leader has counted of the suspicion that the server on a machine is dead.
+/// The leader's suspicion counters for the server on a machine.
 fn counted(stage: &ScenarioStage, machine: usize) -> Result<SuspicionCounts, String> {
     let leader = stage.leader()?;
-    let server = stage.world.server(machine).ok_or("it runs")?.server();
-    let node = stage.world.coordinator(leader).ok_or("it leads")?;
+    let server = stage
+        .world
+        .server(machine)
+        .ok_or("the server does not run")?
+        .server();
+    let node = stage
+        .world
+        .coordinator(leader)
+        .ok_or("the leader does not run")?;
     Ok(node.core().suspected(server))
 }
 
-/// Two servers can't reach each other, one way or both, for eight seconds; the coordinators reach
-/// both. Each tells of the other, is looked into at a bounded pace, and nobody is dead.
-pub(super) fn a_cut_between_two_servers(lines: Lines) -> Played {
+/// Two servers are cut off from each other for eight seconds, but not from the coordinators. They
+/// report each other, the leader probes at a bounded rate, and neither is decided crashed.
+pub(super) fn detection_a_cut_between_two_servers_kills_neither(lines: Lines) -> Played {
     const CUT: u64 = 8_000;
     for (way, direction) in [Direction::OneWay, Direction::Both].into_iter().enumerate() {
         let mut stage = ScenarioStage::with_group(3, 4, lines)?;
@@ -32,17 +38,13 @@ pub(super) fn a_cut_between_two_servers(lines: Lines) -> Played {
         stage.pass(CUT);
         let after = counted(&stage, two)?;
         let (told, asked) = (after.reports - before.reports, after.probes - before.probes);
-        ensure(
-            told >= 5,
-            &format!("way {way}: it was told of {told} times"),
-        )?;
+        ensure(told >= 5, &format!("way {way}: only {told} reports"))?;
         ensure(
             (1..=2 * CUT / 100).contains(&asked),
-            &format!("way {way}: it was asked {asked} times"),
+            &format!("way {way}: the leader sent {asked} probes"),
         )?;
         stage.pass(3_000);
-        let dead = dead(&stage)?;
-        ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))?;
+        none_is_dead(&stage)?;
         stage.write("k", "after")?;
         stage.close()?;
     }
@@ -51,7 +53,9 @@ pub(super) fn a_cut_between_two_servers(lines: Lines) -> Played {
 
 /// A master can't reach a backup of its head any more. The coordinators can: another backup takes
 /// its place, and the one that is cut off is not dead.
-pub(super) fn a_master_cut_off_from_a_backup(lines: Lines) -> Played {
+pub(super) fn detection_a_backup_that_only_its_master_cannot_reach_is_not_dead(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let backup = stage.backups_of(stage.head())[0];
@@ -60,52 +64,52 @@ pub(super) fn a_master_cut_off_from_a_backup(lines: Lines) -> Played {
     stage.pass(1_000);
     stage.write("k", "meanwhile")?;
     stage.pass(10_000);
-    let dead = dead(&stage)?;
-    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))?;
+    none_is_dead(&stage)?;
     stage.write("k", "after")?;
     stage.close()
 }
 
-/// One that hangs is suspected by the others' probes before it has been silent for as long as the
-/// leader would wait by itself; and dead only once it has left the leader's own probes unanswered.
-pub(super) fn one_that_hangs_is_told_of(lines: Lines) -> Played {
+/// Other servers report a hanging server before the leader's own timeout. It is decided crashed
+/// only after the leader's probes go unanswered.
+pub(super) fn detection_one_that_hangs_is_told_of_by_others_and_dies_by_the_leaders_probes(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let hangs = stage.backups[2];
     let process = stage.process(hangs);
-    // Whom the others probe is chance: now and then none of them chooses this one for so long.
+    // Probe targets are random, so one pause may go unnoticed.
     let is_told_of = (0..4).any(|_| is_told_of(&mut stage, hangs).is_ok_and(|told| told));
     ensure(
         is_told_of,
-        "others have told of it, and it is being looked into",
+        "no report made the leader suspect the hanging server",
     )?;
     stage.world.pause(process, Duration::from_millis(1_500));
     stage.pass(3_000);
-    ensure(dead(&stage)?.is_empty(), "1.5 s are not death")?;
+    ensure(dead(&stage)?.is_empty(), "a 1.5 s pause counted as a crash")?;
     stage.world.pause(process, Duration::from_secs(10));
     stage.pass(2_500);
-    ensure(dead(&stage)?.len() == 1, "2.5 s are")?;
+    ensure(dead(&stage)?.len() == 1, "no crash decided after 2.5 s")?;
     stage.group_is_sound()
 }
 
-/// Whether others tell of one that hangs, before 400 ms of silence are suspicious by themselves:
-/// heartbeats come every 50 ms here.
+/// Whether other servers report a pause that is shorter than the leader's timeout of 400 ms.
+/// Heartbeats come every 50 ms here.
 fn is_told_of(stage: &mut ScenarioStage, hangs: usize) -> Result<bool, String> {
     let before = counted(stage, hangs)?;
-    let process = stage.process(hangs);
-    stage.world.pause(process, Duration::from_millis(300));
+    stage.pause(hangs, Duration::from_millis(300));
     stage.pass(300);
     let after = counted(stage, hangs)?;
     stage.pass(1_000);
     Ok(after.reports > before.reports && after.suspicions == before.suspicions + 1)
 }
 
-/// One that is killed is dead within half a second.
-pub(super) fn one_that_is_killed(lines: Lines) -> Played {
+/// A killed server is decided crashed within half a second.
+pub(super) fn detection_one_that_is_killed_is_dead_within_half_a_second(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let killed = stage.backups[1];
-    stage.world.kill(stage.process(killed), Death::Kill);
+    stage.kill(killed);
     stage.pass(500);
     ensure(dead(&stage)?.len() == 1, "it is decided dead within 500 ms")?;
     stage.write("k", "after")?;

@@ -22,11 +22,13 @@ fn open_segments(held: &[HeldSegments]) -> BTreeSet<SegmentId> {
 
 /// S2 opens on all its backups, S1 closes on all of its own, then S2 gets its active mark, only
 /// then is anything acknowledged in S2; never a third open head.
-pub(super) fn roll_over(lines: Lines) -> Played {
+pub(super) fn safety_11_no_third_head_and_nothing_acknowledged_before_the_old_one_closes(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
     let head = stage.head();
-    // The word that S1 is closed does not come back from one backup.
+    // One backup's acknowledgement of closing S1 is delayed.
     let slow = stage.backups_of(head)[0];
     for number in 0..60 {
         stage.begin_write(0, &format!("k{number}"), &"x".repeat(900));
@@ -51,7 +53,7 @@ pub(super) fn roll_over(lines: Lines) -> Played {
 
 /// *one stale frame of S1 truncates the log at S1; recovery hears C with S2 first, reads S1 from an
 /// unfenced A while S1's last bytes are in flight.*
-pub(super) fn at_every_moment(lines: Lines) -> Played {
+pub(super) fn safety_12_the_end_can_be_chosen_at_every_moment(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(5, lines)?;
     for round in 0..6 {
         for number in 0..6 {
@@ -73,12 +75,12 @@ pub(super) fn at_every_moment(lines: Lines) -> Played {
 }
 
 /// An old head's open replica comes back long after that head was closed elsewhere.
-pub(super) fn below_the_floor(lines: Lines) -> Played {
+pub(super) fn safety_13_open_replicas_below_the_floor_never_count(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "old")?;
     let head = stage.head();
     let gone = stage.backups_of(head)[0];
-    stage.world.kill(stage.process(gone), Death::Kill);
+    stage.kill(gone);
     for _ in 0..4 {
         stage.roll()?;
     }
@@ -105,21 +107,21 @@ pub(super) fn below_the_floor(lines: Lines) -> Played {
 
 /// Frames on disk from before a reboot are never evidence for the end by themselves: old pages may
 /// have come back.
-pub(super) fn before_a_reboot(lines: Lines) -> Played {
+pub(super) fn safety_14_pages_from_before_a_reboot_are_no_evidence(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "first")?;
     let machine = stage.backups[0];
     let old = stage.world.copy_frames(machine);
-    let old = old.ok_or("a backup runs there")?;
+    let old = old.ok_or("no backup runs on the machine")?;
     stage.write("k", "second")?;
     let told = durable::told((stage.world.history).of(&(stage.table(), b"k".to_vec())));
-    let told = told.ok_or("a write was answered")?.state;
+    let told = told.ok_or("a write was answered")?;
     // The master is cut off for good, one backup is lost, the other one's machine boots anew.
     stage.world.kill(stage.process(machine), Death::PowerLoss);
     stage.world.put_frames(machine, old);
     let record = stage.record()?;
     let held = stage.held();
-    let held = (held.iter().find(|held| held.machine == machine)).ok_or("it has frames")?;
+    let held = (held.iter().find(|held| held.machine == machine)).ok_or("no frames found")?;
     let boot = stage.world.boot(machine);
     let found = |trusting: bool| -> Vec<FoundReplica<'_>> {
         (held.replicas.iter())
@@ -147,7 +149,7 @@ pub(super) fn before_a_reboot(lines: Lines) -> Played {
 
 /// *everything is killed while a certificate is being rewritten; no valid copy of acknowledged
 /// bytes is left.*
-pub(super) fn a_kill_at_any_byte(lines: Lines) -> Played {
+pub(super) fn safety_15_a_kill_at_any_byte_leaves_what_was_acknowledged(lines: Lines) -> Played {
     for bytes in (0..400).step_by(9) {
         let mut stage = ScenarioStage::new(2, lines)?;
         stage.write("k", "first")?;

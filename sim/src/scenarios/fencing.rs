@@ -1,28 +1,24 @@
-//! SAFETY 4 and 6: the dead and the new.
+//! SAFETY 4 and 6: crashed masters and restarted backups.
 
 use std::time::Duration;
 
 use super::Played;
 use super::stage::{ScenarioStage, ensure};
 use crate::trace::Lines;
-use crate::world::Death;
 
 /// *crash(M) in slot 10, M's epoch change in slot 11; M acknowledges on a set that recovery doesn't
 /// know.*
-pub(super) fn nothing_from_the_dead(lines: Lines) -> Played {
+pub(super) fn safety_04_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let (master, id, head) = (stage.master, stage.master_id(), stage.head());
-    // It wants a change of its head's backups recorded and falls asleep; what it has sent is on its
-    // way for longer than it takes to find it dead.
+    // The master asks to record a change of its head's backups, then pauses. The request arrives
+    // after the master is decided crashed.
     let lost = stage.backups_of(head)[0];
-    stage.world.kill(stage.process(lost), Death::Kill);
-    stage.until("the change is to be recorded", |stage| {
-        (stage.world.server(master)).is_some_and(|node| node.core.asks_for_a_record())
-    })?;
+    stage.kill(lost);
+    stage.until_change_is_requested()?;
     stage.sever_late(master, stage.coordinator, 5_000);
-    let sleeper = stage.process(master);
-    stage.world.pause(sleeper, Duration::from_secs(6));
+    stage.pause(master, Duration::from_secs(6));
     stage.until("the master is decided dead", |stage| {
         let node = stage.world.coordinator(stage.coordinator);
         let found = node.and_then(|n| n.core().state().servers().by_id(id));
@@ -30,8 +26,7 @@ pub(super) fn nothing_from_the_dead(lines: Lines) -> Played {
     })?;
     let before = stage.record()?;
     stage.pass(8_000);
-    let coordinator =
-        crate::inspect::recorded(&stage.world).ok_or("the coordinators have decided nothing")?;
+    let coordinator = stage.state()?;
     let after = crate::inspect::master_record(&coordinator, id).ok_or("the master is forgotten")?;
     ensure(
         before.epochs == after.epochs && before.floor == after.floor,
@@ -45,15 +40,13 @@ pub(super) fn nothing_from_the_dead(lines: Lines) -> Played {
 }
 
 /// A master can't go on with a backup that forgot what it had promised.
-pub(super) fn a_restarted_backup(lines: Lines) -> Played {
+pub(super) fn safety_06_a_restarted_backup_is_not_the_one_before(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     // Nobody can tell the master that there is a new server at the old address.
-    stage
-        .world
-        .kill(stage.process(stage.coordinator), Death::Kill);
+    stage.kill(stage.coordinator);
     let restarted = stage.backups[0];
-    stage.world.kill(stage.process(restarted), Death::Kill);
+    stage.kill(restarted);
     stage.world.start(restarted);
     stage.pass(200);
     stage.begin_write(0, "k", "for the old one");

@@ -12,7 +12,6 @@ use crate::history::{Invocation, Observed};
 use crate::network::Direction;
 use crate::node::SimNode;
 use crate::trace::Lines;
-use crate::world::Death;
 
 /// Servers that were decided dead.
 pub(super) fn dead(stage: &ScenarioStage) -> Result<Vec<ServerId>, String> {
@@ -20,6 +19,12 @@ pub(super) fn dead(stage: &ScenarioStage) -> Result<Vec<ServerId>, String> {
     let servers = state.servers().iter();
     let dead = servers.filter(|(_, server)| Server::is_crashed(server));
     Ok(dead.map(|(id, _)| id).collect())
+}
+
+/// Checks that no server was decided dead.
+pub(super) fn none_is_dead(stage: &ScenarioStage) -> Played {
+    let dead = dead(stage)?;
+    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))
 }
 
 /// Writes and reads for so long, a pair every 50 ms, of which none may fail.
@@ -44,16 +49,18 @@ fn tables_can_be_made(stage: &mut ScenarioStage) -> Played {
     stage.group_is_sound()
 }
 
-/// The whole group is down for half a minute: reads and writes go on, and when it comes back nobody
-/// is taken for dead.
-pub(super) fn a_long_outage(lines: Lines) -> Played {
+/// The whole group is down for half a minute. Reads and writes go on, and afterwards no server is
+/// decided crashed.
+pub(super) fn safety_08_nobody_is_dead_for_silence_while_there_was_no_leader(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
-    // Both clients know their way.
+    // The second client fetches the map too.
     stage.begin(1, "k0", Invocation::Read);
     stage.until("the read is answered", ScenarioStage::idle)?;
     for machine in stage.coordinators.clone() {
-        stage.world.kill(stage.process(machine), Death::Kill);
+        stage.kill(machine);
     }
     works_for(&mut stage, 30_000)?;
     // One server can't be reached when they come back: its silence before does not count.
@@ -64,20 +71,19 @@ pub(super) fn a_long_outage(lines: Lines) -> Played {
     }
     stage.until("somebody leads", |stage| stage.world.leader().is_some())?;
     stage.pass(3_000);
-    let dead = dead(&stage)?;
-    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))?;
+    none_is_dead(&stage)?;
     works_for(&mut stage, 2_000)?;
     tables_can_be_made(&mut stage)?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }
 
-/// The coordinators can reach neither each other nor any server for a while, the leader goes on
-/// meanwhile: what it did not hear then is nobody's silence.
-pub(super) fn cut_off_together(lines: Lines) -> Played {
+/// The coordinators are cut off from each other and from all servers. The leader must not count
+/// that time as silence of the servers.
+pub(super) fn safety_08_a_group_that_was_cut_off_declares_nobody_dead(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
-    // Both clients know their way.
+    // The second client fetches the map too.
     stage.begin(1, "k0", Invocation::Read);
     stage.until("the read is answered", ScenarioStage::idle)?;
     let others = (stage.backups.iter().copied()).chain([stage.master]);
@@ -92,25 +98,22 @@ pub(super) fn cut_off_together(lines: Lines) -> Played {
     works_for(&mut stage, 11_000)?;
     stage.until("somebody leads", |stage| stage.world.leader().is_some())?;
     stage.pass(3_000);
-    let dead = dead(&stage)?;
-    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))?;
+    none_is_dead(&stage)?;
     works_for(&mut stage, 2_000)?;
     tables_can_be_made(&mut stage)?;
     stage.close()
 }
 
 /// The leader is killed when a master has asked it to record a change of its head's backups.
-pub(super) fn killed_in_an_epoch_change(lines: Lines) -> Played {
+pub(super) fn group_another_leader_goes_on_with_an_epoch_change(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
     let lost = stage.backups_of(head)[0];
-    stage.world.kill(stage.process(lost), Death::Kill);
-    stage.until("the change is to be recorded", |stage| {
-        (stage.world.server(stage.master)).is_some_and(|node| node.core.asks_for_a_record())
-    })?;
+    stage.kill(lost);
+    stage.until_change_is_requested()?;
     let leader = stage.leader()?;
-    stage.world.kill(stage.process(leader), Death::Kill);
+    stage.kill(leader);
     stage.begin_write(0, "k", "after");
     stage.pass(2_000);
     ensure(
@@ -128,24 +131,17 @@ pub(super) fn killed_in_an_epoch_change(lines: Lines) -> Played {
 
 /// The leader stands still for longer than its lease; another leads and decides; then it wakes up
 /// and finds requests that came meanwhile.
-pub(super) fn a_leader_that_sleeps(lines: Lines) -> Played {
+pub(super) fn group_a_leader_that_wakes_up_answers_nothing_stale(lines: Lines) -> Played {
     for sleep in [300, 600, 1_200, 1_800] {
         let mut stage = ScenarioStage::with_group(3, 3, lines)?;
         stage.write("k", "v")?;
         let leader = stage.leader()?;
         let ballot = stage.state()?.ballot();
-        let sleeper = stage.process(leader);
-        let pause = Duration::from_millis(sleep);
-        stage.world.pause(sleeper, pause);
+        stage.pause(leader, Duration::from_millis(sleep));
         let admin = stage.add_admin(3, 0);
         stage.pass(sleep + 50);
         stage.group_is_sound()?;
-        stage.until("all tables are made and dropped", |stage| {
-            stage
-                .world
-                .admin(admin)
-                .is_some_and(|admin| admin.is_idle())
-        })?;
+        stage.until_admin_is_idle(admin, "all tables are made and dropped")?;
         ensure(
             sleep < 1_000 || stage.state()?.ballot() > ballot,
             "another has led meanwhile",
@@ -156,13 +152,13 @@ pub(super) fn a_leader_that_sleeps(lines: Lines) -> Played {
 }
 
 /// A coordinator loses its disk and is taken in again; then its vote counts.
-pub(super) fn a_wiped_coordinator(lines: Lines) -> Played {
+pub(super) fn group_a_wiped_coordinator_is_taken_in_again(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     stage.write("k", "v")?;
     let leader = stage.leader()?;
     let mut others = stage.coordinators.iter().copied().filter(|m| *m != leader);
-    let wiped = others.next_back().ok_or("there are others")?;
-    stage.world.kill(stage.process(wiped), Death::Kill);
+    let wiped = others.next_back().ok_or("the group has no follower")?;
+    stage.kill(wiped);
     stage.world.wipe(wiped);
     tables_can_be_made(&mut stage)?;
     stage.world.start(wiped);
@@ -172,7 +168,7 @@ pub(super) fn a_wiped_coordinator(lines: Lines) -> Played {
             peer.is_member() && peer.decided().0 >= stage.world.group.slot()
         })
     })?;
-    stage.world.kill(stage.process(leader), Death::Kill);
+    stage.kill(leader);
     stage.until("another leads", |stage| stage.world.leader().is_some())?;
     tables_can_be_made(&mut stage)?;
     stage.world.start(leader);
@@ -190,7 +186,7 @@ pub(super) fn a_wiped_coordinator(lines: Lines) -> Played {
 
 /// A drop is sent again when its connection breaks; the first copy arrives when the table of that
 /// name has been made again.
-pub(super) fn a_retried_drop(lines: Lines) -> Played {
+pub(super) fn group_a_retried_drop_does_not_hit_the_table_made_since(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     let admin = stage.add_admin(1, 50_000);
     stage.until(
@@ -200,19 +196,11 @@ pub(super) fn a_retried_drop(lines: Lines) -> Played {
     let leader = stage.leader()?;
     stage.sever_late(admin, leader, 2_000);
     let late = stage.now() + Duration::from_millis(2_000);
-    stage.until("it is dropped", |stage| {
-        stage
-            .world
-            .admin(admin)
-            .is_some_and(|admin| admin.is_idle())
-    })?;
+    stage.until_admin_is_idle(admin, "it is dropped")?;
     let process = stage.process(admin);
-    stage.world.with(process, |node, context| {
-        if let SimNode::Admin(node) = node {
-            node.books.more_rounds(1);
-            node.poke(context);
-        }
-    });
+    stage
+        .world
+        .instruct_admin(admin, |books| books.more_rounds(1));
     stage.until("it is made again", |stage| {
         stage
             .world
@@ -233,8 +221,8 @@ pub(super) fn a_retried_drop(lines: Lines) -> Played {
     stage.close()
 }
 
-/// What a leader ordered arrives when another leads: master and backups refuse it.
-pub(super) fn a_late_order(lines: Lines) -> Played {
+/// An old leader's order arrives under a new leader. Master and backups refuse it.
+pub(super) fn group_orders_under_a_lower_ballot_are_refused(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let leader = stage.leader()?;
@@ -242,26 +230,20 @@ pub(super) fn a_late_order(lines: Lines) -> Played {
     for server in [master, backup] {
         stage.cut(leader, server, Direction::OneWay, 1_900);
     }
-    // A table is made, and the list changes: both are to be told of it.
+    // A new table and a new server list cause orders to both servers.
     let admin = stage.add_admin(1, 0);
     let restarted = stage.backups[1];
-    stage.world.kill(stage.process(restarted), Death::Kill);
+    stage.kill(restarted);
     stage.world.start(restarted);
     stage.pass(200);
-    let sleeper = stage.process(leader);
-    stage.world.pause(sleeper, Duration::from_secs(5));
-    stage.until(
-        "another leader has made the table and dropped it",
-        |stage| {
-            stage
-                .world
-                .admin(admin)
-                .is_some_and(|admin| admin.is_idle())
-        },
-    )?;
+    stage.pause(leader, Duration::from_secs(5));
+    stage.until_admin_is_idle(admin, "another leader has made the table and dropped it")?;
     stage.pass(2_500);
     for server in [master, backup] {
-        let node = stage.world.server(server).ok_or("it runs")?;
+        let node = stage
+            .world
+            .server(server)
+            .ok_or("the server does not run")?;
         ensure(
             node.watch.stale_orders() > 0,
             &format!("machine {server} has refused the late order"),

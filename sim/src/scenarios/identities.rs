@@ -1,14 +1,12 @@
-//! Copies of directories beside their originals, and coordinators that others took the places of.
+//! Scenarios with copied directories, and with moved or replaced coordinators.
 
 use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::Request;
 
 use super::Played;
-use super::group::{dead, works_for};
+use super::group::{none_is_dead, works_for};
 use super::stage::{ScenarioStage, ensure};
-use crate::node::SimNode;
 use crate::trace::Lines;
-use crate::world::Death;
 
 /// A coordinator is lost, and one at another address takes its place.
 fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
@@ -17,7 +15,7 @@ fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
         node.map(|node| node.core().peer_id())
     };
     let gone = peer(stage, lost).ok_or("it does not run")?;
-    stage.world.kill(stage.process(lost), Death::Kill);
+    stage.kill(lost);
     let newcomer = stage.world.add_newcomer(lost, PeerId(by));
     let newcomer = newcomer.ok_or("it is no coordinator")?;
     let request = Request::ReplaceCoordinator {
@@ -31,18 +29,18 @@ fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
             return Ok(());
         }
         let leader = stage.leader()?;
-        stage.world.with(stage.process(leader), |node, context| {
-            if let SimNode::Coordinator(node) = node {
-                node.ask(context, &request);
-            }
-        });
+        stage
+            .world
+            .with_coordinator(leader, |node, context| node.ask(context, &request));
     }
-    Err("nobody took its place".into())
+    Err("the replacement never became a member".into())
 }
 
-/// Servers and clients have only ever talked to the leader. The other two are replaced at new addresses,
-/// then it dies: everybody finds those that are left.
-pub(super) fn members_at_new_addresses(lines: Lines) -> Played {
+/// Servers and clients have only ever talked to the leader. The other two are replaced at new
+/// addresses, then it dies: everybody finds those that are left.
+pub(super) fn safety_28_coordinators_that_took_the_places_of_others_are_found(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let leader = stage.leader()?;
@@ -52,24 +50,28 @@ pub(super) fn members_at_new_addresses(lines: Lines) -> Played {
         replace(&mut stage, lost, by)?;
         stage.pass(500);
     }
-    stage.world.kill(stage.process(leader), Death::Kill);
+    stage.kill(leader);
     stage.pass(3_000);
     stage.until("another leads", |stage| stage.world.leader().is_some())?;
     changes_backups(stage)
 }
 
-/// A backup dies: without a record of the change nobody could write any more.
+/// Kills a backup. Writes continue only if the master reaches the coordinators to record the
+/// change.
 fn changes_backups(mut stage: ScenarioStage) -> Played {
     let lost = stage.backups_of(stage.head())[0];
-    stage.world.kill(stage.process(lost), Death::Kill);
+    stage.kill(lost);
     stage.pass(3_000);
     works_for(&mut stage, 1_000)?;
     stage.close()
 }
 
-/// Two of three coordinators stop, and one of those goes on elsewhere: nobody calls it there before the
-/// third is told. Then the group has its address, and who was told nothing finds it, too.
-pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
+/// Two of three coordinators stop, and one of them restarts at a new address. It is found only when
+/// the third is given that address. The group records the address, so the other stopped coordinator
+/// learns it too.
+pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let told = stage.leader()?;
@@ -81,14 +83,14 @@ pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
         .ok_or("it does not run")?;
     let peer = peer.core().peer_id();
     for machine in &others {
-        stage.world.kill(stage.process(*machine), Death::Kill);
+        stage.kill(*machine);
     }
     let moved = stage.world.move_journal(others[0]);
     let moved = moved.ok_or("it is no coordinator")?;
     stage.pass(5_000);
-    ensure(stage.world.leader().is_none(), "nobody was told")?;
+    ensure(stage.world.leader().is_none(), "unexpected leader")?;
     let address = stage.world.machines[moved].address.clone();
-    stage.world.kill(stage.process(told), Death::Kill);
+    stage.kill(told);
     stage.world.tell_coordinator(told, peer, &address);
     stage.world.start(told);
     let recorded = |stage: &ScenarioStage, by: usize| {
@@ -100,11 +102,11 @@ pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
         recorded(stage, told) == Some(true)
     })?;
     stage.world.start(others[1]);
-    stage.until("who was told nothing has it", |stage| {
+    stage.until("the last coordinator learns the address", |stage| {
         recorded(stage, others[1]) == Some(true)
     })?;
     stage.pass(1_000);
-    stage.world.kill(stage.process(told), Death::Kill);
+    stage.kill(told);
     stage.pass(3_000);
     stage.until("the two others go on", |stage| {
         stage.world.leader().is_some()
@@ -113,7 +115,9 @@ pub(super) fn a_moved_coordinator(lines: Lines) -> Played {
 }
 
 /// A coordinator's directory is copied, and the copy started elsewhere: it takes part in nothing.
-pub(super) fn a_coordinators_copy(lines: Lines) -> Played {
+pub(super) fn safety_30_a_copy_of_a_coordinators_directory_takes_part_in_nothing(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.leader()?;
@@ -134,7 +138,7 @@ pub(super) fn a_coordinators_copy(lines: Lines) -> Played {
 }
 
 /// A server's directory is copied, and copies started elsewhere: the original lives on.
-pub(super) fn a_servers_copies(lines: Lines) -> Played {
+pub(super) fn safety_30_copies_of_a_servers_directory_kill_nobody(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.backups[0];
@@ -146,8 +150,7 @@ pub(super) fn a_servers_copies(lines: Lines) -> Played {
         stage.world.start_frames(original, frames);
     }
     stage.pass(3_000);
-    let dead = dead(&stage)?;
-    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))?;
+    none_is_dead(&stage)?;
     works_for(&mut stage, 1_000)?;
     stage.close()
 }

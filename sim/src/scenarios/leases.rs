@@ -1,6 +1,5 @@
-//! SAFETY 1, 5, 7 and 8: who may answer, and until when. In each story the master loses the right
-//! while a client goes on asking it; the world says so if it answers once it has none
-//! (`crate::right`).
+//! SAFETY 1, 5, 7 and 8: master leases. The master loses its lease while a client keeps reading.
+//! `crate::right` reports any answer that it gives after that.
 
 use std::time::Duration;
 
@@ -10,14 +9,13 @@ use crate::clock::MAX_DRIFT_PPM;
 use crate::history::{Invocation, Observed};
 use crate::network::Direction::{Both, OneWay};
 use crate::trace::Lines;
-use crate::world::Death;
 
-/// A cut that outlasts a story, milliseconds.
+/// A cut that outlasts a scenario, in milliseconds.
 const LONG: u64 = 60_000;
 
 /// *R removed k; zombie M answers write-if-absent with "exists".* M sleeps until it is dead and
 /// replaced; acknowledgements from before wait in its sockets, and so do questions.
-pub(super) fn a_zombie_that_wakes_up(lines: Lines) -> Played {
+pub(super) fn safety_01_a_zombie_that_wakes_up_answers_nothing(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
     for moment in 0..20 {
         // Asleep at one moment or another between a renewal and its answer.
@@ -30,20 +28,21 @@ pub(super) fn a_zombie_that_wakes_up(lines: Lines) -> Played {
             break;
         }
     }
-    let sleeper = stage.process(stage.master);
-    stage.world.pause(sleeper, Duration::from_secs(6));
+    stage.pause(stage.master, Duration::from_secs(6));
     stage.ask_reads(1_000, 500);
     stage.until_fenced()?;
     stage.ask_reads(8_000, 2_000);
-    stage.innocent()?;
+    stage.no_violations()?;
     ensure(
         stage.world.server(stage.master).is_none_or(|n| n.stopped()),
         "the zombie has learned that it is dead",
     )
 }
 
-/// A client reaches it, and nobody else does.
-pub(super) fn cut_off_from_all_but_a_client(lines: Lines) -> Played {
+/// Only clients can reach the master.
+pub(super) fn safety_01_a_master_cut_off_from_all_but_a_client_stops_answering(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
     stage.isolate(stage.master, LONG);
     stage.ask_reads(200, 1_000);
@@ -52,19 +51,21 @@ pub(super) fn cut_off_from_all_but_a_client(lines: Lines) -> Played {
         "it answers as long as its lease lasts",
     )?;
     stage.ask_reads(5_000, 2_000);
-    stage.innocent()?;
+    stage.no_violations()?;
     stage.until_fenced()?;
     let before = stage.found("k");
     stage.ask_reads(2_000, 2_000);
-    stage.innocent()?;
+    stage.no_violations()?;
     ensure(
         stage.found("k") == before,
         "a read was answered by a master that is cut off",
     )
 }
 
-/// What a backup granted long ago arrives now: it counts from when it was asked for.
-pub(super) fn a_grant_that_comes_late(lines: Lines) -> Played {
+/// A grant arrives late. The lease counts from the time of the request.
+pub(super) fn safety_01_a_grant_that_comes_late_counts_from_when_it_was_asked_for(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::serving(2, lines)?;
     let backups = stage.backups.clone();
     for backup in &backups {
@@ -72,17 +73,15 @@ pub(super) fn a_grant_that_comes_late(lines: Lines) -> Played {
     }
     // The next renewal gets there and is granted; then nothing more gets there.
     stage.pass(30);
-    for backup in &backups {
-        stage.cut(stage.master, *backup, OneWay, 1_900);
-    }
+    stage.cut_from_backups(stage.master, OneWay, 1_900);
     stage.fence_now(&backups);
     stage.pass(200);
     stage.ask_reads(150, 50);
-    stage.innocent()
+    stage.no_violations()
 }
 
-/// Both ends of what clocks may differ by: the master's is slow, the backups' are fast.
-pub(super) fn clocks_at_the_bound(lines: Lines) -> Played {
+/// The largest allowed clock drift: the master's clock is slow, the backups' clocks are fast.
+pub(super) fn safety_07_clock_rates_at_the_bound_change_nothing(lines: Lines) -> Played {
     for late in 0..12 {
         let mut stage = ScenarioStage::serving(2, lines)?;
         stage.world.set_rate(stage.master, -MAX_DRIFT_PPM);
@@ -91,23 +90,23 @@ pub(super) fn clocks_at_the_bound(lines: Lines) -> Played {
         }
         stage.pass(500 + late);
         // They fence it at once, and wait for their last grant only.
-        for backup in stage.backups.clone() {
-            stage.cut(stage.master, backup, OneWay, LONG);
-        }
+        stage.cut_from_backups(stage.master, OneWay, LONG);
         stage.fence_now(&stage.backups.clone());
         stage.ask_reads(70, 40);
-        stage.innocent()?;
+        stage.no_violations()?;
     }
     Ok(())
 }
 
 /// Until the record is confirmed, the old backups could be taken for the end as well.
-pub(super) fn old_and_new_backups(lines: Lines) -> Played {
+pub(super) fn safety_03_old_and_new_backups_are_needed_while_a_change_is_under_way(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
     let head = stage.head();
     let old = stage.backups_of(head);
     let lost = old[0];
-    // The change to another set can't be recorded; the new set is well and knows nothing.
+    // The change cannot be recorded. The new backups are healthy and have not fenced the master.
     stage.cut(stage.master, stage.coordinator, Both, LONG);
     stage.sever(stage.master, lost);
     stage.cut(stage.master, lost, Both, LONG);
@@ -118,11 +117,13 @@ pub(super) fn old_and_new_backups(lines: Lines) -> Played {
     )?;
     stage.fence_now(&[lost]);
     stage.ask_reads(500, 200);
-    stage.innocent()
+    stage.no_violations()
 }
 
 /// While the log rolls over, the old head could be taken for the end as well as the new one.
-pub(super) fn old_and_new_head(lines: Lines) -> Played {
+pub(super) fn safety_01_old_and_new_head_are_needed_while_the_log_rolls_over(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::serving(6, lines)?;
     for _ in 0..20 {
         let old = stage.head();
@@ -137,7 +138,7 @@ pub(super) fn old_and_new_head(lines: Lines) -> Played {
         if !both && stage.backups_of(old).contains(&lost) {
             stage.fence_now(&[lost]);
             stage.ask_reads(300, 200);
-            return stage.innocent();
+            return stage.no_violations();
         }
         stage.world.network.heal(&mut stage.world.events);
         stage.until("the fill is over", ScenarioStage::idle)?;
@@ -148,46 +149,43 @@ pub(super) fn old_and_new_head(lines: Lines) -> Played {
 
 /// *Inventory first, then acknowledging while waiting: acknowledged bytes are missing.* A backup
 /// that fences a master waits out what it granted it.
-pub(super) fn a_backup_waits_out_its_grant(lines: Lines) -> Played {
+pub(super) fn safety_05_a_backup_waits_out_its_grant(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(2, lines)?;
     let backups = stage.backups.clone();
-    for backup in &backups {
-        stage.cut(stage.master, *backup, OneWay, LONG);
-    }
+    stage.cut_from_backups(stage.master, OneWay, LONG);
     stage.fence_now(&backups);
     stage.ask_reads(200, 200);
     ensure(stage.found("k") >= 1, "reads go on until the grant is over")?;
-    stage.innocent()?;
+    stage.no_violations()?;
     let before = stage.found("k");
     stage.ask_reads(200, 20);
-    stage.innocent()?;
-    ensure(stage.found("k") == before, "and not after")
+    stage.no_violations()?;
+    ensure(stage.found("k") == before, "a read outlived the grant")
 }
 
 /// A backup that restarts has forgotten what it granted; it waits as if it had granted just before.
-pub(super) fn a_restarted_backup_waits(lines: Lines) -> Played {
+pub(super) fn safety_06_a_restarted_backup_waits_for_what_it_has_forgotten(lines: Lines) -> Played {
     for late in [0, 3, 7, 11, 20] {
         let mut stage = ScenarioStage::serving(3, lines)?;
         let head = stage.head();
         let lost = stage.backups_of(head)[0];
         stage.cut(stage.master, stage.coordinator, Both, LONG);
-        // Of those who live now nobody is told; the one that starts again is another process.
-        for backup in stage.backups.clone() {
-            stage.cut(stage.coordinator, backup, Both, LONG);
-        }
+        // The running backups do not hear of the crash. The cut does not affect the restarted
+        // process.
+        stage.cut_from_backups(stage.coordinator, Both, LONG);
         stage.declare_dead()?;
         stage.pass(late);
-        stage.world.kill(stage.process(lost), Death::Kill);
+        stage.kill(lost);
         stage.world.start(lost);
         stage.ask_reads(120, 100);
-        stage.innocent()?;
+        stage.no_violations()?;
     }
     Ok(())
 }
 
 /// Without backups the coordinator grants the lease, and takes a master for fenced only when its
 /// grant is over.
-pub(super) fn without_backups(lines: Lines) -> Played {
+pub(super) fn safety_07_without_backups_the_coordinator_grants(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with(0, 1, lines)?;
     stage.write("k", "v")?;
     stage.pass(1_000);
@@ -202,22 +200,20 @@ pub(super) fn without_backups(lines: Lines) -> Played {
         "cut off from the coordinator, it stops answering when its lease is over",
     )?;
     stage.ask_reads(500, 100);
-    ensure(stage.found("k") > before + during, "then it goes on")?;
+    ensure(stage.found("k") > before + during, "reads did not resume")?;
     stage.write("k", "w")?;
     stage.cut(stage.master, stage.coordinator, Both, LONG);
     stage.ask_reads(6_000, 3_000);
     stage.until_fenced()?;
     stage.ask_reads(1_000, 1_000);
-    stage.innocent()
+    stage.no_violations()
 }
 
-/// With healthy backups everything goes on for ever, whether there is a coordinator or not; and
-/// nobody is taken for dead for its silence meanwhile.
-pub(super) fn without_a_coordinator(lines: Lines) -> Played {
+/// With healthy backups, reads and writes go on without a coordinator. The outage does not count as
+/// silence of the servers.
+pub(super) fn safety_08_without_a_coordinator_everything_goes_on(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(3, lines)?;
-    stage
-        .world
-        .kill(stage.process(stage.coordinator), Death::Kill);
+    stage.kill(stage.coordinator);
     for minute in 0..10 {
         stage.pass(59_000);
         stage.ask_reads(500, 50);
@@ -236,22 +232,19 @@ pub(super) fn without_a_coordinator(lines: Lines) -> Played {
         "the master is not taken for dead",
     )?;
     stage.write("k", "after")?;
-    stage.innocent()?;
+    stage.no_violations()?;
     stage.close()
 }
 
 /// A backup that dies, stops or is cut off is replaced before the lease of the old set runs out.
-pub(super) fn a_lost_backup_is_not_seen_by_readers(lines: Lines) -> Played {
+pub(super) fn safety_10_a_lost_backup_is_not_seen_by_readers(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(usize::from(REPLICAS) + 3, lines)?;
     let head = stage.head();
     for loss in 0..3 {
         let lost = stage.backups_of(head)[0];
         match loss {
-            0 => stage.world.kill(stage.process(lost), Death::Kill),
-            1 => {
-                let process = stage.process(lost);
-                stage.world.pause(process, Duration::from_secs(20));
-            }
+            0 => stage.kill(lost),
+            1 => stage.pause(lost, Duration::from_secs(20)),
             _ => stage.isolate(lost, 20_000),
         }
         let slowest = stage.slowest_read(400);
@@ -262,12 +255,12 @@ pub(super) fn a_lost_backup_is_not_seen_by_readers(lines: Lines) -> Played {
         stage.pass(3_000);
         stage.write("k", "still there")?;
     }
-    stage.innocent()?;
+    stage.no_violations()?;
     stage.close()
 }
 
 impl ScenarioStage {
-    /// A stage on which both clients know who has the key `k`.
+    /// A stage on which both clients know the master of the key `k`.
     fn serving(backups: usize, lines: Lines) -> Result<Self, String> {
         let mut stage = Self::new(backups, lines)?;
         stage.write("k", "v")?;
@@ -307,7 +300,7 @@ impl ScenarioStage {
             .count()
     }
 
-    /// Nobody but clients hears of a machine, or it of them.
+    /// Cuts a machine off from all others except the clients.
     fn isolate(&mut self, machine: usize, milliseconds: u64) {
         let mut others = self.backups.clone();
         others.extend([self.coordinator, self.master]);
@@ -318,7 +311,7 @@ impl ScenarioStage {
         }
     }
 
-    /// The coordinator decides that the master is dead, and takes it for fenced in the end.
+    /// Runs until the coordinator considers the master fenced.
     fn until_fenced(&mut self) -> Played {
         self.decided("the master is taken for fenced", |server| server.fenced)
     }
@@ -343,14 +336,8 @@ impl ScenarioStage {
     fn fence_now(&mut self, backups: &[usize]) {
         let master = self.master_id();
         for backup in backups {
-            let process = self.process(*backup);
-            self.world.with_node(process, |node| {
-                if let crate::node::SimNode::Server(node) = node
-                    && let Some(mut backup) = node.backup()
-                {
-                    backup.fence(master);
-                }
-            });
+            let mut backup = self.world.backup(*backup).expect("a backup runs there");
+            backup.fence(master);
         }
     }
 }

@@ -1,6 +1,4 @@
-//! Stories of a backup that lies alone.
-
-use ramkeep_wire::coordinator::{Answer, Request};
+//! Scenarios with one lying backup.
 
 use super::{Played, ScenarioStage};
 use crate::node::{Lie, SimNode};
@@ -17,7 +15,7 @@ fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
 }
 
 /// *A backup says to one master after the other that it was decided crashed.*
-pub(super) fn no_backup_ends_a_master(lines: Lines) -> Played {
+pub(super) fn safety_34_no_backup_ends_a_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     let liar = stage.backups_of(stage.head())[0];
     lies(&mut stage, liar, Lie::Fences);
@@ -30,7 +28,7 @@ pub(super) fn no_backup_ends_a_master(lines: Lines) -> Played {
 }
 
 /// *A backup that lives never shows what it has of a dead master: its data never come back.*
-pub(super) fn who_shows_nothing_is_left_out(lines: Lines) -> Played {
+pub(super) fn safety_34_who_shows_nothing_is_left_out(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "v")?;
@@ -43,7 +41,7 @@ pub(super) fn who_shows_nothing_is_left_out(lines: Lines) -> Played {
 }
 
 /// *A backup changes what it holds, and nobody learns which one.*
-pub(super) fn who_forges_is_named(lines: Lines) -> Played {
+pub(super) fn safety_34_who_forges_is_named(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let first = stage.head();
@@ -54,9 +52,7 @@ pub(super) fn who_forges_is_named(lines: Lines) -> Played {
     lies(&mut stage, liar, Lie::Forges);
     for _ in 0..100 {
         stage.pass(1_000);
-        let Answer::Status(status) = stage.ask(Request::Status)? else {
-            return Err("status is answered".into());
-        };
+        let status = stage.status()?;
         let mut named = status.damaged.iter();
         if named.any(|one| one.backup == name && one.segment == first) {
             stage.reads("k", "v")?;

@@ -1,4 +1,4 @@
-//! SAFETY 5 and 12 to 24 with a recovery: a master dies, and what must come of it.
+//! SAFETY 5 and 12 to 24: the recovery of a dead master.
 
 use ramkeep_backup::{Area, FrameStore, MemoryStore};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Refused, Request};
@@ -8,7 +8,6 @@ use ramkeep_wire::{SegmentId, ServerId};
 use super::Played;
 use super::stage::{ScenarioStage, ensure};
 use crate::faults::{flip, spoil};
-use crate::history::{Invocation, Observed};
 use crate::network::Direction;
 use crate::rng::Rng;
 use crate::trace::Lines;
@@ -17,10 +16,10 @@ use crate::world::{Death, Disk};
 /// The frames of a backup, as they are.
 fn frames_of(stage: &ScenarioStage, machine: usize) -> Result<MemoryStore, String> {
     let frames = stage.world.copy_frames(machine);
-    frames.ok_or_else(|| "a backup runs there".into())
+    frames.ok_or_else(|| "no backup runs on the machine".into())
 }
 
-/// All frames become what they were; the superblock, which every start of a process writes, does not.
+/// Rolls back all frames, but not the superblock, which every start rewrites.
 fn bring_back(stage: &mut ScenarioStage, machine: usize, older: &MemoryStore) -> Played {
     let Disk::Frames(frames) = &mut stage.world.machines[machine].disk else {
         return Err("its frames outlive the process".into());
@@ -45,9 +44,9 @@ fn is_crashed(stage: &ScenarioStage, server: ServerId) -> bool {
     state.and_then(crashed).unwrap_or(false)
 }
 
-/// A master that can't reach the coordinators is decided dead and goes on: its backups take nothing from
-/// it any more.
-pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
+/// A master that can't reach the coordinators is decided dead and goes on: its backups take nothing
+/// from it any more.
+pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "before")?;
@@ -55,7 +54,7 @@ pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
     for machine in stage.coordinators.clone() {
         stage.cut(master, machine, Direction::Both, 8_000);
     }
-    stage.until("it is decided dead", |stage| is_crashed(stage, id))?;
+    stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     for number in 0..40 {
         stage.begin_write(0, "k", &format!("to the zombie, or its heir {number}"));
         stage.pass(20);
@@ -72,9 +71,9 @@ pub(super) fn a_zombie_is_not_heard(lines: Lines) -> Played {
     stage.close()
 }
 
-/// *A backup whose newest certificate is torn, or whose frame comes back as it was, shows an old, shorter
-/// and valid replica of the end.*
-pub(super) fn an_old_copy_takes_nothing_away(lines: Lines) -> Played {
+/// *A backup whose newest certificate is torn, or whose frame comes back as it was, shows an old,
+/// shorter and valid replica of the end.*
+pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "first")?;
@@ -82,7 +81,7 @@ pub(super) fn an_old_copy_takes_nothing_away(lines: Lines) -> Played {
     let older = frames_of(&stage, machine)?;
     stage.write("k", "second")?;
     stage.kill_master();
-    stage.world.kill(stage.process(machine), Death::Kill);
+    stage.kill(machine);
     bring_back(&mut stage, machine, &older)?;
     stage.world.start(machine);
     stage.until_served_by(heir)?;
@@ -90,11 +89,12 @@ pub(super) fn an_old_copy_takes_nothing_away(lines: Lines) -> Played {
     stage.close()
 }
 
-/// A segment that nobody holds any more keeps the tablets down, and everything is served once it is back.
-pub(super) fn a_missing_segment_keeps_tablets_down(lines: Lines) -> Played {
+/// A segment that nobody holds any more keeps the tablets down, and everything is served once it is
+/// back.
+pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
-    let (dead, holders, disks) = lose_a_closed_segment(&mut stage, true)?;
+    let (dead, holders, disks) = lose_a_closed_segment(&mut stage)?;
     stage.pass(3_000);
     ensure(
         !stage.is_served() && decided_end(&stage, dead).is_none(),
@@ -109,11 +109,10 @@ pub(super) fn a_missing_segment_keeps_tablets_down(lines: Lines) -> Played {
     stage.close()
 }
 
-/// Kills the master and all backups of its first segment, none of which has its head; gives them, and
-/// their frames.
+/// Kills the master and all backups of its first segment, none of which has its head. Returns the
+/// master, those backups and their disks.
 fn lose_a_closed_segment(
     stage: &mut ScenarioStage,
-    keep: bool,
 ) -> Result<(ServerId, Vec<usize>, Vec<Disk>), String> {
     stage.write("old", "in the first segment")?;
     let first = stage.head();
@@ -135,15 +134,16 @@ fn lose_a_closed_segment(
     let dead = stage.kill_master();
     let mut disks = Vec::new();
     for machine in &holders {
-        stage.world.kill(stage.process(*machine), Death::Kill);
+        stage.kill(*machine);
         let disk = std::mem::replace(&mut stage.world.machines[*machine].disk, Disk::None);
-        disks.push(if keep { disk } else { Disk::None });
+        disks.push(disk);
     }
     Ok((dead, holders, disks))
 }
 
-/// Both backups of the head are lost; on one of them, old pages come back after its machine has booted.
-pub(super) fn old_pages_are_not_served(lines: Lines) -> Played {
+/// Both backups of the head are lost; on one of them, old pages come back after its machine has
+/// booted.
+pub(super) fn safety_14_old_pages_are_not_served(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.add_master()?;
     stage.write("k", "first")?;
@@ -165,9 +165,9 @@ pub(super) fn old_pages_are_not_served(lines: Lines) -> Played {
     )
 }
 
-/// Of each segment one honest copy is left, each on another backup as chance has it: it is enough, and no
-/// damaged one is believed.
-pub(super) fn one_honest_copy_is_enough(lines: Lines) -> Played {
+/// One good replica of each segment is left, on a random backup. Recovery succeeds and uses no
+/// damaged replica.
+pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) -> Played {
     for seed in 0..4 {
         let mut stage = ScenarioStage::new(4, lines)?;
         let heir = stage.add_master()?;
@@ -176,7 +176,7 @@ pub(super) fn one_honest_copy_is_enough(lines: Lines) -> Played {
             stage.roll()?;
         }
         let id = stage.kill_master();
-        stage.until("it is decided dead", |stage| is_crashed(stage, id))?;
+        stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
         spoil(&mut stage.world, &mut Rng::new(seed), id);
         stage.until_served_by(heir)?;
         for number in 0..5 {
@@ -188,7 +188,7 @@ pub(super) fn one_honest_copy_is_enough(lines: Lines) -> Played {
 }
 
 /// A copy of a living master is damaged: it is found, and replaced before the honest one is lost.
-pub(super) fn a_damaged_copy_is_replaced(lines: Lines) -> Played {
+pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "in the first segment")?;
@@ -216,15 +216,16 @@ pub(super) fn a_damaged_copy_is_replaced(lines: Lines) -> Played {
     stage.close()
 }
 
-/// *R takes ownership, the dead master's replicas are freed, R dies: what it had replayed is durable.*
-pub(super) fn what_is_owned_is_durable(lines: Lines) -> Played {
+/// *R takes ownership, the dead master's replicas are freed, R dies: what it had replayed is
+/// durable.*
+pub(super) fn safety_17_what_a_recovery_master_owns_is_durable(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     for number in 0..12 {
         stage.write(&format!("k{number}"), &format!("v{number}"))?;
     }
     stage.kill_master();
-    // What it has replicated takes long to arrive.
+    // The recovery master replicates slowly.
     let process = stage.process(heir);
     for machine in stage.backups.clone() {
         let until = stage.now() + std::time::Duration::from_secs(20);
@@ -243,24 +244,22 @@ pub(super) fn what_is_owned_is_durable(lines: Lines) -> Played {
 }
 
 /// The leader dies right after the plan is decided, and the next one: the end stays what it was.
-pub(super) fn the_plan_outlives_leaders(lines: Lines) -> Played {
+pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let heir = stage.add_master()?;
     for number in 0..30 {
         stage.write(&format!("k{number}"), &"x".repeat(700))?;
     }
     let id = stage.kill_master();
-    // It can't replay for now.
-    for machine in stage.backups.clone() {
-        stage.cut(heir, machine, Direction::Both, 6_000);
-    }
+    // The recovery master cannot fetch replicas for now.
+    stage.cut_from_backups(heir, Direction::Both, 6_000);
     stage.until("a plan is decided", |stage| {
         decided_end(stage, id).is_some()
     })?;
     let end = decided_end(&stage, id);
     for _ in 0..2 {
         let leader = stage.leader()?;
-        stage.world.kill(stage.process(leader), Death::Kill);
+        stage.kill(leader);
         stage.until("another leads", |stage| stage.world.leader().is_some())?;
         stage.pass(300);
         ensure(
@@ -275,17 +274,15 @@ pub(super) fn the_plan_outlives_leaders(lines: Lines) -> Played {
     stage.close()
 }
 
-/// Only who names all of a loss, and nothing else, may accept it; then the rest is served.
-pub(super) fn a_loss_is_accepted_whole(lines: Lines) -> Played {
+/// An operator must name a loss exactly to accept it. Then the remaining data is served.
+pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
     let first = stage.head();
-    let (master, holders, _) = lose_a_closed_segment(&mut stage, false)?;
+    let (master, holders, _) = lose_a_closed_segment(&mut stage)?;
     stage.pass(3_000);
     ensure(!stage.is_served(), "a segment is missing")?;
-    let Answer::Status(status) = stage.ask(Request::Status)? else {
-        return Err("status is answered".into());
-    };
+    let status = stage.status()?;
     let missing = status.recoveries.iter().find_map(|one| one.missing.clone());
     let loss = missing.ok_or("status says what is missing")?;
     ensure(
@@ -309,16 +306,12 @@ pub(super) fn a_loss_is_accepted_whole(lines: Lines) -> Played {
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
     stage.until_served_by(heir)?;
     stage.reads("new", "in the head")?;
-    stage.begin(0, "old", Invocation::Read);
-    stage.until("it is answered", ScenarioStage::idle)?;
-    ensure(
-        stage.last("old").outcome == Observed::Absent,
-        "what was in the lost segment is lost",
-    )
+    stage.is_absent("old")
 }
 
-/// *R's log still has k from a first try.* What an abandoned replay left stands before the takeover.
-pub(super) fn an_abandoned_try_does_not_count(lines: Lines) -> Played {
+/// *R's log still has k from a first try.* What an abandoned replay left stands before the
+/// takeover.
+pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "v")?;
@@ -327,7 +320,7 @@ pub(super) fn an_abandoned_try_does_not_count(lines: Lines) -> Played {
     stage.write("k", "w")?;
     let oldest = SegmentId(1);
     let id = stage.kill_master();
-    stage.until("it is decided dead", |stage| is_crashed(stage, id))?;
+    stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     // All copies of the oldest segment are damaged: it is replayed last, and can't be.
     flip_all(&mut stage, id, oldest);
     let began = stage.appended(heir);
@@ -346,16 +339,17 @@ pub(super) fn an_abandoned_try_does_not_count(lines: Lines) -> Played {
     )?;
     stage.reads("k", "w")?;
     stage.remove("k")?;
-    stage.world.kill(stage.process(heir), Death::Kill);
+    stage.kill(heir);
     let next = stage.add_master()?;
     stage.until_served_by(next)?;
     stage.is_absent("k")?;
     stage.close()
 }
 
-/// *One bit flipped in each copy of a closed segment; the log goes round for ever, and fills its heir.*
-/// It is named, nobody tries again before something has changed, and an operator leads out.
-pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
+/// *One bit flipped in each copy of a closed segment; recovery repeats for ever and fills the
+/// recovery master.* Status names the segment, recovery is not retried until something changes, and
+/// an operator accepts the loss.
+pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let heir = stage.add_master()?;
     stage.write("old", "v")?;
@@ -364,7 +358,7 @@ pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
     stage.roll()?;
     stage.write("new", "w")?;
     let master = stage.kill_master();
-    stage.until("it is decided dead", |stage| is_crashed(stage, master))?;
+    stage.until("the crash is decided", |stage| is_crashed(stage, master))?;
     flip_all(&mut stage, master, oldest);
     stage.pass(3_000);
     let left = stage.appended(heir);
@@ -376,13 +370,11 @@ pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
             &format!("it was tried again: {left:?} to {:?}", stage.appended(heir)),
         )?;
         let leader = stage.leader()?;
-        stage.world.kill(stage.process(leader), Death::Kill);
+        stage.kill(leader);
         stage.until("another leads", |stage| stage.world.leader().is_some())?;
     }
     stage.pass(3_000);
-    let Answer::Status(status) = stage.ask(Request::Status)? else {
-        return Err("status is answered".into());
-    };
+    let status = stage.status()?;
     let missing = status.recoveries.iter().find_map(|one| one.missing.clone());
     let loss = missing.ok_or("status says what can't be proved")?;
     ensure(
@@ -393,28 +385,23 @@ pub(super) fn damage_is_named_and_tried_once(lines: Lines) -> Played {
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
     stage.until_served_by(heir)?;
     stage.reads("new", "w")?;
-    stage.begin(0, "old", Invocation::Read);
-    stage.until("it is answered", ScenarioStage::idle)?;
-    ensure(
-        stage.last("old").outcome == Observed::Absent,
-        "what was in the damaged segment is lost",
-    )
+    stage.is_absent("old")
 }
 
-/// One bit of each copy flips; once more, and it is as it was.
+/// Flips one bit in each replica. A second call undoes the damage.
 fn flip_all(stage: &mut ScenarioStage, master: ServerId, segment: SegmentId) {
     for machine in stage.backups.clone() {
         flip_one(stage, machine, master, segment);
     }
 }
 
-/// The same of the copy on a machine.
+/// Flips one bit in the replica on a machine.
 fn flip_one(stage: &mut ScenarioStage, machine: usize, master: ServerId, segment: SegmentId) {
     flip(&mut stage.world, machine, (master, segment), &[(100, 3)]);
 }
 
 /// *k@5 is in R's log, M's tombstone names M's segment; k is back after R's own recovery.*
-pub(super) fn removed_over_two_recoveries(lines: Lines) -> Played {
+pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     for round in 0..3 {
@@ -427,7 +414,7 @@ pub(super) fn removed_over_two_recoveries(lines: Lines) -> Played {
     stage.kill_master();
     stage.until_served_by(heir)?;
     stage.is_absent("k")?;
-    stage.world.kill(stage.process(heir), Death::Kill);
+    stage.kill(heir);
     let next = stage.add_master()?;
     stage.until_served_by(next)?;
     stage.is_absent("k")?;
@@ -442,16 +429,14 @@ pub(super) fn removed_over_two_recoveries(lines: Lines) -> Played {
 }
 
 /// A master without a head that is open on its backups gets nothing.
-pub(super) fn no_tablets_without_a_head(lines: Lines) -> Played {
+pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
     let heir = stage.begin_master();
-    for machine in stage.backups.clone() {
-        stage.cut(heir, machine, Direction::Both, 4_000);
-    }
+    stage.cut_from_backups(heir, Direction::Both, 4_000);
     stage.pass(500);
     let id = stage.kill_master();
-    stage.until("it is decided dead", |stage| is_crashed(stage, id))?;
+    stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     stage.pass(1_500);
     ensure(
         decided_end(&stage, id).is_none() && !stage.is_served(),
@@ -463,7 +448,7 @@ pub(super) fn no_tablets_without_a_head(lines: Lines) -> Played {
 }
 
 /// Everything can be removed from a full master, and stays removed.
-pub(super) fn a_full_master_can_remove(lines: Lines) -> Played {
+pub(super) fn safety_23_everything_can_be_removed_from_a_full_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     let keys = stage.fill()?;
@@ -480,7 +465,7 @@ pub(super) fn a_full_master_can_remove(lines: Lines) -> Played {
 }
 
 /// However long a few keys are overwritten, backups have frames left for a recovery.
-pub(super) fn frames_are_kept_for_recovery(lines: Lines) -> Played {
+pub(super) fn safety_24_frames_are_kept_for_recovery(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_frames(24, 3, lines)?;
     let heir = stage.add_master()?;
     stage.overwrite(5, 2_000)?;

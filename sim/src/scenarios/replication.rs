@@ -1,7 +1,6 @@
-//! SAFETY 2, 3, 9 and 10: what waits, what is recorded, what is refused.
+//! SAFETY 2, 3, 9 and 10: replication and changes of backups.
 
 use ramkeep_wire::ReplicationEpoch;
-use ramkeep_wire::data::RejectRules;
 
 use super::Played;
 use super::stage::{ScenarioStage, ensure};
@@ -12,13 +11,12 @@ use crate::world::Death;
 
 /// *remove(k) is appended, not durable; a read says absent; M dies, the surviving replica lacks the
 /// tombstone; k is back.*
-pub(super) fn a_miss_waits(lines: Lines) -> Played {
+pub(super) fn safety_02_a_miss_waits_for_the_removal_that_it_saw(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     let backup = stage.backups[0];
     stage.cut(stage.master, backup, Direction::OneWay, 20);
-    let rules = RejectRules::default();
-    stage.begin(0, "k", Invocation::Remove { rules });
+    stage.begin(0, "k", Invocation::remove());
     stage.pass(5);
     stage.begin(1, "k", Invocation::Read);
     stage.pass(5);
@@ -38,7 +36,7 @@ pub(super) fn a_miss_waits(lines: Lines) -> Played {
 
 /// *epoch 2 tried with C, C is cut, epoch 2 again with D and recorded; M dies; C's stale copy is
 /// taken for the end.*
-pub(super) fn stale_copy_of_a_tried_epoch(lines: Lines) -> Played {
+pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -51,7 +49,7 @@ pub(super) fn stale_copy_of_a_tried_epoch(lines: Lines) -> Played {
     for machine in &others {
         stage.cut(*machine, stage.master, Direction::OneWay, 800);
     }
-    stage.world.kill(stage.process(first[0]), Death::Kill);
+    stage.kill(first[0]);
     stage.pass(900);
     stage.write("k", "after the change")?;
     stage.write("l", "after the change")?;
@@ -77,7 +75,9 @@ pub(super) fn stale_copy_of_a_tried_epoch(lines: Lines) -> Played {
 
 /// From before the first message of a change until its record is confirmed, nothing is
 /// acknowledged.
-pub(super) fn nothing_before_the_record(lines: Lines) -> Played {
+pub(super) fn safety_03_nothing_is_acknowledged_before_the_epoch_is_recorded(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -104,7 +104,7 @@ pub(super) fn nothing_before_the_record(lines: Lines) -> Played {
 }
 
 /// Once a backup holds an epoch, what was sent under an older one changes nothing there.
-pub(super) fn late_bytes_of_an_older_epoch(lines: Lines) -> Played {
+pub(super) fn safety_03_late_bytes_of_an_older_epoch_change_nothing(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -114,7 +114,7 @@ pub(super) fn late_bytes_of_an_older_epoch(lines: Lines) -> Played {
         stage.master_has(1)
     })?;
     stage.sever_late(stage.master, first[1], 100);
-    stage.world.kill(stage.process(first[0]), Death::Kill);
+    stage.kill(first[0]);
     stage.pass(80);
     ensure(
         stage.backups_of(head).contains(&first[1]),
@@ -130,10 +130,10 @@ pub(super) fn late_bytes_of_an_older_epoch(lines: Lines) -> Played {
     stage.close()
 }
 
-/// What the master wanted recorded earlier and arrives late does not undo what is recorded.
-pub(super) fn a_record_that_comes_late(lines: Lines) -> Played {
-    // Late enough for the next change to be recorded before, and early enough that the floor, which
-    // would refuse it as well, has not risen to that yet: one of these is.
+/// A late request to record an older epoch does not undo a newer record.
+pub(super) fn safety_03_a_record_that_comes_late_is_refused(lines: Lines) -> Played {
+    // The request must arrive after the next change is recorded, but before the floor rises and
+    // refuses it anyway. One of these delays hits that window.
     [15, 20, 25, 30, 40]
         .into_iter()
         .try_for_each(|late| a_record_so_late(late, lines))
@@ -144,10 +144,8 @@ fn a_record_so_late(late: u64, lines: Lines) -> Played {
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
-    stage.world.kill(stage.process(first[0]), Death::Kill);
-    stage.until("the change is to be recorded", |stage| {
-        (stage.world.server(stage.master)).is_some_and(|node| node.core.asks_for_a_record())
-    })?;
+    stage.kill(first[0]);
+    stage.until_change_is_requested()?;
     let tried = stage.backups_of(head);
     let new = (tried.iter().copied()).find(|m| !first.contains(m));
     let new = new.ok_or("another backup took the place of the lost one")?;
@@ -171,11 +169,13 @@ fn a_record_so_late(late: u64, lines: Lines) -> Played {
 
 /// With no replacement to be had reads go on, writes are refused with a clear error until k backups
 /// are there again.
-pub(super) fn one_backup_too_few(lines: Lines) -> Played {
+pub(super) fn safety_09_with_one_backup_too_few_reads_go_on_and_writes_are_refused(
+    lines: Lines,
+) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     let lost = stage.backups[0];
-    stage.world.kill(stage.process(lost), Death::Kill);
+    stage.kill(lost);
     stage.pass(100);
     // At the latest once it is decided dead: the others alone grant the lease from then on.
     stage.begin(1, "k", Invocation::Read);
@@ -185,7 +185,7 @@ pub(super) fn one_backup_too_few(lines: Lines) -> Played {
     stage.pass(1_000);
     stage.begin(1, "k", Invocation::Read);
     stage.pass(5);
-    ensure(found(&stage), "and is as quick as ever")?;
+    ensure(found(&stage), "a read took more than 5 ms")?;
     stage.begin_write(0, "l", "refused");
     stage.pass(50);
     ensure(
@@ -199,17 +199,15 @@ pub(super) fn one_backup_too_few(lines: Lines) -> Played {
     stage.close()
 }
 
-/// A loaded machine doesn't answer slowness with copying.
-pub(super) fn suspicion_is_bounded(lines: Lines) -> Played {
+/// Slow backups cause only a bounded number of backup changes.
+pub(super) fn safety_10_suspicion_is_bounded(lines: Lines) -> Played {
     const CHANGES: u32 = 8;
     let mut stage = ScenarioStage::new(5, lines)?;
     stage.write("k", "v")?;
     let head = stage.head();
     for round in 0..40 {
         for machine in stage.backups.clone() {
-            let process = stage.process(machine);
-            let pause = std::time::Duration::from_millis(250);
-            stage.world.pause(process, pause);
+            stage.pause(machine, std::time::Duration::from_millis(250));
         }
         stage.begin_write(0, "k", &format!("{round}"));
         stage.pass(300);

@@ -5,23 +5,23 @@ use std::time::Duration;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::{ClientId, Party};
 
-/// Who a visitor says that it is, if nobody else: a client that there never is.
+/// The id that a visiting stranger uses. No real client has it.
 pub const VISITOR: ClientId = ClientId(1_000_000);
 
 /// How a stranger behaves where it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// Says hello as what it is; if it is let in, it leaves. For one of another cluster.
+    /// Sends an honest hello and leaves if accepted. Used for strangers of another cluster.
     Hello,
-    /// Says hello to a process that is not there: to an older life of it, perhaps.
+    /// Addresses its hello to this party, for example a dead server.
     ForAnother(Party),
-    /// Once it is let in, it sends requests in the name of another than it said hello as.
+    /// After the handshake, sends requests with this false sender.
     AsAnother(Party),
-    /// Once it is let in, it sends requests for another than it has reached.
+    /// After the handshake, sends requests with this false receiver.
     ToAnother(Party),
-    /// Once it is let in, it sends kinds that nobody is asked with.
+    /// After the handshake, sends envelopes that are not requests.
     WrongKinds,
-    /// Once it is let in, it sends requests that nobody can read.
+    /// After the handshake, sends malformed requests.
     Garbage,
     /// Sends requests without a hello.
     NoHello,
@@ -32,7 +32,7 @@ pub enum Manner {
 /// What a stranger is and whom it visits.
 #[derive(Clone, Debug)]
 pub struct StrangerConfig {
-    /// Tells it from others.
+    /// The number in the stranger's address and reports.
     pub number: u32,
     /// Its party, cluster and key.
     pub identity: Identity,
@@ -40,6 +40,6 @@ pub struct StrangerConfig {
     pub manner: Manner,
     /// Addresses of the processes that it visits, one after the other, at random.
     pub visits: Vec<String>,
-    /// From the end of a visit to the next.
+    /// The pause between two visits.
     pub rest: Duration,
 }

@@ -1,10 +1,9 @@
-//! Processes that do not belong to the cluster, or no longer: they connect to its processes and say
-//! what they must not, and they listen at addresses that were another's.
+//! Strangers: processes from outside the cluster. They connect and violate the protocol, or listen
+//! at the addresses of dead servers.
 //!
 //! # Invariants
 //! 1. They speak `ramkeep_rpc::hello` with identities of their own, and send valid envelopes only.
-//! 2. Whatever a process of the cluster does for one of them that it must not is among
-//!    [`StrangerNode::wrongs`].
+//! 2. [`StrangerNode::wrongs`] records each case in which the cluster wrongly trusts a stranger.
 
 mod manner;
 mod stranger;

@@ -1,4 +1,4 @@
-//! One stranger: its visits, and those who take it for another.
+//! A stranger process, with its outgoing visits and incoming connections.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,17 @@ use ramkeep_wire::{Micros, Party};
 
 use super::manner::{Manner, StrangerConfig, VISITOR};
 use super::visit::{Heard, Visit};
+use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
-use crate::node::{Context, delivered};
 
-/// One who connects to a stranger.
+/// The state of a connection that a stranger has accepted.
 #[derive(Debug)]
 enum Guest {
-    /// It is told nothing.
+    /// The stranger does not answer.
     Ignored,
-    /// It says for whom it is.
+    /// The handshake is running. Holds the party that the hello addressed.
     Shaking(Box<Handshake>, Party),
-    /// It takes the stranger for whom it looked for: `NONE` for whoever is there.
+    /// The handshake is done. Holds the party that the hello addressed (`NONE`: any).
     In(Party),
 }
 
@@ -28,13 +28,13 @@ pub struct StrangerNode {
     config: StrangerConfig,
     visit: Option<Visit>,
     next_visit: Micros,
-    /// Who connects to it.
+    /// The accepted connections.
     guests: BTreeMap<ConnectionId, Guest>,
-    /// What processes of the cluster did that they must not.
+    /// Violations by processes of the cluster.
     pub wrongs: Vec<String>,
-    /// Visits that ended, and those of them that the visited ended, by a refusal or a close.
+    /// The number of finished visits, and how many of them the peer refused or closed.
     pub ended: (u64, u64),
-    /// Requests that came to it: from processes that took it for another.
+    /// The number of requests received.
     pub requests: u64,
 }
 
@@ -59,16 +59,16 @@ impl StrangerNode {
 
     pub(crate) fn next_timeout(&self) -> Option<Micros> {
         match &self.visit {
-            Some(visit) => Some(visit.until()),
+            Some(visit) => Some(visit.until),
             None if self.config.visits.is_empty() => None,
             None => Some(self.next_visit),
         }
     }
 
     pub(crate) fn timer(&mut self, context: &mut Context<'_>) {
-        if let Some(visit) = self.visit.take_if(|visit| visit.until() <= context.now) {
-            // It may be cut off: nothing is wrong yet with one that stays.
-            context.close(visit.connection());
+        if let Some(visit) = self.visit.take_if(|visit| visit.until <= context.now) {
+            // A timeout is no violation: the link may be cut.
+            context.close(visit.connection);
             self.over(context, false);
         }
         if self.visit.is_none() && !self.config.visits.is_empty() && context.now >= self.next_visit
@@ -92,7 +92,7 @@ impl StrangerNode {
             | NetEvent::Deliver { connection, .. }
             | NetEvent::Broken { connection, .. } => *connection,
         };
-        let visits = |visit: &mut Visit| visit.connection() == connection;
+        let visits = |visit: &mut Visit| visit.connection == connection;
         match (self.visit.take_if(visits), event) {
             (Some(visit), _) => self.visiting(context, visit, event),
             (None, NetEvent::Deliver { bytes, .. }) => self.told(context, connection, bytes),
@@ -117,11 +117,11 @@ impl StrangerNode {
             Heard::Closed => self.over(context, true),
             Heard::LetIn | Heard::NotReached => self.over(context, false),
             Heard::Wrong(what) => {
-                self.complain(format_args!("at {}: {what}", visit.address()));
+                self.complain(format_args!("at {}: {what}", visit.address));
                 self.over(context, false);
             }
         }
-        context.close(visit.connection());
+        context.close(visit.connection);
     }
 
     fn complain(&mut self, what: std::fmt::Arguments<'_>) {
@@ -130,7 +130,7 @@ impl StrangerNode {
             .push(format!("stranger {number}, {manner:?}, {what}"));
     }
 
-    /// Someone takes it for another.
+    /// Accepts a connection that was meant for another process.
     fn receive(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
         if self.config.manner == Manner::Silent {
             self.guests.insert(connection, Guest::Ignored);
@@ -142,7 +142,7 @@ impl StrangerNode {
         self.guests.insert(connection, guest);
     }
 
-    /// What a guest says: it is sent what it did not ask for.
+    /// Handles an envelope on an accepted connection.
     fn told(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         let header = delivered(bytes).header;
         match self.guests.get_mut(&connection) {
@@ -158,7 +158,7 @@ impl StrangerNode {
                     Ok(Some(opened)) if opened.peer != Party::client(VISITOR) => {
                         self.guests.insert(connection, Guest::In(to));
                     }
-                    // Strangers are no business of each other.
+                    // Strangers do not check each other.
                     Ok(Some(_)) | Err(_) => {
                         self.guests.remove(&connection);
                         context.close(connection);
@@ -173,7 +173,7 @@ impl StrangerNode {
         }
     }
 
-    /// A request for whom the guest takes it for.
+    /// Handles a request. It is a violation if the sender's hello addressed another party.
     fn asked(
         &mut self,
         context: &mut Context<'_>,

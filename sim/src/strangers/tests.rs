@@ -1,4 +1,4 @@
-//! What strangers come to at processes that speak by the rules, and at one that does not.
+//! Tests strangers against correct processes and against a faulty one.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use ramkeep_wire::{ClientId, Party, PeerId};
 use super::{Manner, StrangerConfig, StrangerNode};
 use crate::connections::Happening;
 use crate::connections::toys::{OTHER, OURS, Toys, ours, server};
+use crate::context::delivered;
 use crate::network::ProcessId;
-use crate::node::delivered;
 
 const VICTIM: ProcessId = ProcessId(1);
 const STRANGER: ProcessId = ProcessId(9);
@@ -32,7 +32,7 @@ fn config(identity: Identity, manner: Manner) -> StrangerConfig {
     }
 }
 
-/// Visits for some time: the stranger, and what the visited heard.
+/// Lets a stranger visit for some time. Returns the stranger and the events of the visited process.
 fn visited(victim: Identity, stranger: StrangerConfig) -> (StrangerNode, Vec<Happening>) {
     let mut toys = Toys::new(7);
     toys.add(VICTIM.0, victim);

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use ramkeep_rpc::{Handshake, HelloError, Proved};
-use ramkeep_wire::envelope::{self, Header, Kind};
+use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party};
 
 use super::manner::{Manner, StrangerConfig};
+use crate::context::{Context, delivered};
 use crate::network::ConnectionId;
-use crate::node::{Context, delivered};
 
-/// Longest that a stranger stays: longer than it takes to be given up by whom it says nothing.
+/// The longest visit. It exceeds the time after which a peer drops a silent connection.
 const STAY: Duration = Duration::from_secs(5);
-/// What is no message, whatever is expected.
+/// A payload that is malformed for every kind.
 const GARBAGE: [u8; 40] = [0xff; 40];
-/// What is asked so that nobody can read it.
+/// The kinds that are sent with a malformed payload.
 const REQUESTS: [Kind; 5] = [
     Kind::DataRequest,
     Kind::Replicate,
@@ -23,9 +23,10 @@ const REQUESTS: [Kind; 5] = [
     Kind::CoordinatorRequest,
     Kind::Order,
 ];
-/// What is asked in the name of others, or without a hello: it would be answered if it were heard.
+/// Valid requests, sent with a false party or without a hello. A peer that misses that would
+/// answer.
 const HARMLESS: [Kind; 2] = [Kind::Probe, Kind::StatusRequest];
-/// What nobody is asked with.
+/// Kinds that are not requests.
 const WRONG_KINDS: [Kind; 9] = [
     Kind::Hello,
     Kind::Welcome,
@@ -38,17 +39,17 @@ const WRONG_KINDS: [Kind; 9] = [
     Kind::ProbeReply,
 ];
 
-/// What became of a visit by something that the stranger heard.
+/// The effect of a network event on a visit.
 pub(super) enum Heard {
     /// It goes on.
     Nothing,
-    /// The visited ended it, as it should.
+    /// The peer ended the visit, as it should.
     Closed,
     /// The stranger was let in, and wants nothing more.
     LetIn,
     /// There was no connection.
     NotReached,
-    /// The visited did what it must not.
+    /// The peer broke a rule.
     Wrong(String),
 }
 
@@ -56,16 +57,16 @@ pub(super) enum Heard {
 enum VisitPhase {
     Connecting,
     Shaking(Box<Handshake>),
-    /// It has said what it must not, and waits for what comes of it.
+    /// The stranger has misbehaved and waits for the reaction.
     Said,
 }
 
 /// A visit.
 #[derive(Debug)]
 pub(super) struct Visit {
-    connection: ConnectionId,
-    address: String,
-    until: Micros,
+    pub(super) connection: ConnectionId,
+    pub(super) address: String,
+    pub(super) until: Micros,
     stage: VisitPhase,
 }
 
@@ -77,18 +78,6 @@ impl Visit {
             until: context.now + STAY,
             stage: VisitPhase::Connecting,
         }
-    }
-
-    pub(super) fn connection(&self) -> ConnectionId {
-        self.connection
-    }
-
-    pub(super) fn address(&self) -> &str {
-        &self.address
-    }
-
-    pub(super) fn until(&self) -> Micros {
-        self.until
     }
 
     /// The connection is there.
@@ -147,11 +136,11 @@ impl Visit {
         peer: Party,
     ) -> Heard {
         match config.manner {
-            // Who does not know its own cluster, or has no id yet, knows no strangers.
+            // A process that does not know its cluster or id yet cannot recognize a stranger.
             Manner::Hello => return Heard::LetIn,
             Manner::ForAnother(to) if peer == to => return Heard::LetIn,
             Manner::ForAnother(_) => {
-                return Heard::Wrong(format!("let in by {peer:?}, for whom it was not"));
+                return Heard::Wrong(format!("let in by {peer:?}, which was not addressed"));
             }
             Manner::AsAnother(other) => self.ask(context, (peer, other), &HARMLESS, &[]),
             Manner::ToAnother(other) => self.ask(context, (other, local), &HARMLESS, &[]),
@@ -171,14 +160,12 @@ impl Visit {
         payload: &[u8],
     ) {
         let kind = *context.rng.choose(kinds);
-        let mut bytes = Vec::new();
-        envelope::append(&mut bytes, Header::new(kind, 1, to, from), payload);
-        context.send(self.connection, &bytes);
+        context.send_payload(self.connection, Header::new(kind, 1, to, from), payload);
         self.stage = VisitPhase::Said;
     }
 }
 
-/// A hello that came to nothing: the visited is to refuse, not the stranger.
+/// Judges a failed handshake. The peer must be the side that refuses.
 fn refused(error: &HelloError) -> Heard {
     match error {
         HelloError::Refused(_) => Heard::Closed,
@@ -186,12 +173,10 @@ fn refused(error: &HelloError) -> Heard {
             Heard::Wrong("welcomed as one of another cluster".to_owned())
         }
         HelloError::Refuse(Refusal::Party(party)) => {
-            Heard::Wrong(format!("welcomed by {party:?}, for whom it was not"))
+            Heard::Wrong(format!("welcomed by {party:?}, which was not addressed"))
         }
-        // Who accepts can't know yet that the keys differ.
+        // The accepting side cannot know yet that the keys differ.
         HelloError::Refuse(Refusal::Key) => Heard::Closed,
-        error => Heard::Wrong(format!(
-            "answered its hello with what is no welcome: {error}"
-        )),
+        error => Heard::Wrong(format!("expected a welcome after the hello: {error}")),
     }
 }

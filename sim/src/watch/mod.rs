@@ -1,7 +1,7 @@
-//! What a server says and does, as one sees it who looks on: from the envelopes that go in and out,
-//! never from what its cores mean to do.
+//! Observes a server from outside, by its envelopes and counters, without trusting the intent of
+//! its cores.
 
-mod told;
+mod lookups;
 
 use std::collections::BTreeMap;
 
@@ -14,42 +14,42 @@ use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{LogPosition, Party, SegmentKind, postcards};
 
-use self::told::WatchedRequests;
+use self::lookups::WatchedRequests;
 use crate::crash_points::CrashPoint;
 use crate::network::ConnectionId;
 
-/// What was seen of one server process.
+/// The observations of one server process.
 #[derive(Debug, Default)]
 pub struct ServerWatch {
     asked: BTreeMap<ConnectionId, WatchedRequests>,
-    /// It has told a client of what it looked up, since this was asked last.
+    /// The server has answered a lookup since the last check.
     told: bool,
-    /// What it must not have done.
+    /// Violations since the last check.
     wrongs: Vec<String>,
-    /// Moments that came since this was asked last.
+    /// Crash points reached since the last check.
     points: Vec<CrashPoint>,
     /// Orders that it has refused for their ballot.
     stale_orders: u64,
-    /// Frames in use when it was looked last.
+    /// Frames in use at the last check.
     used: u32,
-    /// Where the log must be durable for what was replayed to be so.
+    /// The end positions of replays that are not durable yet.
     replayed: Vec<LogPosition>,
-    /// What its cleaner had counted when it was looked last.
+    /// The cleaner's counters at the last check.
     cleaned: CleanerSteps,
 }
 
 impl ServerWatch {
-    /// Whether it has told a client of what it looked up, since this was asked last.
+    /// Whether the server has answered a lookup since the last call.
     pub fn take_told(&mut self) -> bool {
         std::mem::take(&mut self.told)
     }
 
-    /// What it must not have done, since this was asked last.
+    /// The violations since the last call.
     pub fn take_wrongs(&mut self) -> Vec<String> {
         std::mem::take(&mut self.wrongs)
     }
 
-    /// Moments of recoveries and of cleaning that came since this was asked last.
+    /// The crash points reached since the last call.
     pub fn take_points(&mut self) -> Vec<CrashPoint> {
         std::mem::take(&mut self.points)
     }
@@ -113,7 +113,8 @@ impl ServerWatch {
         }
     }
 
-    /// Who says that it knows a list has fenced whom the list names as crashed (SAFETY 5).
+    /// Checks that a backup that confirms a server list has fenced all crashed servers in it
+    /// (SAFETY 5).
     fn has_fenced<S: FrameStore>(&mut self, order: &[u8], backup: Option<&Backup<S>>) {
         let order = postcards::decode::<Order>(order).map(|order| order.command);
         let (Ok(OrderCommand::UpdateServers(list)), Some(backup)) = (order, backup) else {
@@ -137,7 +138,7 @@ impl ServerWatch {
             (Ok((BackupResponse::Inventory(_), _)), _) if from.as_server().is_none() => {
                 self.points.push(CrashPoint::FenceAnswered);
             }
-            // A living master reads back what is its own.
+            // A master that scrubs its own replicas is not recovering.
             (Ok((BackupResponse::Bytes { .. }, _)), Ok(BackupRequest::Fetch { master, .. }))
                 if from != Party::server(master) =>
             {
@@ -147,7 +148,8 @@ impl ServerWatch {
         }
     }
 
-    /// Looks at the frames after something that no other server's master did.
+    /// Counts the used frames. A drop caused by a server list means that a dead master's replicas
+    /// were freed.
     pub(crate) fn freed<S: FrameStore>(&mut self, backup: &Backup<S>, by_a_list: bool) {
         let used = backup.stats().used;
         if by_a_list && used < self.used {
@@ -156,7 +158,7 @@ impl ServerWatch {
         self.used = used;
     }
 
-    /// The cleaner has done so much by now.
+    /// Derives crash points from the cleaner's counters.
     pub(crate) fn cleaned(&mut self, steps: CleanerSteps) {
         let before = std::mem::replace(&mut self.cleaned, steps);
         let counts = |steps: CleanerSteps| {
@@ -173,7 +175,7 @@ impl ServerWatch {
         self.points.extend(more.map(|((point, _), _)| point));
     }
 
-    /// A replay has ended, and the log with it.
+    /// Notes that a replay finished at the log position `end`.
     pub(crate) fn replayed(&mut self, end: LogPosition) {
         self.points.push(CrashPoint::Replayed);
         self.replayed.push(end);

@@ -1,10 +1,9 @@
-//! A client's books: which calls it has under way in which of its sessions, what it was told, and what
-//! it asks next.
+//! A client's bookkeeping: starts the workload's calls and records their results.
 //!
 //! # Invariants
-//! 1. Every operation that is begun stands in the history before it can be sent.
-//! 2. What was given up, and what a client that ended had under way, stays open there: it took effect
-//!    at any later moment, or never.
+//! 1. Every operation is recorded in the history before it can be sent.
+//! 2. Cancelled operations and those of a dead client stay open: they take effect at any later
+//!    moment, or never.
 
 use std::time::Duration;
 
@@ -13,17 +12,17 @@ use ramkeep_client::{Error, Operation, Outcome as Told, Page, ScanPosition};
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
 
+use super::convert::{describe, describe_result, operation};
 use super::scan::WorkloadScan;
-use super::words::{describe, describe_result, operation};
 use super::{ClientStep, PlannedCall, Workload};
+use crate::context::Context;
 use crate::history::{Observed, TableKey, Ticket};
-use crate::node::Context;
 
 /// The name of a table that all clients use, by its number.
 fn table_name(number: usize) -> String {
     format!("sim{number}")
 }
-/// How long the table may take.
+/// The deadline for creating a table.
 const CREATE_DEADLINE: Duration = Duration::from_secs(60);
 
 /// What a client process starts with.
@@ -31,8 +30,6 @@ const CREATE_DEADLINE: Duration = Duration::from_secs(60);
 pub struct ClientConfig {
     /// Its number, in histories and values.
     pub number: u32,
-    /// Where the coordinators listen.
-    pub coordinators: Vec<String>,
     /// Tables, which all clients use: its keys are spread over them.
     pub tables: usize,
     /// Its sessions: connections to each server.
@@ -52,7 +49,7 @@ enum Purpose {
     Scan(Box<WorkloadScan>),
     Keys {
         tickets: Vec<Ticket>,
-        /// In a table that somebody may drop.
+        /// An admin may drop the table.
         doomed: bool,
     },
 }
@@ -67,7 +64,7 @@ struct WorkloadCall {
     held_until: Micros,
 }
 
-/// A client's books.
+/// A client's workload, running calls and results.
 #[derive(Debug)]
 pub struct ClientBooks {
     config: ClientConfig,
@@ -79,14 +76,14 @@ pub struct ClientBooks {
     pub repeated: Vec<TableKey>,
     /// Errors that no plan within the promise explains.
     pub complaints: Vec<String>,
-    /// Operations that ended, and those that were not refused.
+    /// The number of finished operations, and how many of them succeeded.
     pub ended: (u64, u64),
     /// Operations that ended in a refusal which is no failure: a rejection, no counter, no memory.
     pub rejected: u64,
 }
 
 impl ClientBooks {
-    /// Of a client that runs `workload`.
+    /// The books of a client that runs `workload`.
     #[must_use]
     pub fn new(config: ClientConfig, workload: Workload) -> Self {
         Self {
@@ -114,7 +111,7 @@ impl ClientBooks {
         self.under.len()
     }
 
-    /// Its workload, which goes on at once.
+    /// Returns the workload and ends the current think time.
     pub fn workload_mut(&mut self) -> &mut Workload {
         self.next_call = Micros(0);
         &mut self.workload
@@ -130,7 +127,7 @@ impl ClientBooks {
         self.tables.len() == self.config.tables
     }
 
-    /// Where a key is, for all clients.
+    /// Assigns a key to a table, the same for all clients.
     #[must_use]
     pub fn place(&self, key: &[u8]) -> Option<TableKey> {
         let sum: usize = key.iter().map(|byte| usize::from(*byte)).sum();
@@ -151,7 +148,7 @@ impl ClientBooks {
         }
     }
 
-    /// When it acts by itself next.
+    /// When [`Self::act`] is due next.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         let calls = self.under.iter().flat_map(|call| {
@@ -161,8 +158,8 @@ impl ClientBooks {
         calls.chain(self.is_free().then_some(self.next_call)).min()
     }
 
-    /// Takes what is over, gives up what is to be given up, and begins what is next. Returns whether
-    /// anything was begun.
+    /// Collects finished calls, cancels due ones and starts new ones. Returns whether it started
+    /// any.
     pub fn act<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
@@ -314,7 +311,7 @@ impl ClientBooks {
                 let number = call.session;
                 more |= self.ended(context, session, number, call.purpose, results);
             } else {
-                // The time it is held for counts until then only, lest its end is waited for again.
+                // Clear an expired hold, so that it does not set the timer again.
                 let held_until = match call.held_until <= now {
                     true => Micros(0),
                     false => call.held_until,
@@ -325,7 +322,7 @@ impl ClientBooks {
         more
     }
 
-    /// A call is over. Returns whether another was begun for it.
+    /// Records a finished call. Returns whether it started a call for the next page of a scan.
     fn ended<L: Clone>(
         &mut self,
         context: &mut Context<'_>,
@@ -344,7 +341,8 @@ impl ClientBooks {
             Purpose::Keys { tickets, doomed } => {
                 for (ticket, result) in tickets.into_iter().zip(results) {
                     let outcome = match result {
-                        // It may have run before the table was dropped, and others may have seen that.
+                        // It may have run before the table was dropped, and others may have seen
+                        // that.
                         Err(Error::TableNotFound) if doomed => Observed::Unknown,
                         result => self.outcome(result),
                     };
@@ -428,7 +426,7 @@ impl ClientBooks {
         }
     }
 
-    /// Errors that a cluster within its promise may give are none of ours.
+    /// Records a complaint, unless a cluster within its promise may return this error.
     fn judge(&mut self, error: &Error) {
         let expected = matches!(
             error,

@@ -1,9 +1,9 @@
-//! What clients do: few contended keys and many of their own, values that say who wrote them.
+//! Client workloads: a few contended keys, many private keys, and values that identify their write.
 
 pub mod client;
+mod convert;
 mod scan;
 pub mod tables;
-mod words;
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::rng::Rng;
 /// The next thing a client does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientStep {
-    /// Something with one key.
+    /// An operation on one key.
     Key(Vec<u8>, Invocation),
-    /// The same, in a table that somebody may drop.
+    /// An operation on a key in a table that an admin may drop.
     Doomed(TableKey, Invocation),
     /// Look at every object.
     Scan,
@@ -27,11 +27,11 @@ pub enum ClientStep {
 /// What a client does in one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedCall {
-    /// Several only if all are for keys.
+    /// One scan, or one or more operations on keys.
     pub steps: Vec<ClientStep>,
-    /// It gives the call up after this time, unless it is over by then.
+    /// The client cancels the call after this time, unless it has finished.
     pub cancelled_after: Option<Duration>,
-    /// It does not look at the results for so long.
+    /// The client leaves the results uncollected for this time.
     pub held_for: Duration,
 }
 
@@ -50,9 +50,9 @@ pub struct Mix {
     pub scans_per_mille: u64,
     /// Calls in a thousand with several operations, and how many at most.
     pub many_per_mille: (u64, u64),
-    /// Calls in a thousand that are given up at some moment.
+    /// Calls in a thousand that are cancelled.
     pub cancels_per_mille: u64,
-    /// Calls in a thousand whose results lie for a time.
+    /// Calls in a thousand whose results are collected late.
     pub held_per_mille: u64,
 }
 
@@ -70,10 +70,10 @@ impl Mix {
     };
 }
 
-/// How long a client waits before it gives a call up: before it was sent, while it is on its way, after
-/// it was given up for lost.
+/// Upper bounds for the time until a cancel, in microseconds. They hit a call that is unsent, in
+/// flight, or presumed lost.
 const CANCELLED_AFTER: [u64; 4] = [1, 300, 5_000, 600_000];
-/// How long results lie at most, microseconds.
+/// The longest delay before results are collected, in microseconds.
 const HELD_FOR: u64 = 50_000;
 
 /// A client's workload.
@@ -87,7 +87,6 @@ pub struct Workload {
     own: u64,
     /// Steps given to it beside the mix.
     extra: Vec<ClientStep>,
-    stopped: bool,
 }
 
 impl Workload {
@@ -102,37 +101,26 @@ impl Workload {
             written: 0,
             own: 0,
             extra: Vec::new(),
-            stopped: false,
         }
     }
 
-    /// A workload of these steps only.
-    #[must_use]
-    pub fn scripted(rng: Rng, client: u32, mut steps: Vec<ClientStep>) -> Self {
-        steps.reverse();
-        Self {
-            extra: steps,
-            ..Self::new(rng, client, Mix::NOTHING)
-        }
-    }
-
-    /// Does this before anything else.
+    /// Queues a step that runs before further random steps.
     pub fn add(&mut self, step: ClientStep) {
         self.extra.insert(0, step);
     }
 
     /// No more steps of the mix are made.
     pub fn stop(&mut self) {
-        self.stopped = true;
+        self.mix.steps = self.made;
     }
 
     /// Whether there is nothing more to do.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.extra.is_empty() && (self.stopped || self.made >= self.mix.steps)
+        self.extra.is_empty() && self.made >= self.mix.steps
     }
 
-    /// The next call. What a script wants is never given up.
+    /// The next call. Scripted steps are never cancelled.
     pub fn next_call(&mut self) -> Option<PlannedCall> {
         if let Some(step) = self.extra.pop() {
             return Some(PlannedCall {
@@ -197,9 +185,7 @@ impl Workload {
         let key = format!("count{}", self.rng.below(0..self.mix.counters)).into_bytes();
         let action = match self.rng.below(0..8) {
             0 => Invocation::Read,
-            1 => Invocation::Remove {
-                rules: RejectRules::default(),
-            },
+            1 => Invocation::remove(),
             2 if self.rng.percent(20) => Invocation::Increment {
                 by: *self.rng.choose(&[i64::MIN, i64::MAX, i64::MAX / 2]),
             },
@@ -219,14 +205,9 @@ impl Workload {
         };
         let key = format!("own{}-{number}", self.client).into_bytes();
         let action = match self.rng.below(0..10) {
-            0..=5 => Invocation::Write {
-                value: self.value(),
-                rules: RejectRules::default(),
-            },
+            0..=5 => Invocation::write(self.value()),
             6..=7 => Invocation::Read,
-            _ => Invocation::Remove {
-                rules: RejectRules::default(),
-            },
+            _ => Invocation::remove(),
         };
         ClientStep::Key(key, action)
     }
@@ -241,20 +222,13 @@ impl Workload {
     }
 
     fn rules(&mut self) -> RejectRules {
+        let mut rules = RejectRules::default();
         match self.rng.below(0..10) {
-            0 => RejectRules {
-                exists: true,
-                ..RejectRules::default()
-            },
-            1 => RejectRules {
-                absent: true,
-                ..RejectRules::default()
-            },
-            2 => RejectRules {
-                unless_version: Some(Version(self.rng.below(1..30))),
-                ..RejectRules::default()
-            },
-            _ => RejectRules::default(),
+            0 => rules.exists = true,
+            1 => rules.absent = true,
+            2 => rules.unless_version = Some(Version(self.rng.below(1..30))),
+            _ => {}
         }
+        rules
     }
 }

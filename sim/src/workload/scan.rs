@@ -20,7 +20,7 @@ pub(super) struct WorkloadScan {
 }
 
 impl WorkloadScan {
-    /// It begins now.
+    /// Starts a scan of `table`.
     pub(super) fn begin(history: &mut History, table: TableId) -> Self {
         let known = history.keys().map(|(place, _)| place);
         Self {
@@ -32,12 +32,12 @@ impl WorkloadScan {
         }
     }
 
-    /// Of which table.
+    /// The scanned table.
     pub(super) fn table(&self) -> TableId {
         self.table
     }
 
-    /// A page of it came.
+    /// Adds the objects of one page.
     pub(super) fn found(&mut self, objects: Vec<(Bytes, Object)>) {
         for (key, object) in objects {
             let place = (self.table, key.to_vec());
@@ -51,7 +51,7 @@ impl WorkloadScan {
         }
     }
 
-    /// The last page was taken: what was seen goes into the history. Returns what came twice.
+    /// Records the finished scan in the history. Returns the keys that appeared twice.
     pub(super) fn end(mut self, history: &mut History, client: u32) -> Vec<TableKey> {
         for place in self.known {
             self.found.entry(place).or_insert(Observed::Absent);

@@ -1,10 +1,10 @@
-//! The books of one who makes and drops tables of its own, one request at a time: whatever it is told
-//! must be what it did, once.
+//! An admin's workload: creates and drops its own tables, and checks that each request ran exactly
+//! once.
 //!
 //! # Invariants
-//! 1. It asks for nothing before it has the answer to what it asked before; the conversation sends that
-//!    as often as it takes, and copies sent before may still arrive, whenever they like.
-//! 2. Nobody else touches its tables: what the map says of them is known before it is asked.
+//! 1. The admin has one request open at a time. The request is resent until it is answered, and
+//!    earlier copies may arrive at any time.
+//! 2. No other process creates or drops its tables, so the admin can predict the map.
 
 use std::time::Duration;
 
@@ -12,40 +12,39 @@ use ramkeep_control::{Answered, Asking, Sequencing, is_mutation};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::{ClientLease, MapVersion, Micros, TableId};
 
-use crate::node::Context;
+use crate::context::Context;
 
-/// Between two signs of life for its lease.
+/// The interval between renewals of the client lease.
 const RENEW: Duration = Duration::from_secs(5);
-/// Before it asks again for what could not be done yet.
+/// The pause before retrying a request that hit a limit.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// What such a process starts with.
-#[derive(Clone, Debug)]
+/// The configuration of an admin.
+#[derive(Clone, Debug, Default)]
 pub struct AdminConfig {
     /// Its number, in the names of its tables.
     pub number: u32,
-    /// Where the coordinators listen.
-    pub coordinators: Vec<String>,
     /// Longest time between two requests, microseconds.
     pub think: u64,
     /// Tables that it makes, at most.
     pub rounds: u32,
-    /// Leases of clients that do nothing, which it opens before anything else.
+    /// The number of idle client leases to open first.
     pub leases: u64,
 }
 
-/// Who asks: there is one only.
+/// The tag of the admin's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Admin;
 
 /// The steps of one round, over and over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 enum AdminStep {
+    #[default]
     Make,
     LookForIt,
     Drop,
     LookAgain,
-    /// With the same nonce as at first.
+    /// Opens the lease again with the same nonce, which must return the same lease.
     OpenLease,
 }
 
@@ -56,12 +55,12 @@ enum AdminRequest {
     Script,
 }
 
-/// One such process's books.
-#[derive(Debug)]
+/// An admin's progress and results.
+#[derive(Debug, Default)]
 pub struct TableBooks {
     config: AdminConfig,
     nonce: [u8; 16],
-    /// Leases of others that it has opened.
+    /// The idle leases opened so far.
     opened: u64,
     lease: Option<ClientLease>,
     renewed: Micros,
@@ -71,36 +70,24 @@ pub struct TableBooks {
     table: Option<TableId>,
     /// The highest table id that it was given.
     highest: TableId,
-    /// It was told to ask again, though its request may have been run.
+    /// The request is being retried and may have run already.
     perhaps: bool,
     asked: Option<AdminRequest>,
-    /// A question of a script, and what was answered.
+    /// A scripted request and its answer.
     script: Option<Request>,
     answer: Option<Answer>,
-    /// What it was told that can't be.
+    /// Answers that contradict the admin's requests.
     pub complaints: Vec<String>,
 }
 
 impl TableBooks {
-    /// Of one that begins by asking for a client lease.
+    /// The books of a new admin, which first opens a client lease.
     #[must_use]
     pub fn new(config: AdminConfig, nonce: [u8; 16]) -> Self {
         Self {
             config,
             nonce,
-            opened: 0,
-            lease: None,
-            renewed: Micros(0),
-            not_before: Micros(0),
-            round: AdminStep::Make,
-            rounds: 0,
-            table: None,
-            highest: TableId(0),
-            perhaps: false,
-            asked: None,
-            script: None,
-            answer: None,
-            complaints: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -110,24 +97,24 @@ impl TableBooks {
         self.asked.is_none() && self.rounds >= self.config.rounds
     }
 
-    /// It makes so many tables more from now on.
+    /// Sets the number of remaining rounds.
     pub fn more_rounds(&mut self, rounds: u32) {
         self.config.rounds = self.rounds + rounds;
     }
 
-    /// It asks for this next, for a script.
+    /// Queues a scripted request.
     pub fn ask_for(&mut self, request: Request) {
         self.script = Some(request);
         self.not_before = Micros(0);
     }
 
-    /// What the script's question was answered.
+    /// The answer to the scripted request.
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {
         self.answer.as_ref()
     }
 
-    /// It does nothing new before then, by its clock.
+    /// Delays the next request until `until`, by the admin's clock.
     pub fn hold(&mut self, until: Micros) {
         self.not_before = until;
     }
@@ -142,7 +129,7 @@ impl TableBooks {
         format!("admin{}", self.config.number)
     }
 
-    /// When it acts by itself next.
+    /// When [`Self::act`] is due next.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         let rests = self.rounds >= self.config.rounds && self.lease.is_some();
@@ -155,7 +142,7 @@ impl TableBooks {
         }
     }
 
-    /// Takes what was answered, and asks what is next.
+    /// Handles answers and sends the next request.
     pub fn act(&mut self, context: &mut Context<'_>, asking: &mut Asking<Admin>) {
         while let Some(answered) = asking.poll_answered() {
             self.answered(context, asking, answered);
@@ -173,8 +160,7 @@ impl TableBooks {
         }
     }
 
-    /// What it wants next: make a table, look, drop it, look; now and then renew the lease, or ask
-    /// for it again.
+    /// The scripted request, or else the next request of the round.
     fn next_request(&self, now: Micros) -> Option<(AdminRequest, Request)> {
         match &self.script {
             Some(request) if self.lease.is_some() || !is_mutation(request) => {
@@ -250,7 +236,7 @@ impl TableBooks {
         self.complaints.push(format!("admin {number}: {what}"));
     }
 
-    /// Whether an answer is what must come of what it did.
+    /// Checks an answer and advances the round.
     fn judge(&mut self, now: Micros, request: &Request, answer: Answer) -> Result<(), String> {
         match (request, answer) {
             (Request::OpenClientLease { nonce }, Answer::ClientLease { .. })

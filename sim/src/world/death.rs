@@ -1,4 +1,4 @@
-//! Processes that stand still and processes that die, and what they leave.
+//! Pausing and killing processes.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use ramkeep_backup::{Area, FrameStore, MemoryStore};
 use ramkeep_wire::BootId;
 
 use super::directories::owners_of;
-use super::{Death, Disk, Event, MachineRole, World};
+use super::{Death, Disk, FramesLost, MachineRole, World};
 use crate::network::ProcessId;
 use crate::node::SimNode;
-use crate::promise::FramesLost;
+use crate::schedule::Event;
 
 impl World {
     /// A process handles nothing for a time.
@@ -18,10 +18,11 @@ impl World {
             && !running.paused
         {
             running.paused = true;
-            // It may have read its clock just before it fell asleep; what it does then, on waking,
-            // it does at another time than it thinks.
+            // A coordinator may have read its clock just before the pause. It then handles its next
+            // input with that stale time.
             if matches!(running.node, SimNode::Coordinator(_)) {
-                running.asleep_since = Some(running.clock.shows(self.events.now()));
+                let clock = self.machines[running.machine].clock;
+                running.asleep_since = Some(clock.shows(self.events.now()));
             }
             let until = self.events.now() + time;
             self.events.at(until, Event::Resume(process));
@@ -40,13 +41,9 @@ impl World {
         };
         running.paused = false;
         self.say(format_args!("-- process {} goes on", process.0));
-        loop {
-            let Some(running) = self.processes.get_mut(&process) else {
-                return;
-            };
-            let Some(event) = running.inbox.pop_front() else {
-                return;
-            };
+        while let Some(running) = self.processes.get_mut(&process)
+            && let Some(event) = running.inbox.pop_front()
+        {
             self.give(process, event);
         }
     }
@@ -117,8 +114,8 @@ impl World {
         }
     }
 
-    /// The machine whose backup lies is set up anew, with nothing on it.
-    pub fn set_up_anew_who_lies(&mut self) {
+    /// Kills the lying backup and empties its frames.
+    pub fn reset_liar(&mut self) {
         let Some((machine, _)) = self.liar.take() else {
             return;
         };
@@ -132,7 +129,7 @@ impl World {
         }
     }
 
-    /// A process that can't go on is gone.
+    /// Removes a coordinator process that has stopped by itself.
     pub(super) fn end(&mut self, process: ProcessId) {
         let running = self.processes.get(&process).map(|running| &running.node);
         if let Some(SimNode::Coordinator(node)) = running
@@ -162,18 +159,13 @@ impl World {
     /// Whether the process on a machine is paused.
     #[must_use]
     pub fn is_paused(&self, machine: usize) -> bool {
-        self.machines[machine]
-            .process
-            .and_then(|process| self.processes.get(&process))
-            .is_some_and(|running| running.paused)
+        self.running(machine).is_some_and(|running| running.paused)
     }
 
     /// Whether the process on a machine is about to be killed in a store.
     #[must_use]
     pub fn is_dying(&self, machine: usize) -> bool {
-        self.machines[machine]
-            .process
-            .and_then(|process| self.processes.get(&process))
+        self.running(machine)
             .is_some_and(|running| running.dies_after.is_some())
     }
 }

@@ -1,5 +1,4 @@
-//! Directories as data, those with frames and those of coordinators: copied, rolled back, lost, or
-//! started twice.
+//! Copies, moves and rolls back the directories of backups and coordinators.
 
 use std::time::Duration;
 
@@ -7,15 +6,15 @@ use ramkeep_backup::{FrameStore, MemoryStore};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::{BootId, PeerId, ServerId};
 
-use super::{Death, Disk, Event, MachineRole, World};
+use super::{Death, Disk, FramesLost, MachineRole, World};
 use crate::disk::CoordinatorDisk;
+use crate::node::ServerNode;
 use crate::node::coordinator::{CoordinatorConfig, CoordinatorNode};
-use crate::node::{ServerNode, SimNode};
-use crate::promise::FramesLost;
+use crate::schedule::Event;
 
 impl World {
-    /// The whole directory of frames on a machine as it is at this moment, whether a process has it open
-    /// or not.
+    /// The whole directory of frames on a machine as it is at this moment, whether a process has it
+    /// open or not.
     #[must_use]
     pub fn copy_frames(&self, machine: usize) -> Option<MemoryStore> {
         if let Some(node) = self.server(machine) {
@@ -27,8 +26,7 @@ impl World {
         }
     }
 
-    /// Puts a directory of frames on a machine on which no process runs: an older one of its own, an
-    /// empty one, or another's. False: a process has the directory there open.
+    /// Replaces a machine's frames. Does nothing and returns false if a process runs there.
     pub fn put_frames(&mut self, machine: usize, frames: MemoryStore) -> bool {
         let place = &mut self.machines[machine];
         if place.process.is_none() {
@@ -37,7 +35,7 @@ impl World {
         place.process.is_none()
     }
 
-    /// The directory of the coordinator on a machine as a copy has it that is made at this moment.
+    /// Copies the directory of the coordinator on a machine.
     #[must_use]
     pub fn copy_journal(&mut self, machine: usize) -> Option<CoordinatorDisk> {
         if let Some(node) = self.coordinator(machine) {
@@ -50,8 +48,8 @@ impl World {
         }
     }
 
-    /// Starts a coordinator with another's directory, at an address of its own and beside the original
-    /// if that runs; its machine.
+    /// Starts a coordinator with `disk` and the configuration of `original`, at a new address.
+    /// Returns its machine.
     pub fn start_journal(&mut self, original: usize, disk: CoordinatorDisk) -> Option<usize> {
         let MachineRole::Coordinator(config) = &self.machines[original].role else {
             return None;
@@ -63,27 +61,22 @@ impl World {
         Some(self.add(role, address, disk, BootId::default()))
     }
 
-    /// The directory of a coordinator that does not run is started at an address of its own, which that one's
-    /// configuration has; nobody starts it where it was. Its machine now.
+    /// Moves a stopped coordinator to a new address and starts it there. Returns its new machine.
     pub fn move_journal(&mut self, from: usize) -> Option<usize> {
         let disk = self.copy_journal(from)?;
-        let (me, address) = self.coordinator_of(from, format!("moved{}", self.machines.len()))?;
+        let address = format!("moved{}", self.machines.len());
+        let MachineRole::Coordinator(config) = &mut self.machines[from].role else {
+            return None;
+        };
+        config.core.address.clone_from(&address);
+        let me = config.core.peer;
         self.tell_coordinator(from, me, &address);
         let place = &mut self.machines[from];
         let role = std::mem::replace(&mut place.role, MachineRole::Client);
         Some(self.add(role, address, Disk::Journal(disk), BootId::default()))
     }
 
-    /// The number of the coordinator on a machine, which is at this address from its next start on.
-    fn coordinator_of(&mut self, machine: usize, address: String) -> Option<(PeerId, String)> {
-        let MachineRole::Coordinator(config) = &mut self.machines[machine].role else {
-            return None;
-        };
-        config.core.address.clone_from(&address);
-        Some((config.core.peer, address))
-    }
-
-    /// From its next start on the configuration of the coordinator on a machine has another at this address.
+    /// Configures the coordinator on `machine` to find `other` at `at`, from its next start on.
     pub fn tell_coordinator(&mut self, machine: usize, other: PeerId, at: &str) {
         if let MachineRole::Coordinator(config) = &mut self.machines[machine].role {
             let named = config.core.peers.iter_mut().filter(|(id, _)| *id == other);
@@ -91,7 +84,7 @@ impl World {
         }
     }
 
-    /// Starts a server with another's frames, at an address of its own and beside the original if that runs.
+    /// Starts a server with `frames` and the configuration of `original`, at a new address.
     pub fn start_frames(&mut self, original: usize, frames: MemoryStore) -> usize {
         let (boot, role) = (
             self.machines[original].boot,
@@ -101,8 +94,8 @@ impl World {
         self.add(role, address, Disk::Frames(frames), boot)
     }
 
-    /// Starts a coordinator of this number with an empty directory, at an address of its own, with the flags
-    /// of another; its machine.
+    /// Starts coordinator `peer` with an empty directory, a new address and the configuration of
+    /// `like`. Returns its machine.
     pub fn add_newcomer(&mut self, like: usize, peer: PeerId) -> Option<usize> {
         let MachineRole::Coordinator(config) = &self.machines[like].role else {
             return None;
@@ -117,13 +110,13 @@ impl World {
         Some(self.add(role, address, disk, BootId::default()))
     }
 
-    /// A coordinator is lost for good, with its machine, and another at an address of its own is to take its
-    /// place: an operator asks for it from now on. The newcomer's machine.
+    /// Kills a coordinator permanently and starts a replacement. An operator then keeps requesting
+    /// the change. Returns the new machine.
     pub fn replace_coordinator(&mut self, lost: usize, by: PeerId) -> Option<usize> {
         let gone = self.coordinator(lost)?.core().peer_id();
         self.kill(self.machines[lost].process?, Death::Kill);
         let newcomer = self.add_newcomer(lost, by)?;
-        // Nobody starts it any more.
+        // Client machines are never restarted.
         self.machines[lost].role = MachineRole::Client;
         let (old, new) = (
             self.machines[lost].address.clone(),
@@ -141,23 +134,16 @@ impl World {
         if self.coordinator(newcomer).is_some_and(is_member) {
             return;
         }
-        if let Some(leader) = self
-            .leader()
-            .and_then(|machine| self.machines[machine].process)
-        {
+        if let Some(leader) = self.leader() {
             let request = Request::ReplaceCoordinator { lost, by };
-            self.with(leader, |node, context| {
-                if let SimNode::Coordinator(node) = node {
-                    node.ask(context, &request);
-                }
-            });
+            self.with_coordinator(leader, |node, context| node.ask(context, &request));
         }
         let again = self.events.now() + Duration::from_millis(100);
         self.events.at(again, Event::Replace { lost, by, newcomer });
     }
 
-    /// A machine's directory of frames moves to an address of its own on the same host, and an empty one
-    /// takes its place; on neither a process runs. The machine that has it now.
+    /// Moves a stopped server's frames to a new address on the same host, and leaves empty frames
+    /// behind. Returns the new machine, not yet started.
     pub fn move_frames(&mut self, from: usize) -> Option<usize> {
         let place = &self.machines[from];
         let (boot, role) = (place.boot, place.role.clone());
@@ -170,8 +156,8 @@ impl World {
         Some(self.add_machine(role, address, moved, boot))
     }
 
-    /// A machine's frames, on which no process runs, are as they were earlier in the same boot: whatever
-    /// they held since then is lost.
+    /// Restores a stopped server's frames to an earlier state of the same boot. This counts as a
+    /// loss.
     pub fn roll_back_frames(&mut self, machine: usize, owners: Vec<ServerId>, older: MemoryStore) {
         if self.put_frames(machine, older) {
             self.lose_frames(FramesLost { machine, owners });
@@ -179,7 +165,7 @@ impl World {
         }
     }
 
-    /// What a machine's frames held counts as lost until it is made up for.
+    /// Records a loss of frames. It counts until the masters have repaired it.
     pub(super) fn lose_frames(&mut self, lost: FramesLost) {
         self.wiped.insert(self.losses.len());
         self.machines[lost.machine].lost = Some(self.losses.len());
@@ -187,7 +173,7 @@ impl World {
     }
 }
 
-/// The servers whose frames a process has: those of one that was not enlisted yet are its predecessor's.
+/// The servers that own a process's frames. Until it enlists, they belong to its predecessor.
 pub(crate) fn owners_of(node: &ServerNode) -> Vec<ServerId> {
     let former = node.backup().and_then(|backup| backup.replaces());
     former.into_iter().chain([node.server()]).collect()
@@ -195,7 +181,6 @@ pub(crate) fn owners_of(node: &ServerNode) -> Vec<ServerId> {
 
 #[cfg(test)]
 mod tests {
-    use paxos::limits::Timing;
     use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
     use ramkeep_wire::ServerId;
     use ramkeep_wire::coordinator::Roles;
@@ -209,7 +194,7 @@ mod tests {
 
     fn pass(world: &mut World, seconds: u64) {
         let until = world.events.now() + Duration::from_secs(seconds);
-        world.events.at(until, Event::Step(0));
+        world.schedule(until, crate::schedule::DriverStep::Wake);
         while world.step() == Some(None) {}
     }
 
@@ -223,7 +208,6 @@ mod tests {
             settings: settings(&mut Rng::new(1), 1),
             delays: Delays::default(),
             sync: vec![(100, 500)],
-            timing: Timing::default(),
             partition_bytes: 1 << 30,
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(1),

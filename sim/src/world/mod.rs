@@ -1,14 +1,15 @@
-//! A simulated cluster: machines with disks, processes on them, the network between, one clock of
-//! true time that nobody in it can read.
+//! A simulated cluster: machines, disks, processes and the network. No process can read the true
+//! time.
 //!
 //! # Invariants
 //! 1. Everything that happens follows from the seed: one queue of events, one order.
 //! 2. A killed process leaves what its disk has, and nothing that it sends after that arrives.
 //! 3. A paused process handles nothing; what arrives meanwhile it gets, in order, when it goes on.
 
+mod access;
+mod busy_timer;
 mod death;
 pub mod directories;
-mod rest;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,70 +24,29 @@ use ramkeep_wire::{BootId, Micros, PeerId, ServerId};
 
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
+use crate::context::Context;
 use crate::crash_points::Reached;
 use crate::disk::CoordinatorDisk;
 use crate::events::Events;
 use crate::history::History;
 use crate::network::{Delays, NetEvent, Network, ProcessId};
 use crate::node::coordinator::CoordinatorConfig;
-use crate::node::{AdminNode, ClientNode, Context, CoordinatorNode, ServerNode, SimNode};
-use crate::promise::FramesLost;
+use crate::node::{AdminNode, ClientNode, CoordinatorNode, ServerNode, SimNode};
 use crate::rng::Rng;
+use crate::schedule::{DriverStep, Event};
 use crate::trace::{Lines, Trace};
 use crate::workload::Workload;
 use crate::workload::client::{ClientBooks, ClientConfig};
 use crate::workload::tables::{AdminConfig, TableBooks};
 
-use self::rest::TimerRest;
-
-/// What happens.
-#[derive(Debug)]
-pub enum Event {
-    /// The network does something.
-    Net(NetEvent),
-    /// A process's time has come.
-    Timer {
-        /// Whose.
-        process: ProcessId,
-        /// Which of its timers: an older one is void.
-        number: u64,
-    },
-    /// A coordinator's disk has synced.
-    Persisted {
-        /// Whose.
-        process: ProcessId,
-        /// Up to this of what was handed out.
-        index: u64,
-    },
-    /// A paused process goes on.
-    Resume(ProcessId),
-    /// A machine without a process starts one.
-    Restart(usize),
-    /// An operator asks, again and again, for one coordinator in the place of another.
-    Replace {
-        /// Who is lost.
-        lost: PeerId,
-        /// Who is to take its place.
-        by: PeerId,
-        /// Where that one is.
-        newcomer: usize,
-    },
-    /// Something for whoever drives the world.
-    Step(u32),
-}
-
-impl From<NetEvent> for Event {
-    fn from(event: NetEvent) -> Self {
-        Self::Net(event)
-    }
-}
+use self::busy_timer::TimerRest;
 
 /// What a machine's disk, or its tmpfs, has while no process runs there.
 #[derive(Clone, Debug)]
 pub enum Disk {
-    /// A coordinator's.
+    /// A coordinator's journal.
     Journal(CoordinatorDisk),
-    /// A backup's.
+    /// A backup's frames.
     Frames(MemoryStore),
     /// Nothing that outlives a process.
     None,
@@ -99,9 +59,9 @@ pub enum MachineRole {
     Coordinator(CoordinatorConfig),
     /// A server; boot and nonce change with each start.
     Server(ServerConfig),
-    /// A client, or one who makes and drops tables.
+    /// A client or an admin.
     Client,
-    /// One who does not belong.
+    /// A process from outside the cluster.
     Stranger,
 }
 
@@ -116,7 +76,7 @@ pub struct Machine {
     pub disk: Disk,
     /// The process running there.
     pub process: Option<ProcessId>,
-    /// The loss of its frames that came with the end of the last process, while there is none.
+    /// The index in [`World::losses`], if the machine has lost its frames and not restarted yet.
     pub lost: Option<usize>,
     boot: BootId,
     clock: Clock,
@@ -126,10 +86,9 @@ pub struct Machine {
 struct RunningProcess {
     machine: usize,
     node: SimNode,
-    clock: Clock,
     rng: Rng,
     paused: bool,
-    /// When it fell asleep, by its clock, until it has handled something since.
+    /// The clock reading at the start of a pause, used for the next input.
     asleep_since: Option<Micros>,
     inbox: VecDeque<Event>,
     timer: (u64, Option<Micros>),
@@ -143,8 +102,17 @@ struct RunningProcess {
 pub enum Death {
     /// It is killed; its machine lives on, and its peers hear of it at once.
     Kill,
-    /// Its machine goes down without a word: peers hear nothing for long. Frames in memory are lost.
+    /// The machine loses power and its frames. Peers notice only after seconds.
     PowerLoss,
+}
+
+/// A loss of a machine's frames.
+#[derive(Clone, Debug)]
+pub struct FramesLost {
+    /// The machine.
+    pub machine: usize,
+    /// The servers whose frames they were.
+    pub owners: Vec<ServerId>,
 }
 
 /// Constants of a world.
@@ -156,17 +124,15 @@ pub struct WorldConfig {
     pub settings: Settings,
     /// How long the network takes.
     pub delays: Delays,
-    /// How long a sync of each coordinator's disk takes; the first again after the last.
+    /// The range of sync times of each coordinator's disk, in microseconds. The list repeats.
     pub sync: Vec<(u64, u64)>,
-    /// The times of the group of coordinators.
-    pub timing: Timing,
     /// Bytes of a crashed master's log for one recovery master.
     pub partition_bytes: u64,
     /// Bytes of commands after which a coordinator takes a snapshot.
     pub snapshot_after: usize,
     /// How long servers wait before they try again to reach each other.
     pub reconnect: Duration,
-    /// What of the trace is kept as text.
+    /// How much of the trace is kept as text.
     pub lines: Lines,
 }
 
@@ -175,29 +141,29 @@ pub struct WorldConfig {
 pub struct World {
     /// The constants.
     pub config: WorldConfig,
-    /// Chance for whoever drives the world.
+    /// The random stream of the world and its driver.
     pub rng: Rng,
     /// What clients did and were told.
     pub history: History,
     /// What the coordinators have done.
     pub group: GroupWatch,
-    /// What happened.
+    /// The trace of the run.
     pub trace: Trace,
     /// The network.
     pub network: Network,
-    /// What will happen.
+    /// The queue of future events.
     pub events: Events<Event>,
     /// The machines.
     pub machines: Vec<Machine>,
-    /// Losses of a machine's frames that are not made up for, by their place among all.
+    /// The indexes in `losses` that are not repaired yet.
     pub wiped: BTreeSet<usize>,
-    /// Machines whose frames are as they once were: what they hold counts as lost, and is there.
+    /// Machines whose frames were rolled back. Their replicas count as lost but are still visible.
     pub rolled_back: BTreeSet<usize>,
     /// Machines with replicas that were damaged: whatever they hold is taken for lost.
     pub damaged: BTreeSet<usize>,
-    /// The machine whose backup lies, and what it draws its lies from.
+    /// The machine of the lying backup, and its random stream.
     pub liar: Option<(usize, Rng)>,
-    /// Masters of whose segments all copies but one each were damaged after they were decided dead.
+    /// Crashed masters with only one undamaged replica of each segment.
     pub spoiled: BTreeSet<ServerId>,
     /// Processes that have died.
     pub deaths: u64,
@@ -205,15 +171,15 @@ pub struct World {
     pub losses: Vec<FramesLost>,
     /// Masters that are cut off for so long that they are decided dead, and until when.
     pub doomed: Vec<(ServerId, Micros)>,
-    /// What masters had when their process ended.
+    /// The statistics of each master when its process ended.
     pub left: BTreeMap<ServerId, MasterStats>,
-    /// Moments of recoveries that came since this was looked at last.
+    /// Crash points that the driver has not handled yet.
     pub reached: Vec<Reached>,
-    /// What was told by who had no right to (SAFETY 1).
+    /// Violations by processes, such as answers without a lease (SAFETY 1).
     pub wrongs: Vec<String>,
-    /// What is left of clients that have ended.
+    /// The books of clients that have ended.
     departed: Vec<ClientBooks>,
-    /// Frames that the file system of each server has room for, if not for all.
+    /// The most frames that fit in a server's file system, if it is limited.
     room: Option<u32>,
     coordinators: Vec<String>,
     processes: BTreeMap<ProcessId, RunningProcess>,
@@ -255,12 +221,6 @@ impl World {
         }
     }
 
-    /// Where the coordinators listen.
-    #[must_use]
-    pub fn coordinators(&self) -> Vec<String> {
-        self.coordinators.clone()
-    }
-
     /// Adds the machines of a group of so many coordinators and starts them.
     pub fn add_coordinators(&mut self, count: u32) -> Vec<usize> {
         let address = |id: u32| format!("coordinator{id}");
@@ -273,7 +233,7 @@ impl World {
                 address: address.clone(),
                 peers: peers.clone(),
                 settings: self.config.settings.clone(),
-                timing: self.config.timing,
+                timing: Timing::default(),
                 founds: true,
                 entropy: [0; 32],
             };
@@ -306,7 +266,7 @@ impl World {
         };
         let config = ServerConfig {
             roles,
-            coordinators: self.coordinators(),
+            coordinators: self.coordinators.clone(),
             memory,
             boot,
             nonce: [0; 16],
@@ -326,9 +286,9 @@ impl World {
 
     fn client_node(&mut self, config: ClientConfig, workload: Workload) -> SimNode {
         let nonces: Vec<_> = (0..config.sessions).map(|_| self.rng.bytes()).collect();
-        let coordinators = self.coordinators();
         let books = ClientBooks::new(config, workload);
-        SimNode::Client(Box::new(ClientNode::new(&coordinators, &nonces, books)))
+        let node = ClientNode::new(&self.coordinators, &nonces, books);
+        SimNode::Client(Box::new(node))
     }
 
     /// The client on a machine ends, with a farewell or without, and another starts there.
@@ -360,12 +320,11 @@ impl World {
         self.departed.iter().chain(running)
     }
 
-    /// Adds the machine of one who makes and drops tables, and starts it.
+    /// Adds an admin's machine and starts it.
     pub fn add_admin(&mut self, config: AdminConfig) -> usize {
         let address = format!("admin{}", config.number);
-        let coordinators = self.coordinators();
         let books = TableBooks::new(config, self.rng.bytes());
-        let node = AdminNode::new(&coordinators, books);
+        let node = AdminNode::new(&self.coordinators, books);
         self.add_process(MachineRole::Client, address, SimNode::Admin(Box::new(node)))
     }
 
@@ -461,7 +420,6 @@ impl World {
         let running = RunningProcess {
             machine,
             node,
-            clock: place.clock,
             rng: self.rng.fork(u64::from(process.0) + 1_000),
             paused: false,
             asleep_since: None,
@@ -477,26 +435,25 @@ impl World {
         self.end(process);
     }
 
-    /// Says what happens, for a person.
+    /// Adds a line to the trace.
     pub fn say(&mut self, text: std::fmt::Arguments<'_>) {
-        if self.trace.wants_lines() {
-            self.trace.line(self.events.now(), text);
-        }
+        self.trace.line(self.events.now(), text);
     }
 
-    /// Has a process handle something; then sets its timer.
+    /// Runs `act` in a process, then updates the process's timer.
     pub fn with<R>(
         &mut self,
         process: ProcessId,
         act: impl FnOnce(&mut SimNode, &mut Context<'_>) -> R,
     ) -> Option<R> {
         let running = self.processes.get_mut(&process)?;
-        let clock_now = running.clock.shows(self.events.now());
+        let clock = self.machines[running.machine].clock;
+        let clock_now = clock.shows(self.events.now());
         let asleep_since = running.asleep_since.take();
         let mut context = Context {
             me: process,
             now: asleep_since.unwrap_or(clock_now),
-            clock: running.clock,
+            clock,
             group: &mut self.group,
             rng: &mut running.rng,
             history: &mut self.history,
@@ -508,7 +465,7 @@ impl World {
         let result = act(&mut running.node, &mut context);
         let due = running.node.next_timeout();
         running.rest.look(due, clock_now);
-        let wanted = due.map(|shown| running.clock.when(shown).max(self.events.now()));
+        let wanted = due.map(|shown| clock.when(shown).max(self.events.now()));
         if wanted != running.timer.1 {
             running.timer = (running.timer.0 + 1, wanted);
             if let Some(at) = wanted {
@@ -521,14 +478,9 @@ impl World {
         Some(result)
     }
 
-    /// A process's node, for one who looks on from outside.
-    pub(crate) fn with_node<R>(
-        &mut self,
-        process: ProcessId,
-        look: impl FnOnce(&mut SimNode) -> R,
-    ) -> Option<R> {
-        let running = self.processes.get_mut(&process)?;
-        Some(look(&mut running.node))
+    /// A node, without touching its clock or timer.
+    pub(crate) fn node_mut(&mut self, process: ProcessId) -> Option<&mut SimNode> {
+        Some(&mut self.processes.get_mut(&process)?.node)
     }
 
     /// What a machine's clock shows.
@@ -537,22 +489,24 @@ impl World {
         self.machines[machine].clock.shows(self.events.now())
     }
 
-    /// Has a machine's clock run faster than true time by so many parts per million, from now on.
+    /// Sets a machine's clock drift from now on, in parts per million.
     pub fn set_rate(&mut self, machine: usize, ppm: i64) {
         let now = self.events.now();
         let place = &mut self.machines[machine];
         place.clock = place.clock.at_rate(now, ppm);
-        let (clock, process) = (place.clock, place.process);
-        if let Some(running) = process.and_then(|process| self.processes.get_mut(&process)) {
-            running.clock = clock;
-        }
     }
 
-    /// Handles the next event; `Some` for one that is for whoever drives the world.
-    pub fn step(&mut self) -> Option<Option<u32>> {
+    /// Schedules a step for the driver.
+    pub fn schedule(&mut self, at: Micros, step: DriverStep) {
+        self.events.at(at, Event::Step(step));
+    }
+
+    /// Handles the next event. Returns `None` if there is none, and the step if it is for the
+    /// driver.
+    pub fn step(&mut self) -> Option<Option<DriverStep>> {
         let event = self.events.pop()?;
         match event {
-            Event::Step(number) => return Some(Some(number)),
+            Event::Step(step) => return Some(Some(step)),
             Event::Restart(machine) => self.start(machine),
             Event::Replace { lost, by, newcomer } => self.ask_to_replace(lost, by, newcomer),
             Event::Resume(process) => self.resume(process),
@@ -638,7 +592,21 @@ impl World {
         }
     }
 
-    /// Notes the moments of recoveries that a process has come to.
+    /// Checks for a busy loop after a tick.
+    fn judge_rest(&mut self, process: ProcessId) {
+        let Some(running) = self.processes.get_mut(&process) else {
+            return;
+        };
+        if running.timer.1.is_some_and(|at| at <= self.events.now()) && running.rest.ticked() {
+            let address = &self.machines[running.machine].address;
+            let now = self.events.now().0 as f64 / 1000.0;
+            self.wrongs.push(format!(
+                "{address}: its timer is always due (at {now:.3} ms)"
+            ));
+        }
+    }
+
+    /// Collects the crash points that a process has reached, or a stranger's findings.
     fn note_points(&mut self, process: ProcessId) {
         let Some(running) = self.processes.get_mut(&process) else {
             return;
@@ -657,8 +625,11 @@ impl World {
     /// The process on a machine.
     #[must_use]
     pub fn node(&self, machine: usize) -> Option<&SimNode> {
-        let process = self.machines.get(machine)?.process?;
-        self.processes.get(&process).map(|running| &running.node)
+        Some(&self.running(machine)?.node)
+    }
+
+    fn running(&self, machine: usize) -> Option<&RunningProcess> {
+        self.processes.get(&self.machines.get(machine)?.process?)
     }
 
     /// The machine that a process runs on.
@@ -704,7 +675,7 @@ impl World {
             .map(|(_, machine)| machine)
     }
 
-    /// The books of one who makes and drops tables.
+    /// The books of the admin on a machine.
     #[must_use]
     pub fn admin(&self, machine: usize) -> Option<&TableBooks> {
         match self.node(machine)? {

@@ -1,27 +1,27 @@
-//! Those who do not belong, and addresses that are another's for a time.
+//! Adds and removes strangers, and lends them addresses.
 
 use super::{Death, MachineRole, World};
 use crate::node::SimNode;
 use crate::strangers::{StrangerConfig, StrangerNode};
 
 impl World {
-    /// Adds the machine of one who does not belong, and starts it.
+    /// Adds a stranger's machine and starts it.
     pub fn add_stranger(&mut self, config: StrangerConfig) -> usize {
         let address = format!("stranger{}", config.number);
         let node = SimNode::Stranger(Box::new(StrangerNode::new(config)));
         self.add_process(MachineRole::Stranger, address, node)
     }
 
-    /// Whether a machine is one's who does not belong.
+    /// Whether a machine belongs to a stranger.
     #[must_use]
-    pub fn is_strangers(&self, machine: usize) -> bool {
+    pub fn is_stranger(&self, machine: usize) -> bool {
         matches!(self.machines[machine].role, MachineRole::Stranger)
     }
 
-    /// Those who do not belong end, and addresses belong to their machines again.
+    /// Kills all strangers, which frees the addresses that they took.
     pub fn dismiss_strangers(&mut self) {
         for machine in 0..self.machines.len() {
-            if self.is_strangers(machine)
+            if self.is_stranger(machine)
                 && let Some(process) = self.machines[machine].process
             {
                 self.kill(process, Death::Kill);
@@ -29,15 +29,16 @@ impl World {
         }
     }
 
-    /// An address belongs to the process on another machine from now on: who connects reaches that.
+    /// Routes new connections for `address` to the process on machine `by`.
     pub fn occupy(&mut self, address: &str, by: usize) {
         if let Some(process) = self.machines[by].process {
             self.listeners.insert(address.to_owned(), process);
         }
     }
 
-    /// An address belongs to its machine again.
-    pub fn vacate(&mut self, address: &str) {
+    /// Returns an address to its own machine.
+    #[cfg(test)]
+    pub(crate) fn vacate(&mut self, address: &str) {
         let rightful = self.machines.iter().find(|place| place.address == address);
         match rightful.and_then(|place| place.process) {
             Some(process) => self.listeners.insert(address.to_owned(), process),
@@ -45,8 +46,9 @@ impl World {
         };
     }
 
-    /// Those who do not belong.
-    pub fn strangers(&self) -> impl Iterator<Item = &StrangerNode> {
+    /// The running strangers.
+    #[cfg(test)]
+    pub(crate) fn strangers(&self) -> impl Iterator<Item = &StrangerNode> {
         let nodes = self.processes.values().map(|running| &running.node);
         nodes.filter_map(|node| match node {
             SimNode::Stranger(node) => Some(&**node),
@@ -59,7 +61,6 @@ impl World {
 mod tests {
     use std::time::Duration;
 
-    use paxos::limits::Timing;
     use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
     use ramkeep_rpc::Identity;
     use ramkeep_wire::{ClusterId, Party, ServerId};
@@ -78,7 +79,6 @@ mod tests {
             settings: settings(&mut Rng::new(1), 1),
             delays: Delays::default(),
             sync: vec![(100, 500)],
-            timing: Timing::default(),
             partition_bytes: 1 << 30,
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(1),
@@ -101,7 +101,7 @@ mod tests {
 
     fn pass(world: &mut World, milliseconds: u64) {
         let until = world.events.now() + Duration::from_millis(milliseconds);
-        world.events.at(until, crate::world::Event::Step(0));
+        world.schedule(until, crate::schedule::DriverStep::Wake);
         while world.step() == Some(None) {}
     }
 

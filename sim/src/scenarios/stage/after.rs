@@ -1,22 +1,20 @@
-//! What a story asks after a death: who has the tablets, and what is still there.
+//! Scenario steps for recoveries: check the owners of tablets and the surviving data.
 
-use ramkeep_wire::coordinator::{Answer, Request, Roles, ServerState, TabletState};
-use ramkeep_wire::data::RejectRules;
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, Roles, ServerState, TabletState};
 use ramkeep_wire::{LogPosition, ServerId, Version};
 
 use super::{Played, SEGMENT, ScenarioStage, ensure};
 use crate::history::{Invocation, Observed};
-use crate::node::SimNode;
 
 impl ScenarioStage {
-    /// Another master begins to join; gives its machine.
+    /// Starts another master. Returns its machine.
     pub fn begin_master(&mut self) -> usize {
         let (master, backup) = (true, false);
         let memory = 60 * u64::from(SEGMENT);
         self.world.add_server(Roles { master, backup }, 1, memory)
     }
 
-    /// Another master, which has no tablets yet; gives its machine.
+    /// Starts another master and waits until it is up. Returns its machine.
     pub fn add_master(&mut self) -> Result<usize, String> {
         let machine = self.begin_master();
         self.until("another master is up", |stage| {
@@ -39,8 +37,7 @@ impl ScenarioStage {
     /// Kills the master.
     pub fn kill_master(&mut self) -> ServerId {
         let id = self.master_id();
-        let process = self.process(self.master);
-        self.world.kill(process, crate::world::Death::Kill);
+        self.kill(self.master);
         id
     }
 
@@ -64,7 +61,7 @@ impl ScenarioStage {
         record.is_some_and(|record| record.table.tablets.iter().all(all))
     }
 
-    /// Until all tablets of the clients' table are served by whoever runs on a machine.
+    /// Runs until the master on `machine` serves all tablets of the clients' table.
     pub fn until_served_by(&mut self, machine: usize) -> Played {
         self.until("the tablets are served by the next master", |stage| {
             stage.owns(stage.server_of(machine)) && stage.is_served()
@@ -75,15 +72,15 @@ impl ScenarioStage {
     pub fn takeovers(&self) -> Result<Vec<LogPosition>, String> {
         let state = self.state()?;
         let record = state.tables().by_id(self.table());
-        let record = record.ok_or("the table is there")?;
+        let record = record.ok_or("the table is missing")?;
         let tablets = record.table.tablets.iter();
         Ok(tablets.map(|tablet| tablet.takeover).collect())
     }
 
-    /// Where the log of the master on a machine stands.
+    /// The append position of the master on a machine.
     #[must_use]
     pub fn appended(&self, machine: usize) -> LogPosition {
-        let master = self.world.server(machine).and_then(|node| node.master());
+        let master = self.world.master(machine);
         master.map_or(LogPosition::ZERO, |master| {
             master.store().writer().log().appended_position()
         })
@@ -91,11 +88,11 @@ impl ScenarioStage {
 
     fn answer(&mut self, key: &str, action: Invocation) -> Result<Observed, String> {
         self.begin(0, key, action);
-        self.until("it is answered", ScenarioStage::idle)?;
+        self.until("the call is answered", ScenarioStage::idle)?;
         Ok(self.last(key).outcome.clone())
     }
 
-    /// A key has this value.
+    /// Checks that `key` has the value `wanted`.
     pub fn reads(&mut self, key: &str, wanted: &str) -> Played {
         match self.answer(key, Invocation::Read)? {
             Observed::Found { value, .. } if value == wanted.as_bytes() => Ok(()),
@@ -103,7 +100,7 @@ impl ScenarioStage {
         }
     }
 
-    /// A key can be read.
+    /// Checks that `key` can be read.
     pub fn is_readable(&mut self, key: &str) -> Played {
         match self.answer(key, Invocation::Read)? {
             Observed::Found { .. } | Observed::Absent => Ok(()),
@@ -111,18 +108,17 @@ impl ScenarioStage {
         }
     }
 
-    /// There is no object of this key.
+    /// Checks that `key` has no object.
     pub fn is_absent(&mut self, key: &str) -> Played {
         match self.answer(key, Invocation::Read)? {
             Observed::Absent => Ok(()),
-            other => Err(format!("{key}, which was removed, was read as {other:?}")),
+            other => Err(format!("{key} should be absent, but was read as {other:?}")),
         }
     }
 
-    /// A key is removed.
+    /// Removes `key`, which must exist.
     pub fn remove(&mut self, key: &str) -> Played {
-        let rules = RejectRules::default();
-        match self.answer(key, Invocation::Remove { rules })? {
+        match self.answer(key, Invocation::remove())? {
             Observed::Removed { version: Some(_) } => Ok(()),
             other => Err(format!("the removal of {key} was answered {other:?}")),
         }
@@ -141,16 +137,11 @@ impl ScenarioStage {
         versions.max()
     }
 
-    /// What the coordinators answer.
+    /// Sends a request to the coordinators and waits for the answer.
     pub fn ask(&mut self, request: Request) -> Result<Answer, String> {
         let machine = self.add_admin(0, 0);
-        let process = self.process(machine);
-        self.world.with(process, |node, context| {
-            if let SimNode::Admin(node) = node {
-                node.books.ask_for(request);
-                node.poke(context);
-            }
-        });
+        self.world
+            .instruct_admin(machine, |books| books.ask_for(request));
         self.until("the coordinators answer", |stage| {
             let admin = stage.world.admin(machine);
             admin.is_some_and(|admin| admin.answer().is_some())
@@ -159,12 +150,19 @@ impl ScenarioStage {
         answer.cloned().ok_or_else(|| "no answer".into())
     }
 
-    /// Writes to so many keys, one after another, so many times.
+    /// The status that the coordinators report.
+    pub fn status(&mut self) -> Result<Box<ClusterStatus>, String> {
+        match self.ask(Request::Status)? {
+            Answer::Status(status) => Ok(status),
+            other => Err(format!("expected a status, got {other:?}")),
+        }
+    }
+
+    /// Makes `times` writes, cycling through `keys` keys.
     pub fn overwrite(&mut self, keys: usize, times: usize) -> Played {
         for number in 0..times {
-            let (value, rules) = ("x".repeat(800).into_bytes(), RejectRules::default());
             let key = format!("k{}", number % keys);
-            match self.answer(&key, Invocation::Write { value, rules })? {
+            match self.answer(&key, Invocation::write("x".repeat(800)))? {
                 Observed::Written { .. } => {}
                 other => return Err(format!("write {number} was answered {other:?}")),
             }
@@ -177,8 +175,7 @@ impl ScenarioStage {
         let mut keys = Vec::new();
         loop {
             let key = format!("k{}", keys.len());
-            let (value, rules) = ("x".repeat(800).into_bytes(), RejectRules::default());
-            match self.answer(&key, Invocation::Write { value, rules })? {
+            match self.answer(&key, Invocation::write("x".repeat(800)))? {
                 Observed::Written { .. } => keys.push(key),
                 Observed::Failed | Observed::Unknown => return Ok(keys),
                 other => return Err(format!("a write was answered {other:?}")),

@@ -1,15 +1,13 @@
-//! Where a story is played: one master, some backups, clients that do what they are told.
+//! The cluster of a scenario: one master, some backups and scripted clients.
 
 mod after;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use paxos::limits::Timing;
 use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::{Roles, Settings};
-use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId, TableId};
 
 use super::Played;
@@ -18,12 +16,11 @@ use crate::check::log_end::MasterRecord;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::inspect::{self, HeldSegments};
 use crate::network::{Delays, Direction, ProcessId};
-use crate::node::SimNode;
 use crate::trace::Lines;
 use crate::workload::client::ClientConfig;
-use crate::workload::tables::AdminConfig;
-use crate::workload::{ClientStep, Workload};
-use crate::world::{World, WorldConfig};
+use crate::workload::tables::{AdminConfig, TableBooks};
+use crate::workload::{ClientStep, Mix, Workload};
+use crate::world::{Death, World, WorldConfig};
 
 /// Replicas of each segment.
 pub(super) const REPLICAS: u8 = 2;
@@ -91,7 +88,6 @@ impl ScenarioStage {
                 late: (0, 0),
             },
             sync: vec![(500, 600)],
-            timing: Timing::default(),
             partition_bytes: 1 << 30,
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(10),
@@ -113,13 +109,12 @@ impl ScenarioStage {
                 let config = ClientConfig {
                     tables: 1,
                     number,
-                    coordinators: world.coordinators(),
                     sessions: 1,
                     deadline: Duration::from_secs(5),
                     depth: 64,
                     think: 0,
                 };
-                let workload = Workload::scripted(world.rng.fork(number.into()), number, vec![]);
+                let workload = Workload::new(world.rng.fork(number.into()), number, Mix::NOTHING);
                 world.add_client(config, workload)
             })
             .collect();
@@ -157,7 +152,7 @@ impl ScenarioStage {
     /// Lets so many microseconds pass.
     pub fn pass_us(&mut self, microseconds: u64) {
         let end = self.world.events.now() + Duration::from_micros(microseconds);
-        self.world.events.at(end, crate::world::Event::Step(0));
+        self.world.schedule(end, crate::schedule::DriverStep::Wake);
         while self.world.events.now() < end && self.world.step().is_some() {}
     }
 
@@ -171,10 +166,24 @@ impl ScenarioStage {
         let end = self.world.events.now() + Duration::from_secs(30);
         while !holds(self) {
             if self.world.events.now() > end || self.world.step().is_none() {
-                return Err(format!("it never came to this: {what}"));
+                return Err(format!("timed out waiting until: {what}"));
             }
         }
         Ok(())
+    }
+
+    /// Runs until the master asks the coordinators to record a change of its backups.
+    pub fn until_change_is_requested(&mut self) -> Played {
+        self.until("the change is to be recorded", |stage| {
+            (stage.world.server(stage.master)).is_some_and(|node| node.core.asks_for_a_record())
+        })
+    }
+
+    /// Runs until an admin has finished its rounds.
+    pub fn until_admin_is_idle(&mut self, admin: usize, what: &str) -> Played {
+        self.until(what, |stage| {
+            stage.world.admin(admin).is_some_and(TableBooks::is_idle)
+        })
     }
 
     /// The process on a machine.
@@ -182,26 +191,29 @@ impl ScenarioStage {
     pub fn process(&self, machine: usize) -> ProcessId {
         self.world.machines[machine]
             .process
-            .expect("the script knows who runs")
+            .expect("the script uses only running machines")
     }
 
-    /// A client begins something.
+    /// Kills the process on a machine.
+    pub fn kill(&mut self, machine: usize) {
+        self.world.kill(self.process(machine), Death::Kill);
+    }
+
+    /// Pauses the process on a machine.
+    pub fn pause(&mut self, machine: usize, time: Duration) {
+        self.world.pause(self.process(machine), time);
+    }
+
+    /// Starts an operation without waiting for its answer.
     pub fn begin(&mut self, client: usize, key: &str, action: Invocation) {
-        let process = self.process(self.clients[client]);
-        let key = key.as_bytes().to_vec();
-        self.world.with(process, |node, context| {
-            if let SimNode::Client(node) = node {
-                node.books.workload_mut().add(ClientStep::Key(key, action));
-                node.poke(context);
-            }
-        });
+        let steps = vec![ClientStep::Key(key.into(), action)];
+        let begun = self.world.instruct_client(self.clients[client], steps);
+        begun.expect("the clients of a scenario keep running");
     }
 
     /// A client begins a write.
     pub fn begin_write(&mut self, client: usize, key: &str, value: &str) {
-        let rules = RejectRules::default();
-        let value = value.as_bytes().to_vec();
-        self.begin(client, key, Invocation::Write { value, rules });
+        self.begin(client, key, Invocation::write(value));
     }
 
     /// A client writes and is answered.
@@ -233,8 +245,8 @@ impl ScenarioStage {
         self.world.history.of(&place)
     }
 
-    /// Nobody told a client what it had no right to tell.
-    pub fn innocent(&self) -> Played {
+    /// Checks that no process has broken a rule, such as answering without a lease.
+    pub fn no_violations(&self) -> Played {
         match self.world.wrongs.first() {
             None => Ok(()),
             Some(wrong) => Err(wrong.clone()),
@@ -250,16 +262,13 @@ impl ScenarioStage {
     /// The master's id.
     #[must_use]
     pub fn master_id(&self) -> ServerId {
-        self.world
-            .server(self.master)
-            .map(|node| node.server())
-            .unwrap_or_default()
+        self.server_of(self.master)
     }
 
     /// Whether so many bytes of the head are appended and not durable.
     #[must_use]
     pub fn master_has(&self, bytes: u64) -> bool {
-        let Some(master) = self.world.server(self.master).and_then(|n| n.master()) else {
+        let Some(master) = self.world.master(self.master) else {
             return false;
         };
         let durable = master.store().durability().position();
@@ -276,23 +285,26 @@ impl ScenarioStage {
     /// The machines of a segment's backups, as the master counts on them.
     #[must_use]
     pub fn backups_of(&self, segment: SegmentId) -> Vec<usize> {
-        let Some(master) = self.world.server(self.master).and_then(|n| n.master()) else {
+        let Some(master) = self.world.master(self.master) else {
             return Vec::new();
         };
         let ids = master.backups_of(segment);
-        let runs = |m: &usize| {
-            self.world
-                .server(*m)
-                .is_some_and(|node| ids.contains(&node.server()))
-        };
+        let runs = |machine: &usize| ids.contains(&self.server_of(*machine));
         self.backups.iter().copied().filter(runs).collect()
     }
 
-    /// Nothing from one machine reaches the other for so many milliseconds, and the other way.
+    /// Cuts the link from `one` to `two`, or both ways, for the given time.
     pub fn cut(&mut self, one: usize, two: usize, direction: Direction, milliseconds: u64) {
         let until = self.now() + Duration::from_millis(milliseconds);
         let (one, two) = (self.process(one), self.process(two));
         (self.world.network).cut(&mut self.world.events, one, two, direction, until);
+    }
+
+    /// Cuts the links from a machine to all backups.
+    pub fn cut_from_backups(&mut self, machine: usize, direction: Direction, milliseconds: u64) {
+        for backup in self.backups.clone() {
+            self.cut(machine, backup, direction, milliseconds);
+        }
     }
 
     /// The true time.
@@ -327,8 +339,7 @@ impl ScenarioStage {
 
     /// What the coordinator has recorded of the master.
     pub fn record(&self) -> Result<MasterRecord, String> {
-        let coordinator =
-            inspect::recorded(&self.world).ok_or("the coordinators have decided nothing")?;
+        let coordinator = self.state()?;
         inspect::master_record(&coordinator, self.master_id())
             .ok_or_else(|| "the coordinator does not know the master".into())
     }
@@ -348,7 +359,7 @@ impl ScenarioStage {
     pub fn is_replayed_by(&mut self, record: &MasterRecord, down: &[usize], more: usize) -> Played {
         let held = inspect::held(&mut self.world, record.master);
         let down: BTreeSet<usize> = down.iter().copied().collect();
-        // Every key is the master's, and nobody had it before.
+        // The master is the first owner of every key.
         let owned = |_: &TableKey| Some(LogPosition::ZERO);
         inspect::check_master(&self.world, &held, record, &owned, &down, more)
             .map(|_| ())
@@ -380,13 +391,11 @@ impl ScenarioStage {
         self.world.leader().ok_or_else(|| "nobody leads".into())
     }
 
-    /// Adds one who makes and drops so many tables.
+    /// Adds an admin that creates and drops `rounds` tables.
     pub fn add_admin(&mut self, rounds: u32, think: u64) -> usize {
-        let coordinators = self.world.coordinators();
         self.world.add_admin(AdminConfig {
             leases: 0,
             number: 0,
-            coordinators,
             think,
             rounds,
         })
@@ -404,7 +413,7 @@ impl ScenarioStage {
         inspect::recorded(&self.world).ok_or_else(|| "the coordinators have decided nothing".into())
     }
 
-    /// Nothing was found that coordinators did, or told those who make and drop tables.
+    /// Checks that the group checker and the admins have found no violation.
     pub fn group_is_sound(&self) -> Played {
         let admins = (0..self.world.machines.len()).filter_map(|m| self.world.admin(m));
         let complaints = admins.flat_map(|admin| &admin.complaints);
@@ -412,7 +421,7 @@ impl ScenarioStage {
         found.map_or(Ok(()), |found| Err(found.clone()))
     }
 
-    /// Everything is as it should be in the end.
+    /// Heals the cluster and runs the final checks.
     pub fn close(mut self) -> Played {
         self.group_is_sound()?;
         self.world.network.heal(&mut self.world.events);
@@ -422,7 +431,7 @@ impl ScenarioStage {
             }
         }
         self.until("everybody is answered", ScenarioStage::idle)?;
-        self.innocent()?;
+        self.no_violations()?;
         self.group_is_sound()?;
         let violations = check_history(&self.world.history);
         match violations.first() {
@@ -432,7 +441,7 @@ impl ScenarioStage {
     }
 }
 
-/// An error unless something holds.
+/// Fails with `what` unless `holds` is true.
 pub(super) fn ensure(holds: bool, what: &str) -> Played {
     if holds { Ok(()) } else { Err(what.to_owned()) }
 }

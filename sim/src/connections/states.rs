@@ -1,4 +1,4 @@
-//! What is said of connections: to the process, and within the layer.
+//! The events and states of connections.
 
 use ramkeep_rpc::wires::{Reach, WireEnd, WireId};
 use ramkeep_rpc::{Expect, Handshake};
@@ -6,39 +6,39 @@ use ramkeep_wire::{ClusterId, Micros, Party};
 
 use crate::network::ConnectionId;
 
-/// What becomes of a process's connections.
+/// An event on one of a process's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happening {
-    /// A wire is of use.
+    /// A wire has finished its handshake.
     Up {
-        /// Which.
+        /// The wire.
         wire: WireId,
         /// This process, as it said hello.
         local: Party,
-        /// Who is there.
+        /// The peer.
         peer: Party,
         /// The cluster, as either side knew it; zero if neither did.
         cluster: ClusterId,
     },
     /// An envelope came on a wire.
     Received {
-        /// Which.
+        /// The wire.
         wire: WireId,
         /// The envelope.
         bytes: Vec<u8>,
     },
     /// A wire has ended, or could not be made.
     Down {
-        /// Which.
+        /// The wire.
         wire: WireId,
         /// Why.
         end: WireEnd,
     },
-    /// Someone has connected, and is who it says.
+    /// A peer has connected and finished its handshake.
     Accepted {
         /// The connection.
         inbound: ConnectionId,
-        /// Who.
+        /// The peer.
         peer: Party,
         /// Of which cluster, as far as it knew.
         cluster: ClusterId,
@@ -54,7 +54,7 @@ pub enum Happening {
     Gone {
         /// The connection.
         inbound: ConnectionId,
-        /// Who was there.
+        /// The peer.
         peer: Party,
     },
 }
@@ -70,7 +70,7 @@ pub(super) enum Endpoint {
         handshake: Box<Handshake>,
         until: Micros,
     },
-    /// Made by this process, and of use.
+    /// Made by this process, and open.
     Wire { wire: WireId, expect: Expect },
     /// Accepted, from a known peer.
     Inbound { peer: Party },
@@ -83,11 +83,11 @@ pub(super) enum HandshakeSide {
     Accepting,
 }
 
-/// A wire, from the wish for it to its end.
+/// A wire that is connecting or up.
 #[derive(Debug)]
 pub(super) struct Making {
     pub(super) reach: Reach,
     pub(super) to: Party,
-    /// The connection that is tried, or that it is.
+    /// The current attempt, or the open connection.
     pub(super) connection: ConnectionId,
 }

@@ -1,4 +1,4 @@
-//! What a server tells its clients: whether some of it was looked up and appended nothing.
+//! Detects lookups: replies to clients for which the master appended nothing.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, Envelope};
 
-/// What is asked on one connection and not answered.
+/// The unanswered requests of one connection.
 #[derive(Debug, Default)]
 pub(super) struct WatchedRequests(BTreeMap<(u64, u32), Op>);
 
@@ -23,7 +23,7 @@ impl WatchedRequests {
         }
     }
 
-    /// Whether the envelopes in `out` tell of something that was looked up (SAFETY 1).
+    /// Whether the envelopes in `out` answer a lookup (SAFETY 1).
     pub(super) fn is_told(&mut self, out: &[u8]) -> bool {
         let (mut rest, mut told) = (out, false);
         while let Ok(Some((envelope, len))) = envelope::parse(rest) {

@@ -1,4 +1,4 @@
-//! What a client's library is asked, and what it says, in other words.
+//! Converts invocations to client operations, and formats requests and results for the trace.
 
 use ramkeep_client::{Error, Operation, Outcome as Told, Reject};
 use ramkeep_wire::TableId;
@@ -6,7 +6,7 @@ use ramkeep_wire::data::RejectRules;
 
 use crate::history::Invocation;
 
-/// The same for the client's library.
+/// The client operation for an invocation.
 pub(super) fn operation<'a>(
     table: TableId,
     key: &'a [u8],

@@ -1,0 +1,244 @@
+//! Draws the cluster, the workload and the fault plan of a run from its seed.
+//!
+//! # Invariants
+//! 1. The order of the draws is fixed. A change gives every seed another run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_wire::Micros;
+use ramkeep_wire::coordinator::{Roles, Settings};
+
+use super::clients::RunClients;
+use super::{Options, Run, RunReport};
+use crate::crash_points::{CrashPoint, Decisions};
+use crate::faults::{Faults, Meetings};
+use crate::network::Delays;
+use crate::rng::Rng;
+use crate::schedule::DriverStep;
+use crate::workload::tables::AdminConfig;
+
+use crate::world::{World, WorldConfig};
+
+/// Settings of a simulated cluster: small segments, short times.
+#[must_use]
+pub fn settings(rng: &mut Rng, replicas: u8) -> Settings {
+    Settings {
+        replicas,
+        lease_us: *rng.choose(&[20_000, 60_000, 200_000]),
+        backup_wait_us: *rng.choose(&[300_000, 2_000_000]),
+        heartbeat_us: 50_000,
+        suspect_us: 400_000,
+        segment_size: *rng.choose(&[8 << 10, 8 << 10, 8 << 10, 16 << 10, 32 << 10]),
+    }
+}
+
+/// How long disks of coordinators take to sync, microseconds.
+const SYNCS: [(u64, u64); 4] = [(100, 500), (100, 500), (1_000, 10_000), (20_000, 100_000)];
+
+/// The frames of each backup, in runs with plenty of them.
+pub const FRAMES: u32 = 512;
+
+/// The minimum. With fewer frames, the reserve cannot cover both heads and survivors.
+const LEAST_FRAMES: u32 = 16;
+
+/// Segments that each simulated master has memory for: few enough that a digest of them leaves
+/// room in a small segment.
+pub const SEGMENTS: u64 = 80;
+
+/// Bytes of a master's index, which does not grow much here.
+const INDEX: u64 = 72 << 10;
+
+/// The sizes of a master's memory that a seed chooses from, in segments.
+const ROOMS: [u64; 4] = [SEGMENTS, 24, 12, 12];
+
+impl Run {
+    pub(super) fn new(options: Options) -> Self {
+        let mut rng = Rng::new(options.seed).fork(77);
+        let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
+        // Draws from a fork do not shift the seed's other draws.
+        let replicas: usize = match Rng::new(options.seed).fork(80).percent(4) {
+            true => 0,
+            false => replicas,
+        };
+        let group_only = rng.percent(10);
+        let settings = settings(&mut rng, replicas as u8);
+        // Crowded runs recover several masters at a time, in several partitions.
+        let crowded = !group_only && rng.percent(25);
+        let mut world = new_world(&mut rng, options, settings, group_only, crowded);
+        let frames = add_servers(&mut rng, &mut world, crowded);
+        let mut people = RunClients::new(rng.fork(7), group_only);
+        let clients = people.all_come(&mut world);
+        let admins = add_admins(&mut rng, &mut world);
+        let deep = rng.percent(25);
+        let beyond = !group_only && (rng.percent(10) || replicas == 0);
+        let mut faults = if group_only {
+            Faults::of_the_group_only(rng.fork(5))
+        } else {
+            Faults::new(rng.fork(5), replicas.saturating_sub(1).max(1))
+        };
+        if crowded {
+            faults.kill_in_pairs();
+        }
+        if beyond {
+            faults.go_beyond();
+        } else if deep || faults.kills_masters() {
+            faults.may_lack(replicas);
+        }
+        faults.meetings = Meetings::new(rng.fork(8), group_only, beyond);
+        let mut run = Self {
+            faults,
+            replicas,
+            frames,
+            admins,
+            group_only,
+            beyond,
+            quiet_since: Micros(0),
+            joined: None,
+            people,
+            clients,
+            quiet: false,
+            read_since: None,
+            deaths: 0,
+            slot: 0,
+            dead: BTreeMap::new(),
+            decisions: Decisions::default(),
+            report: RunReport {
+                seed: options.seed,
+                ..RunReport::default()
+            },
+            world,
+        };
+        run.schedule_steps(&mut rng, options);
+        run
+    }
+
+    /// Chooses the crash point, and schedules the first steps and the end of the faults.
+    fn schedule_steps(&mut self, rng: &mut Rng, options: Options) {
+        let (group_only, beyond) = (self.group_only, self.beyond);
+        // A separate stream, so that forcing a crash point does not shift other draws.
+        let mut chance = rng.fork(6);
+        let chosen = chance.percent(30).then(|| *chance.choose(CrashPoint::ALL));
+        if let Some(point) = options.crash_at.or(chosen.filter(|_| !group_only)) {
+            self.faults.strike_at(point);
+        }
+        // Before the first fault, a leader is elected and the clients create their tables.
+        let calm = if group_only {
+            3_000
+        } else {
+            *rng.choose(&[300, 1_500])
+        };
+        let calm = Duration::from_millis(calm);
+        let active = match self.faults.strikes_at_points() {
+            // Long enough for recoveries to come to their end.
+            true => rng.micros(4_000_000..9_000_000),
+            false => rng.micros(500_000..4_000_000),
+        };
+        let start = self.world.events.now();
+        self.world.schedule(start + calm, DriverStep::Fault);
+        self.world.schedule(start + calm, DriverStep::Check);
+        self.world.schedule(start + calm, DriverStep::Guests);
+        self.world
+            .schedule(start + calm + active, DriverStep::Quiet);
+        self.await_meeting(start + calm);
+        // A separate stream, so that forcing a liar does not shift other draws.
+        let mut chance = Rng::new(options.seed).fork(84);
+        let lies = options.liar || chance.percent(20);
+        if lies && !group_only && !beyond {
+            let first = start + calm + chance.micros(0..500_000);
+            self.world.schedule(first, DriverStep::Liar);
+        }
+    }
+}
+
+/// A world with its coordinators.
+fn new_world(
+    rng: &mut Rng,
+    options: Options,
+    mut settings: Settings,
+    group_only: bool,
+    crowded: bool,
+) -> World {
+    let mut late_per_mille = *rng.choose(&[0, 10, 50]);
+    if group_only {
+        // Nothing but the coordinators may give a master reason to change its backups.
+        settings.lease_us = 200_000;
+        late_per_mille = 0;
+    }
+    let mut world = World::new(WorldConfig {
+        seed: options.seed,
+        settings,
+        delays: Delays {
+            usual: *rng.choose(&[(10, 50), (20, 200), (100, 2_000)]),
+            late_per_mille,
+            late: (500, 8_000),
+        },
+        sync: (0..5).map(|_| *rng.choose(&SYNCS)).collect(),
+        partition_bytes: match crowded {
+            true => *rng.choose(&[512, 2 << 10, 4 << 10]),
+            false => *rng.choose(&[4 << 10, 64 << 10, 1 << 30]),
+        },
+        snapshot_after: *rng.choose(&[1 << 10, 16 << 10, SNAPSHOT_AFTER]),
+        reconnect: Duration::from_millis(*rng.choose(&[1, 10, 50])),
+        lines: options.lines,
+    });
+    let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
+    world.add_coordinators(group);
+    world
+}
+
+/// Starts masters and backups. Returns the number of frames of each backup.
+fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool) -> u32 {
+    let (seed, replicas) = (world.config.seed, u64::from(world.config.settings.replicas));
+    let segments = *Rng::new(seed).fork(79).choose(&ROOMS);
+    let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
+    let masters = match crowded {
+        true => rng.below(3..7),
+        false => rng.below(1..5),
+    };
+    let both: Vec<bool> = (0..masters).map(|_| rng.percent(50)).collect();
+    let spare = rng.below(1..4) + replicas;
+    let backups = spare + both.iter().filter(|backs_up| **backs_up).count() as u64;
+    // Just enough for all that masters have memory for, if one backup is missing; or for half
+    // of it, so that logs can't grow as far as there is memory.
+    let copies = masters * segments * replicas;
+    let frames = match Rng::new(seed).fork(82).below(0..8) {
+        0 => (copies.div_ceil((backups - 1).max(1)) + 2 * masters) as u32,
+        1 | 2 => (copies.div_ceil(2 * backups) + 4 * masters) as u32,
+        _ => FRAMES,
+    };
+    let frames = frames.max(LEAST_FRAMES);
+    // Sometimes the file system sets that limit, and the backup is configured with more frames.
+    let is_cut = frames < FRAMES && Rng::new(seed).fork(83).percent(50);
+    world.cut_file_systems(is_cut.then_some(frames + 16));
+    let frames = if is_cut { 2 * frames + 16 } else { frames };
+    for backup in both {
+        let master = true;
+        world.add_server(Roles { master, backup }, frames, memory);
+    }
+    for _ in 0..spare {
+        let (master, backup) = (false, true);
+        world.add_server(Roles { master, backup }, frames, memory);
+    }
+    frames
+}
+
+/// Starts the admins. Returns their machines.
+fn add_admins(rng: &mut Rng, world: &mut World) -> Vec<usize> {
+    // Sometimes there are more client leases than fit in one message.
+    let leases = match Rng::new(world.config.seed).fork(81).percent(5) {
+        true => 300,
+        false => 0,
+    };
+    (0..rng.below(1..3) as u32)
+        .map(|number| {
+            world.add_admin(AdminConfig {
+                number,
+                think: *rng.choose(&[1_000, 30_000]),
+                rounds: rng.below(1..60) as u32,
+                leases: if number == 0 { leases } else { 0 },
+            })
+        })
+        .collect()
+}
