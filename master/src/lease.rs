@@ -1,9 +1,9 @@
-//! Whether this master may answer: what its control side publishes, and every reader compares with
-//! the clock after it has looked (SAFETY 1).
+//! The end of the master lease. The control plane publishes it, and each reader compares it with
+//! the clock after its lookup (SAFETY 1).
 //!
 //! # Invariants
-//! 1. What is published never reaches past what is granted: it is lowered before a message leaves
-//!    after which more grants are needed.
+//! 1. The published end is never later than the grants allow. It is lowered before the master sends
+//!    a message that makes another grant necessary.
 //! 2. Once fenced, a master never holds the lease again.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use ramkeep_wire::Micros;
 use crate::mutants;
 use crate::store::MasterLease;
 
-/// The end of the lease, shared with readers. Written by who holds the control lock.
+/// The end of the lease, shared with readers. Written under the control lock.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseEnd {
     /// The lease is held before this time, microseconds.
@@ -26,7 +26,7 @@ pub(crate) struct LeaseEnd {
 }
 
 impl LeaseEnd {
-    /// The lease at `now`, which was read after looking.
+    /// The state of the lease at `now`. Read the clock after the lookup.
     #[inline]
     pub(crate) fn at(&self, now: Micros) -> MasterLease {
         let held = now.0 < self.until.load(Ordering::Acquire) && !self.is_fenced();
@@ -39,8 +39,8 @@ impl LeaseEnd {
         }
     }
 
-    /// Publishes a lease at `now`. Replies wait for so long from the time it ends before others are
-    /// asked instead.
+    /// Publishes that the lease ends at `until`. After that, replies wait for `patience`; then
+    /// clients are told to ask another server.
     pub(crate) fn publish(&self, now: Micros, until: Micros, patience: Duration) {
         let before = Micros(self.until.load(Ordering::Relaxed));
         if before == until {

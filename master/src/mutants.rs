@@ -59,17 +59,17 @@ planted::mutants! {
     REPLAY_IGNORES_TAKEOVER = "replay-ignores-takeover",
     /// Recovery master: a dropped table ends the replay of others.
     DROP_ENDS_REPLAY = "drop-ends-replay",
-    /// Recovery master: a try ends by what was said of it before it was finished.
+    /// Recovery master: ends a finished try on a verdict that predates its finish.
     OLD_VERDICTS_END_TRIES = "old-verdicts-end-tries",
     /// Recovery master: begins to replay what it has no memory for.
     ADMIT_UNMEASURED = "admit-unmeasured",
     /// Recovery master: clients may take the memory that a replay was admitted for.
     PROMISE_NOTHING = "promise-nothing",
-    /// Recovery master: replays while it proves, whatever that may leave behind.
+    /// Recovery master: starts to replay before the log is proved and admitted.
     REPLAY_BEFORE_PROOF = "replay-before-proof",
     /// Master: takes the word of one backup that it was decided crashed.
     BELIEVE_ONE_BACKUP = "believe-one-backup",
-    /// Recovery master: names the first segment alone that it can't prove.
+    /// Recovery master: reports only the first segment that it cannot prove.
     FIRST_DAMAGE_ONLY = "first-damage-only",
     /// Recovery master: says that a partition is replayed before it has heard which leases have ended.
     RECOVERED_BEFORE_TOLD = "recovered-before-told",
@@ -77,7 +77,7 @@ planted::mutants! {
     RESTART_ON_NEWS = "restart-on-news",
     /// Recovery master: a try that has failed begins anew when its order is repeated.
     FAILED_TRY_BEGINS_ANEW = "failed-try-begins-anew",
-    /// Cleaner: a segment leaves before survivors with what counts of it are on their backups.
+    /// Cleaner: a segment leaves before the survivors with its live entries are replicated.
     LEAVE_BEFORE_SURVIVORS = "leave-before-survivors",
     /// Cleaner: a segment is freed when a digest without it is appended, not when that is durable.
     FREE_BEFORE_DURABLE = "free-before-durable",
@@ -93,11 +93,11 @@ planted::mutants! {
     DROP_LIVE_COMPLETIONS = "drop-live-completions",
     /// Cleaner: a digest leaves out a survivor.
     DIGEST_FORGETS_SURVIVOR = "digest-forgets-survivor",
-    /// Cleaner: the index shows a copy whatever it showed before.
+    /// Cleaner: points the index to a copy without checking the old reference.
     SHOW_COPIES_UNASKED = "show-copies-unasked",
     /// Cleaner: a survivor takes from segments with higher ids.
     SURVIVOR_BELOW_SOURCE = "survivor-below-source",
-    /// Cleaner: survivors are above the head, and so above the takeover of what is taken now.
+    /// Cleaner: survivors get ids above the head, and so above new takeovers.
     SURVIVOR_ABOVE_HEAD = "survivor-above-head",
     /// Cleaner: what was written counts as durable when a survivor is on its backups.
     SURVIVOR_MOVES_DURABLE = "survivor-moves-durable",
@@ -113,6 +113,6 @@ planted::mutants! {
     FREE_ONLY_ONCE = "free-only-once",
     /// Cleaner: the log grows although backups run short of frames.
     GROW_WITHOUT_FRAMES = "grow-without-frames",
-    /// Cleaner: a segment whose memory rots is emptied from there all the same.
+    /// Cleaner: relocates from corrupt memory instead of the backup's copy.
     RELOCATE_ROT = "relocate-rot",
 }

@@ -1,7 +1,8 @@
-//! Copies of closed segments are proved while they are sent: memory that rots must not take the place of a good replica.
+//! Checks each copy of a closed segment while it is sent, so that corrupt memory never replaces a
+//! good replica.
 //!
 //! # Invariants
-//! 1. A copy that a backup may show is what the segment's certificate proves.
+//! 1. A backup serves a copy only if its bytes match the segment's certificate.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use ramkeep_wire::{Certificate, SegmentId, ServerId};
 
 use super::MasterConfig;
 
-/// More than are under way at a time; what was given up meanwhile is forgotten then.
+/// More copies than are ever under way. At this size the map is cleared to drop abandoned copies.
 const MOST: usize = 32;
 
 /// The hashes of what was sent so far.
@@ -19,14 +20,15 @@ const MOST: usize = 32;
 pub(super) struct CopyHashes(BTreeMap<(ServerId, SegmentId), Certifier>);
 
 impl CopyHashes {
-    /// Follows a message. If it ends a copy that is not right, it ends none any more, and this is false.
+    /// Hashes an outgoing message. If the message completes a corrupt copy, removes its certificate
+    /// and its `CLOSED` and `COMPLETE` flags, and returns false.
     pub(super) fn prove(
         &mut self,
         config: &MasterConfig,
         to: ServerId,
         message: &mut Replicate<'_>,
     ) -> bool {
-        // Heads are certified as they grow, survivors were a moment ago.
+        // Heads are certified as they grow, and survivors were certified a moment ago.
         if message.has(flags::LEASE) || message.has(flags::CLEANS) {
             return true;
         }

@@ -1,13 +1,13 @@
-//! The master's core: the store, its replication, and what it owes the coordinator.
+//! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
 //! 1. Lock order: control, then recoveries, then the store's writer. Messages to one backup leave in the order in
 //!    which replication derived them, because they are handed over under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
 //! 3. Once fenced, always fenced: nothing is replicated, granted or recorded any more.
-//! 4. The end of the lease is published before the messages leave that it depends on.
+//! 4. The end of the lease is published before the messages that shorten it are sent.
 //!
-//! Pure: the shell brings the time, carries what comes out, and brings back what was answered.
+//! The core does no IO: the shell passes in the time, sends the output, and delivers the answers.
 
 mod copies;
 mod orders;
@@ -41,27 +41,27 @@ use copies::CopyHashes;
 use scrub::Scrub;
 use slots::SlotLog;
 
-/// Buckets of the index looked at in one tick for what dropped tables left.
+/// Index buckets that one tick sweeps for objects of dropped tables.
 const SWEEP_BUCKETS: usize = 4_096;
 
 /// A backup may keep the copy of a closed segment waiting for this many lease lengths before it is
 /// replaced.
 const SLOW_COPY_LEASES: u64 = 4;
 
-/// A leader that answered what was sent so many heartbeats ago is there to record a change.
+/// The leader counts as available if it answered a request sent within this many heartbeats.
 const FRESH_HEARTBEATS: u64 = 2;
 
-/// Reports of a master without backups in one lease.
+/// Heartbeats per lease length of a master without backups.
 const COORDINATOR_RENEWALS: u64 = 4;
 
-/// Who the master is and what it may use.
+/// The master's identity and resources.
 #[derive(Clone, Debug)]
 pub struct MasterConfig {
     /// Issued at enlistment.
     pub me: ServerId,
     /// The cluster.
     pub cluster: ClusterId,
-    /// What it has drawn.
+    /// The cluster's random secrets.
     pub secrets: Secrets,
     /// Certifies this master's replicas.
     pub key: CertificateKey,
@@ -91,7 +91,7 @@ pub struct Master {
     control: Mutex<ControlPlane>,
     lease: LeaseEnd,
     recoveries: Mutex<RecoveryMaster>,
-    /// Of the server list that was taken in last; the shell looks here for new servers to connect.
+    /// Version of the latest server list. The shell polls it to find new servers to connect to.
     list_version: AtomicU64,
 }
 
@@ -110,7 +110,7 @@ struct ControlPlane {
     scrub: Scrub,
     copies: CopyHashes,
     waited: Waited,
-    /// The client leases that have ended, as far as they were heard of.
+    /// Progress in learning which client leases have ended.
     clients: EndedRound,
 }
 
@@ -118,7 +118,7 @@ struct ControlPlane {
 #[derive(Clone, Copy, Debug, Default)]
 struct Waited {
     us: u64,
-    /// When it was looked last, and how often that had happened by then.
+    /// Time of the last sample; `waits` is the number of waits by then.
     looked: Micros,
     waits: u64,
 }
@@ -185,7 +185,7 @@ impl Master {
         })
     }
 
-    /// Who this is.
+    /// This master's id.
     #[must_use]
     pub fn me(&self) -> ServerId {
         self.config.me
@@ -210,8 +210,8 @@ impl Master {
         self.lease.at(now)
     }
 
-    /// How often a master without backups is to report, at least: reports renew its lease. None
-    /// with backups, which grant it.
+    /// The longest interval between heartbeats of a master without backups, since heartbeats renew
+    /// its lease. `None` if backups grant the lease.
     #[must_use]
     pub fn renew_every(&self) -> Option<Duration> {
         let settings = &self.config.settings;
@@ -219,7 +219,7 @@ impl Master {
         (settings.replicas == 0).then(|| Duration::from_micros(part))
     }
 
-    /// Whether segments are copied anew: [`Master::pump`] is then to be called every millisecond.
+    /// Whether lost replicas are being replaced. If so, call [`Master::pump`] every millisecond.
     #[must_use]
     pub fn is_healing(&self) -> bool {
         self.control.lock().replication.is_healing()
@@ -248,7 +248,7 @@ impl Master {
                 *slot = found;
             }
         }
-        // Pinned before the writer is let go, so that no slot named above can be freed.
+        // Pin before unlocking the writer, so that the slots found above cannot be freed.
         let guard = self.store.pin();
         let (replication, copies) = (&control.replication, &mut control.copies);
         writer.follow_frames(
@@ -298,7 +298,7 @@ impl Master {
         moved
     }
 
-    /// Replies wait for a lease to come back for as long as a lease is.
+    /// Publishes the lease's end. After that end, replies wait one lease length for a renewal.
     fn publish(&self, now: Micros, until: Micros) {
         let patience = Duration::from_micros(self.config.settings.lease_us.into());
         self.lease.publish(now, until, patience);
@@ -325,8 +325,8 @@ impl Master {
         self.handle_ack_if(now, from, ack, || true);
     }
 
-    /// The same if the connection `is_current`: asked when no [`Master::link_down`] can come
-    /// between the question and its use.
+    /// Like [`Master::handle_ack`], but only if the connection `is_current`. The check runs under
+    /// the control lock, so it cannot race with [`Master::link_down`].
     pub fn handle_ack_if(
         &self,
         now: Micros,
@@ -343,8 +343,7 @@ impl Master {
         }
     }
 
-    /// The connection to a backup is there. It counts if the backup is in the server list, and
-    /// not as crashed.
+    /// The connection to a backup is up. Ignored unless the server list names the backup as alive.
     pub fn link_up(&self, server: ServerId) {
         let mut control = self.control.lock();
         let listed = listed(&control.list, server);
@@ -358,7 +357,7 @@ impl Master {
         self.control.lock().replication.link_down(server);
     }
 
-    /// The recoveries on this master: to be driven, and to be asked.
+    /// Locks the recoveries that run on this master.
     pub fn recoveries(&self) -> MutexGuard<'_, RecoveryMaster> {
         self.recoveries.lock()
     }
@@ -397,19 +396,19 @@ impl Master {
         self.store.sweep(SWEEP_BUCKETS);
     }
 
-    /// Version of the server list that was taken in last.
+    /// Version of the latest server list.
     #[must_use]
     pub fn list_version(&self) -> ListVersion {
         ListVersion(self.list_version.load(Ordering::Acquire))
     }
 
-    /// Seeds choices that are not replication's.
+    /// The seed for random choices outside replication.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.config.seed
     }
 
-    /// The living backups with their addresses: whom to keep connected.
+    /// The living backups and their addresses. The shell keeps a connection to each.
     #[must_use]
     pub fn backups(&self) -> Vec<(ServerId, Vec<String>)> {
         let control = self.control.lock();
@@ -431,7 +430,7 @@ impl Master {
         listed(&control.list, server).map_or_else(Vec::new, |entry| entry.addresses.clone())
     }
 
-    /// The tablets it serves.
+    /// The tablets that this master serves.
     #[must_use]
     pub fn tablets(&self) -> Vec<TabletGrant> {
         self.store

@@ -1,4 +1,4 @@
-//! Orders of the coordinator, and what its server lists say.
+//! Handles the coordinator's orders and server lists.
 
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,7 @@ impl Master {
             }
             OrderCommand::Recover(order) => self.recover(&control, order),
             OrderCommand::DropTables(tables) => {
-                // Nothing was served of them if the order came before.
+                // A repeated order finds nothing to drop.
                 let _ = self.store.drop_tables(&tables);
                 OrderReply::Done
             }
@@ -43,13 +43,14 @@ impl Master {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
         }
-        // Before anything is replayed, let alone served: what these did may be forgotten.
+        // Learn of ended client leases before the replay: their completions may be gone already.
         self.store.clients_ended(&order.ended);
         self.recoveries()
             .handle_order(&self.store, order, &control.list)
     }
 
-    /// Takes all together. Where one can't be taken each is on its own, so that it holds up no other.
+    /// Takes all tablets at once. If that fails, takes them one by one, so that a bad tablet does
+    /// not block the others.
     fn take_tablets<T>(
         &self,
         control: &ControlPlane,
@@ -74,7 +75,7 @@ impl Master {
         OrderReply::Taken(alone.collect())
     }
 
-    /// Takes in a server list, unless one as new was.
+    /// Applies a server list if it is newer than the current one.
     pub(super) fn take_list(&self, control: &mut ControlPlane, list: ServerList) {
         if list.version <= control.list.version {
             return;
@@ -86,7 +87,7 @@ impl Master {
         let ControlPlane {
             replication, list, ..
         } = control;
-        // One that is not listed any more was crashed when it was forgotten.
+        // The coordinator removes only crashed servers from the list.
         let gone = before.servers.iter().map(|entry| entry.server);
         for server in gone.filter(|server| listed(list, *server).is_none()) {
             replication.crashed(server);

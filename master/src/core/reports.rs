@@ -1,4 +1,4 @@
-//! What the master tells and asks the coordinator, and what it makes of the answers.
+//! The master's requests and heartbeats to the coordinator, and the handling of the answers.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
 
 use super::{ControlPlane, Master};
 
-/// How long after a coordinator could not be asked it is asked again.
+/// Delay before a failed request to the coordinator is retried.
 const RETRY_REQUEST: Duration = Duration::from_millis(20);
 
 impl Master {
@@ -87,7 +87,7 @@ impl Master {
             (recoveries.bad_replicas(), recoveries.held())
         };
         let control = self.control.lock();
-        // Neither hides the other.
+        // Damage found by scrubbing and damage found by recoveries share the report.
         let own = control.scrub.found.len().min(MAX_DAMAGED_REPORTED / 2);
         damaged.truncate(MAX_DAMAGED_REPORTED - own);
         let left = MAX_DAMAGED_REPORTED - damaged.len();

@@ -1,12 +1,11 @@
-//! Scrubbing: what backups hold of this master's closed segments is read back, a little at a time, and
-//! proved as recovery would prove it. What can't be proved is dropped, reported, and replicated anew.
+//! Scrubbing: the master slowly reads back the replicas of its closed segments and verifies them as
+//! a recovery would. A damaged replica is freed, reported and replaced.
 //!
 //! # Invariants
-//! 1. A replica is damaged if its whole contents, read back twice, are not what the segment's
-//!    certificate proves, and those of the log's memory are: else it is the memory that is wrong, and
-//!    nothing is freed or said of anybody.
-//! 2. Where it is the memory that is wrong, a replica that proves right takes its place. Every other reading is
-//!    for that, as long as there is reason.
+//! 1. A replica counts as damaged only if it fails its certificate twice while the master's own
+//!    copy passes. If the master's copy fails too, no replica is freed or reported.
+//! 2. A segment that is corrupt in memory is repaired from a verified replica. While such segments
+//!    exist, every second read serves a repair.
 //! 3. One request of [`CHUNK`] bytes at a time, and none while a crashed master's tablets wait.
 
 use std::collections::BTreeSet;
@@ -24,24 +23,24 @@ pub const CHUNK: u32 = 248 << 10;
 
 const _: () = assert!(CHUNK as usize <= MAX_REPLICATE_BYTES);
 
-/// A request to a backup. It is answered by [`Master::handle_scrubbed`], in any case.
+/// A request to a backup. The shell always calls [`Master::handle_scrubbed`] afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubAsk {
-    /// Whom.
+    /// The backup.
     pub to: ServerId,
-    /// What.
+    /// The request.
     pub request: BackupRequest,
 }
 
-/// How far it is, and what was found.
+/// The progress and findings of scrubbing.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
     /// The last replica whose reading was begun.
     done: (ServerId, SegmentId),
     reading: Option<ScrubRead>,
-    /// The last reading was for a segment that is not right in memory.
+    /// Whether the last read was the turn of repairs.
     mends: bool,
-    /// The last one that was read for that.
+    /// The last replica that was read for a repair.
     asked: (ServerId, SegmentId),
     pub(super) found: BTreeSet<DamagedReplica>,
 }
@@ -53,9 +52,9 @@ struct ScrubRead {
     claim: Claim,
     certificate: Certificate,
     certifier: Certifier,
-    /// For the second time.
+    /// Whether this is the second read of the replica.
     again: bool,
-    /// What was read, if it is to take the place of what is in memory.
+    /// The bytes so far, if the read serves a repair.
     copy: Option<Vec<u8>>,
 }
 
@@ -64,18 +63,18 @@ struct ScrubRead {
 enum ScrubVerdict {
     /// More is to be read.
     GoOn,
-    /// It is whole.
+    /// The replica is intact.
     Right,
-    /// It can't be judged now.
+    /// The answer allows no verdict.
     Unknown,
-    /// Its backup did not answer.
+    /// The backup did not answer.
     Silent,
-    /// It is not what it should be.
+    /// The replica is missing or does not match its certificate.
     Misfit,
 }
 
 impl Master {
-    /// What to read back next. One at a time: the answer first.
+    /// The next request. Call again only after its answer was handled.
     pub fn poll_scrub(&self) -> Option<ScrubAsk> {
         if self.is_fenced() {
             return None;
@@ -107,7 +106,7 @@ impl Master {
         })
     }
 
-    /// The replica after the last one, backup by backup; or one of a segment that is not right in memory.
+    /// Chooses the next replica, backup by backup, or a replica that can repair corrupt memory.
     fn next_reading(&self, control: &mut ControlPlane) -> Option<ScrubRead> {
         let ControlPlane {
             replication, scrub, ..
@@ -117,7 +116,7 @@ impl Master {
             true => self.store.writer().log().rotten().clone(),
             false => BTreeSet::new(),
         };
-        // All of them in turns: of some no backup may have a good copy.
+        // Round robin, because some corrupt segments may have no good replica.
         let wanted = replication.next_closed(scrub.asked, |id| rotten.contains(&id));
         let (from, segment) = if let Some(wanted) = wanted {
             scrub.asked = wanted;
@@ -145,10 +144,10 @@ impl Master {
         })
     }
 
-    /// The answer to what was asked last; none if there was none. Whether a damaged replica was found:
-    /// then there is something to [`Master::pump`].
+    /// Handles the answer to the last request (`None`: no answer). Returns true if a damaged
+    /// replica was found; then call [`Master::pump`].
     pub fn handle_scrubbed(&self, answer: Option<&(BackupResponse, &[u8])>) -> bool {
-        // Nobody waits while this is hashed.
+        // Hash without holding the control lock.
         let Some(mut reading) = self.control.lock().scrub.reading.take() else {
             return false;
         };
@@ -170,7 +169,7 @@ impl Master {
         match verdict {
             ScrubVerdict::GoOn => control.scrub.reading = Some(reading),
             ScrubVerdict::Right | ScrubVerdict::Unknown => {}
-            // The others on it are read another time.
+            // Skip this backup's other replicas until the next round.
             ScrubVerdict::Silent => control.scrub.done = (backup, SegmentId(u64::MAX)),
             ScrubVerdict::Misfit if !reading.again => {
                 reading.certifier = Certifier::new(&self.config.key);
@@ -230,7 +229,7 @@ impl ScrubRead {
         let (replica, bytes) = match answer {
             None => return ScrubVerdict::Silent,
             Some((BackupResponse::Bytes { replica, .. }, bytes)) => (replica, bytes),
-            // It said that it had it.
+            // The backup had acknowledged this replica.
             Some((BackupResponse::Unknown, _)) => return ScrubVerdict::Misfit,
             _ => return ScrubVerdict::Unknown,
         };

@@ -1,14 +1,12 @@
 //! The index: from key hash to reference, read by many without locks, changed by one writer.
 //!
-//! A bucket is a cache line: seven words of (16-bit tag, 48-bit reference), 0 when empty, and a meta
-//! word of (32-bit version, link to an overflow bucket). Buckets follow the order of spots
-//! ([`Spot`]), which is that of scans. The index grows bucket by bucket, as it is written to, and shrinks as
-//! much at a time as it is told to.
+//! A bucket is a cache line: seven words of (16-bit tag, 48-bit reference), 0 when empty, and a
+//! meta word of (32-bit version, link to an overflow bucket). Buckets are ordered by [`Spot`], like
+//! scans. Inserts grow the index bucket by bucket; [`IndexWriter::shrink`] shrinks it.
 //!
-//! How readers keep up with the writer: they load the growth state, walk the bucket's chain, and
-//! when they found nothing, look again whether the state still gives the same place and the first
-//! bucket still has the same version. If not, words may have moved past them, and they start over.
-//! What they do find is checked by the caller against the key, so a word met by straying into
+//! A reader loads the growth state and walks the bucket's chain. After a miss it checks that the
+//! state still gives the same bucket and that the bucket's version is unchanged. If not, words may
+//! have moved, and the reader retries. The caller compares the key of each hit, so a word from
 //! another chain does no harm.
 //!
 //! # Invariants
@@ -45,11 +43,11 @@ pub use reference::{OFFSET_BITS, REFERENCE_BITS, Reference, SLOT_BITS};
 use sync::{AtomicWord, Ordering, Statistic, pause};
 pub use writer::{EntryHashes, IndexFull, IndexWriter};
 
-/// Bytes that an index grows by, at most, when so many entries come.
+/// The most bytes that the index grows by when `entries` entries are added.
 #[must_use]
 pub fn bytes_for(entries: u64) -> u64 {
     let tenths = entries * writer::TENTHS_OF_BYTES_PER_ENTRY;
-    // What chains of overflow buckets take beyond that for a while.
+    // Add a margin for temporary chains of overflow buckets.
     tenths.div_ceil(10) + tenths / 160
 }
 
@@ -71,7 +69,7 @@ const FIRST_LEVEL: u32 = if cfg!(loom) {
     10
 };
 
-/// The index as readers have it. Made together with its one [`IndexWriter`].
+/// The readers' view of the index. Created together with its only [`IndexWriter`].
 #[derive(Debug)]
 pub struct Index {
     /// A [`Growth`] as a word.
@@ -91,7 +89,7 @@ impl Index {
     /// many overflow buckets. Only address space is taken for them.
     ///
     /// # Errors
-    /// The system's, if it refuses the address space; invalid input if there are 2^32 or more.
+    /// If the system refuses the address space, or `max_buckets` is 2^32 or more.
     pub fn new(max_buckets: usize) -> io::Result<(Arc<Self>, IndexWriter)> {
         let max_buckets = max_buckets.max(1 << FIRST_LEVEL);
         let first = OnceLock::from(AtomicArray::new(1 << FIRST_LEVEL)?);
@@ -117,9 +115,8 @@ impl Index {
 
     /// The reference of an entry with this hash for which `matches` says yes.
     ///
-    /// `matches` is asked about references whose tag fits, perhaps repeatedly, and about some of
-    /// other keys. The caller holds a guard of the segment memory since before the call, so that
-    /// they can be read.
+    /// Calls `matches` for references with the right tag, perhaps repeatedly, and perhaps for other
+    /// keys. The caller must already hold a guard of the segment memory to read them.
     #[inline]
     pub fn lookup(
         &self,
@@ -145,9 +142,9 @@ impl Index {
     /// All references in the bucket of a spot, put into `references` (emptied before), and the range of
     /// spots that the bucket covers.
     ///
-    /// Every entry that is there throughout the call is among them once, in no particular order. A scan goes on with the
-    /// spot after the range, and misses nothing that stays. Where buckets were merged since, the next range begins before
-    /// that: what it has of lower spots was seen already.
+    /// Every entry that exists throughout the call appears once, in no particular order. A scan
+    /// continues at the spot after the range and misses no such entry. If buckets were merged
+    /// meanwhile, the next range starts earlier, and the scan has already seen its lower spots.
     pub fn bucket_at(&self, spot: Spot, references: &mut Vec<Reference>) -> RangeInclusive<Spot> {
         loop {
             references.clear();
@@ -157,7 +154,7 @@ impl Index {
                 None::<()>
             });
             if self.unchanged(&chain, spot) {
-                // A word on the move was met in both its places, perhaps.
+                // A moving word may have been seen in both its places.
                 references.sort_unstable();
                 references.dedup();
                 let (first, last) = chain.place.spots();
@@ -167,15 +164,15 @@ impl Index {
         }
     }
 
-    /// Asks the processor for the bucket of `hash`. Only a hint.
+    /// Prefetches the bucket of `hash`.
     #[inline]
     pub fn prefetch(&self, hash: KeyHash) {
         let place = Growth::of_word(self.growth.load(Ordering::Acquire)).place(hash);
         self.level(place.level).prefetch(place.bucket as usize);
     }
 
-    /// Asks the processor for the first overflow bucket in the chain of `hash`, if it has one. Only a hint, for when the
-    /// bucket is there.
+    /// Prefetches the first overflow bucket of `hash`, if any. Call once the bucket itself is
+    /// cached.
     #[inline]
     pub fn prefetch_overflow(&self, hash: KeyHash) {
         if let Some(next) = Overflow::linked(self.chain(hash).meta) {
@@ -183,11 +180,11 @@ impl Index {
         }
     }
 
-    /// Makes the memory that the index grows into next resident: a quarter of what it takes, 8 MiB
-    /// at most. It may take milliseconds, which writers are spared; cheap when it was done before.
-    /// For a thread that nobody waits for, ten times a second or so.
+    /// Faults in the memory that the index grows into next: a quarter of its size, at most 8 MiB.
+    /// This can take milliseconds, which writers then save. Call from a background thread, about
+    /// ten times a second.
     pub fn populate_ahead(&self) {
-        // Not what shrinking has just given back.
+        // Do not fault in memory that shrinking has just released.
         if self.takes_more_than(3) {
             return;
         }
@@ -215,7 +212,7 @@ impl Index {
             let Ok(buckets) = AtomicArray::new(1 << level) else {
                 return false;
             };
-            // Another thread may have been faster; then its reservation is the one.
+            // If another thread was faster, its reservation is kept.
             let _mine = reservation.set(buckets);
         }
         true
@@ -227,7 +224,7 @@ impl Index {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// Whether there are none.
+    /// Whether the index has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -240,7 +237,7 @@ impl Index {
         (buckets + self.overflow_in_use.load(Ordering::Relaxed)) * BUCKET_BYTES
     }
 
-    /// Whether it takes more than so many halves of the room that its entries need.
+    /// Whether the index uses more than `halves / 2` times the memory that its entries need.
     fn takes_more_than(&self, halves: u64) -> bool {
         self.bytes() * 20 > self.len() * writer::TENTHS_OF_BYTES_PER_ENTRY * halves
     }
@@ -261,7 +258,7 @@ impl Index {
     fn chain_at(&self, spot: Spot) -> Chain<'_> {
         let place = Growth::of_word(self.growth.load(Ordering::Acquire)).place_at(spot);
         let first = self.level(place.level).line(place.bucket as usize);
-        // Before any other word of the chain: it tells later whether they stood still.
+        // Load the version first: it tells later whether the other words moved.
         let meta = first[META].load(Ordering::Acquire);
         Chain { place, first, meta }
     }

@@ -54,7 +54,7 @@ impl OverflowBuckets {
     }
 }
 
-/// Which overflow buckets are free. Readers may still look at free ones: they find out afterwards.
+/// The free overflow buckets. A reader may still walk a free one; its version check then fails.
 #[derive(Debug)]
 pub(super) struct FreeOverflow {
     reusable: Vec<u32>,

@@ -6,8 +6,8 @@
 //! again when the index holds much less than it did.
 //!
 //! # Invariants
-//! 1. A tag's bits below those that all entries of a bucket share are at least 13, so that at most
-//!    one of a thousand other entries of a bucket looks like the one sought.
+//! 1. At least 13 bits of a tag vary within a bucket, so false matches are rarer than one in a
+//!    thousand.
 
 use ramkeep_wire::{KeyHash, Spot};
 
@@ -67,7 +67,7 @@ impl Growth {
         }
     }
 
-    /// The state before the last split, of which there was one.
+    /// The state before the last split. At least one split must have happened.
     pub(super) fn before(self) -> Self {
         match self.split {
             0 => Self {

@@ -24,14 +24,14 @@ pub(super) const TENTHS_OF_BYTES_PER_ENTRY: u64 = if cfg!(loom) { 480 } else { 1
 /// A split adds a bucket, worth four entries at the above; two per insert catch up quickly after
 /// many overflow buckets came together.
 const SPLITS_PER_INSERT: usize = 2;
-/// Entries of a chain that can't be told apart without reading their keys, of which new ones may come. Keys that nobody
-/// chose for that share 13 bits or more with one in 8,192: even in a chain of 10,000 entries there are 33 of them once
-/// in 10^34 times.
+/// A chain with this many entries of one tag accepts no further key with that tag. Two random keys
+/// share a tag once in 8,192 times: even a chain of 10,000 entries has 33 equal tags only once in
+/// 10^34 times.
 pub(super) const MAX_ALIKE: usize = 32;
-/// Buckets of a chain to which new entries may come. Of keys that nobody chose for that a chain has 9 at most in the mean,
-/// and more than 112 once in 10^70 times.
+/// A chain longer than this many buckets accepts no new keys. With random keys a chain has at most
+/// 9 entries on average, and more than 112 once in 10^70 times.
 pub(super) const MAX_CHAIN: u64 = 16;
-/// Chains of so many buckets are not looked through: they hold few enough entries of any kind.
+/// A chain of at most this many buckets cannot be crowded.
 const SHORT_CHAIN: usize = MAX_ALIKE / ENTRIES;
 /// Memory of an old level is given back in steps of this many buckets: 2 MiB.
 const RELEASE_STEP: u64 = if cfg!(any(test, loom)) {
@@ -50,7 +50,7 @@ pub struct IndexFull;
 
 /// What the index asks of the log: a split needs the hashes of some entries anew.
 pub trait EntryHashes {
-    /// The key hash of the entry at `reference`, which is in the index now. None if its memory rots.
+    /// The key hash of the indexed entry at `reference`. `None` if its memory is corrupt.
     fn hash_of(&self, reference: Reference) -> Option<KeyHash>;
 
     /// Announces that `hash_of` will be asked about `reference`. Only a hint.
@@ -72,16 +72,16 @@ pub struct IndexWriter {
     free: FreeOverflow,
     entries: u64,
     growth: Growth,
-    /// The last version that a first bucket got. It comes round after 2^32 removals, splits and merges, longer than any
-    /// reader looks at one bucket.
+    /// The last version given to a first bucket. It wraps after 2^32 removals, splits and merges,
+    /// which take longer than any lookup.
     version: u32,
     /// Buckets of the level being split whose memory was given back.
     released: u64,
     /// Buckets of the next level up to which memory may have been touched.
     touched: u64,
-    /// What keeps the index from growing: its memory rots.
+    /// A corrupt entry that blocked a split or merge.
     rotten: Option<Reference>,
-    /// Kept to save allocations: what a split has in its hands.
+    /// Buffers of splits and merges, reused to save allocations.
     scratch: ChainScratch,
 }
 
@@ -98,7 +98,7 @@ impl ChainScratch {
     }
 }
 
-/// A word in a chain, with what leads to it.
+/// A word and the first bucket of its chain.
 struct ChainPosition<'a> {
     first: &'a CacheLine,
     word: &'a AtomicWord,
@@ -150,8 +150,8 @@ impl IndexWriter {
         Ok(())
     }
 
-    /// Whether so many entries are where one of this hash belongs that their keys were chosen for it: each operation
-    /// there walks past all of them.
+    /// Whether the chain of `hash` has so many collisions that the keys must be chosen on purpose.
+    /// Each operation on such a chain is slow.
     #[must_use]
     #[inline]
     pub fn is_crowded(&self, hash: KeyHash) -> bool {
@@ -177,8 +177,8 @@ impl IndexWriter {
         std::iter::successors(Some(self.first_line(place)), next)
     }
 
-    /// Gives memory back if the index holds much less than it did, by merging `most` pairs of buckets. Whether there is
-    /// more to do.
+    /// Merges up to `most` pairs of buckets while the index is sparse. Returns whether work
+    /// remains.
     pub fn shrink(&mut self, most: usize, hashes: &impl EntryHashes) -> bool {
         for _ in 0..most {
             if !self.is_sparse() || !self.merge_last(hashes) {
@@ -188,8 +188,7 @@ impl IndexWriter {
         self.is_sparse()
     }
 
-    /// An entry that does not say any more where it belongs, if that has kept the index from growing or shrinking since
-    /// this was asked last.
+    /// The corrupt entry that has blocked a split or merge since the last call, if any.
     pub fn take_rotten(&mut self) -> Option<Reference> {
         self.rotten.take()
     }
@@ -239,7 +238,7 @@ impl IndexWriter {
         true
     }
 
-    /// A version that no first bucket had before, nor one whose memory was given back.
+    /// A fresh version. Never 0, because released memory reads as 0.
     fn next_version(&mut self) -> u64 {
         self.version = self.version.wrapping_add(1).max(1);
         u64::from(self.version) << VERSION_SHIFT
@@ -312,7 +311,7 @@ impl IndexWriter {
         with_another * BUCKET_BYTES * 10 <= self.entries * TENTHS_OF_BYTES_PER_ENTRY
     }
 
-    /// Whether it holds much less than it did, and could give memory back.
+    /// Whether the index could give memory back by shrinking.
     pub fn is_sparse(&self) -> bool {
         let first = Growth {
             level: FIRST_LEVEL,
@@ -345,7 +344,7 @@ impl IndexWriter {
         merges
     }
 
-    /// Readers see other buckets from now on. Those from before are free.
+    /// Publishes the new buckets to readers and frees the old overflow buckets.
     fn take_over(&mut self, growth: Growth, scratch: &mut ChainScratch) {
         self.growth = growth;
         let state = &self.index.growth;
@@ -393,8 +392,8 @@ impl IndexWriter {
         }
     }
 
-    /// Writes the words of `place` to the two buckets that replace it, not yet seen by readers. False if it is not
-    /// known where they belong, for the memory of an entry rots: the chain stays until that is mended.
+    /// Writes the words of `place` to the two buckets that replace it, which readers do not see
+    /// yet. Returns false if an entry is corrupt; the chain then stays until the entry is repaired.
     fn distribute(
         &mut self,
         place: BucketId,
@@ -421,7 +420,8 @@ impl IndexWriter {
         known
     }
 
-    /// Makes words what they are in `place`. False if the log does not say of all that they belong there.
+    /// Recomputes the tags of `words` for `place`. Returns false if an entry does not hash to
+    /// `place`.
     fn retag(&mut self, place: BucketId, words: &mut [u64], hashes: &impl EntryHashes) -> bool {
         let references = words.iter().copied().filter_map(Reference::of_word);
         references.for_each(|reference| hashes.prefetch(reference));
@@ -466,10 +466,11 @@ impl IndexWriter {
         };
     }
 
-    /// Gives memory of merged buckets back, in steps, and counts what is in use again, as the state becomes `next`.
+    /// Releases the memory of merged buckets in steps, as the growth state becomes `next`.
     fn release_ahead(&mut self, next: Growth) {
         if next.level < self.growth.level {
-            // Nothing is left of the level that was next. What was split before is all given back, but for the last.
+            // The level ahead is now unused. Of the lower level, all buckets but the last are
+            // released.
             let ahead = self.growth.level + 1;
             if self.touched > 0 {
                 self.index.level(ahead).release(0..self.touched as usize);
@@ -511,7 +512,7 @@ fn fill(line: &CacheLine, words: &[u64], meta: u64) {
     line[META].store(meta, Ordering::Release);
 }
 
-/// The word as it is in `place`; none if the log has no entry of that place there.
+/// The word with its tag for `place`. `None` if its entry is unreadable or hashes elsewhere.
 fn retag(place: BucketId, word: u64, hashes: &impl EntryHashes) -> Option<u64> {
     let reference = Reference::of_word(word)?;
     let (first, last) = place.spots();

@@ -1,10 +1,10 @@
-//! What the backups say they hold of a crashed master.
+//! The backups' lists of the replicas that they hold of a crashed master.
 //!
 //! # Invariants
-//! 1. A backup is settled when it has answered its whole inventory, or has failed to answer
-//!    anything for [`PATIENCE`]. Only when all are, a segment can be called missing. Those that have come
-//!    since the try began are waited for no longer than that, however many there are.
-//! 2. What is taken from a backup is bounded, whatever it says.
+//! 1. A backup is settled when it has sent its whole inventory, or has failed for [`PATIENCE`]. A
+//!    segment can be missing only when all backups are settled. Backups that joined after the try
+//!    began delay this by at most [`PATIENCE`] together.
+//! 2. The inventory stored for a backup is bounded, whatever the backup sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_SEGMENTS_PER_LOG};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-/// A backup that has failed for so long is taken as not there.
+/// A backup that has failed for this long counts as lost.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 /// The longest wait that a backup can ask for: above any lease.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -32,12 +32,12 @@ pub(super) struct SourceBackup {
     /// An inventory request is out.
     pub(super) asked: bool,
     pub(super) in_flight: usize,
-    /// Requests for bytes so far: spreads them.
+    /// Fetches begun so far, for load balancing.
     pub(super) fetches: u64,
     retry_at: Micros,
     failing_since: Option<Micros>,
     lost: bool,
-    /// It has come since the try began.
+    /// The backup joined after the try began.
     is_new: bool,
     replicas: usize,
 }
@@ -56,7 +56,7 @@ impl SourceBackup {
         self.lost = false;
     }
 
-    /// It asks for a wait. One that always does is taken as not there, too.
+    /// The backup asks for a wait. A backup that keeps asking counts as lost, too.
     pub(super) fn puts_off(&mut self, now: Micros, wait: Duration) {
         self.fails(now, wait.clamp(RETRY, MAX_WAIT), MAX_WAIT);
     }
@@ -77,10 +77,10 @@ impl SourceBackup {
 pub(super) struct Inventory {
     pub(super) backups: BTreeMap<ServerId, SourceBackup>,
     holders: BTreeMap<SegmentId, Vec<(ServerId, ReplicaInfo)>>,
-    /// Copies that turned out not to be what they should be.
+    /// Replicas that turned out to be damaged or absent.
     aside: BTreeSet<(ServerId, SegmentId)>,
     has_list: bool,
-    /// Since when only those that have come since are waited for.
+    /// Since when only new backups are unsettled.
     waits_for_new: Option<Micros>,
 }
 
@@ -113,7 +113,7 @@ impl Inventory {
         self.has_list = true;
     }
 
-    /// Takes in a page. False if it makes no sense.
+    /// Stores a page of an inventory. Returns false if the page is invalid.
     pub(super) fn take_page(
         &mut self,
         from: ServerId,
@@ -155,7 +155,7 @@ impl Inventory {
             .filter(move |(server, _)| !self.aside.contains(&(*server, segment)))
     }
 
-    /// The copies that were set aside.
+    /// The backups whose replica of the segment was set aside.
     pub(super) fn set_aside(&self, segment: SegmentId) -> impl Iterator<Item = ServerId> + '_ {
         let of_segment = move |(_, one): &&(ServerId, SegmentId)| *one == segment;
         self.aside
@@ -168,7 +168,7 @@ impl Inventory {
         self.aside.insert((from, segment));
     }
 
-    /// Whether no more copies are waited for.
+    /// Whether the wait for inventories is over.
     pub(super) fn is_settled(&mut self, now: Micros) -> bool {
         let open = |is_new: bool| {
             let mut backups = self.backups.values();

@@ -1,8 +1,8 @@
 //! Recoveries on this master: a crashed master's tablets, replayed from what the backups hold.
 //!
-//! Pure. A recovery has two halves: [`gather`] asks backups and decides what to fetch from whom;
-//! [`Replayer`] proves segments and replays them, which takes a core for a while and belongs on a
-//! thread of its own. The shell, or the simulator, carries what goes between them:
+//! A recovery has two halves, both without IO. [`gather`] decides which replica to fetch from which
+//! backup. [`Replayer`] proves and replays segments; it is CPU-bound and needs its own thread. The
+//! shell, or the simulator, connects them:
 //!
 //! ```text
 //! order ─► Recoveries ─ poll_ask ─► backups ─ handle_answer ─► Recoveries
@@ -12,15 +12,14 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Nothing is replayed but what its certificate proves; the end by the one that was decided, all
-//!    others by those that the end's digest names.
-//! 2. It is said that tablets are recovered only when all segments that the digest names were
-//!    replayed, all that was appended is durable, and all was heard of client leases that had ended
-//!    when the try began: nothing runs here that the crashed master would have refused.
-//! 3. Orders whose tablets overlap are attempts at the same: the highest counts, and ends the others.
-//! 4. A try is named by its [`TryId`] alone. It begins once, and what became of it stays: a repeated
-//!    order, whatever else it says by then, neither begins it anew nor takes away what is finished
-//!    (SAFETY 25).
+//! 1. Only proved segments are replayed. The decided certificate proves the end, and the end's
+//!    digest has the certificates of all other segments.
+//! 2. The master reports tablets as recovered only when all segments of the digest are replayed,
+//!    the appended entries are durable, and it knows all client leases that had ended when the try
+//!    began. So it runs no call that the crashed master would have refused.
+//! 3. Among orders with overlapping tablets, the highest attempt wins and ends the others.
+//! 4. A [`TryId`] alone identifies a try. A repeated order, even with other contents, neither
+//!    restarts the try nor discards its result (SAFETY 25).
 //! 5. Memory, requests and recoveries under way are bounded, and so are tries that are remembered.
 
 pub mod gather;
@@ -52,21 +51,21 @@ const _: () = assert!(MAX_RECOVERIES < MAX_TRIES_HELD);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecoveryId(u64);
 
-/// A request to a backup. It is answered by [`RecoveryMaster::handle_answer`], in any case.
+/// A request to a backup. The shell always calls [`RecoveryMaster::handle_answer`] afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// Whom.
+    /// The backup.
     pub to: ServerId,
     /// Repeated in the answer.
     pub id: (RecoveryId, AskId),
-    /// What.
+    /// The request.
     pub request: BackupRequest,
 }
 
 /// What a replayer does next.
 #[derive(Debug)]
 enum ReplayerTask {
-    /// This.
+    /// Do this job.
     Job(ReplayJob),
     /// Nothing yet.
     Nothing,
@@ -78,9 +77,9 @@ enum ReplayerTask {
 enum TryState {
     /// Under way.
     Running,
-    /// All is in the log.
+    /// All entries are in the log.
     Finished(Finished),
-    /// It can't be done, and nothing of it is left here but dead entries of the log.
+    /// The try failed and leaves only dead log entries behind.
     Failed(GatherFailure),
 }
 
@@ -91,7 +90,7 @@ struct Active {
     gather: Gather,
     replay: Option<ReplayId>,
     progress: TryState,
-    /// The leases that have ended, as far as the orders told; none once they told all.
+    /// Progress in learning from orders which client leases have ended; `None` once complete.
     untold: Option<EndedRound>,
 }
 
@@ -106,7 +105,7 @@ pub struct RecoveryMaster {
 }
 
 impl RecoveryMaster {
-    /// None yet.
+    /// Starts without recoveries.
     #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
         Self {
@@ -118,7 +117,7 @@ impl RecoveryMaster {
         }
     }
 
-    /// Takes on an order, or says how far its try is.
+    /// Starts the order's try, or reports its progress.
     pub fn handle_order(
         &mut self,
         store: &Store,
@@ -145,7 +144,7 @@ impl RecoveryMaster {
         self.start(order, list).report(durable)
     }
 
-    /// Whether a try that is not known here may begin. Nothing has changed if not.
+    /// Checks that a new try may begin. Changes nothing on error.
     fn check_room_for(&mut self, order: &RecoveryOrder, list: &ServerList) -> Result<(), String> {
         let same = |active: &&Active| overlaps(&active.order, order);
         let newest = self.active.iter().filter(same).map(|a| a.order.attempt);
@@ -160,7 +159,7 @@ impl RecoveryMaster {
             return Err(format!("{MAX_RECOVERIES} recoveries are under way here"));
         }
         if self.active.len() >= MAX_TRIES_HELD {
-            // Should it come to be ordered again, it is one try more, as it would be elsewhere.
+            // Forget the oldest failed try. If its order comes again, it runs as a new try.
             let failed = |active: &Active| matches!(active.progress, TryState::Failed(_));
             let Some(oldest) = self.active.iter().position(failed) else {
                 return Err(format!("{MAX_TRIES_HELD} tries wait here to be taken"));
@@ -189,7 +188,7 @@ impl RecoveryMaster {
         })
     }
 
-    /// Recoveries whose tablets are all served are done with.
+    /// Forgets recoveries whose tablets are all served.
     pub fn forget_served(&mut self, store: &Store) {
         let tablets = store.tablets();
         self.active.retain(|active| {
@@ -199,9 +198,9 @@ impl RecoveryMaster {
         });
     }
 
-    /// Servers have come or gone.
+    /// Applies a new server list.
     pub fn take_list(&mut self, list: &ServerList) {
-        // Nobody waits for what is not finished; what is, may have been given out and not taken yet.
+        // Keep finished tries: their tablets may be assigned to this master but not taken yet.
         let is_needed = |active: &Active| {
             matches!(active.progress, TryState::Finished(_)) || !is_over(list, active.order.master)
         };
@@ -226,7 +225,7 @@ impl RecoveryMaster {
         None
     }
 
-    /// The answer to a request with the bytes that followed it; none if there was none.
+    /// Handles a backup's answer and its payload (`None`: no answer).
     pub fn handle_answer(
         &mut self,
         now: Micros,
@@ -259,7 +258,7 @@ impl RecoveryMaster {
         }
     }
 
-    /// What came of a replayer's work.
+    /// Handles the result of a replayer's job.
     pub fn handle_outcome(&mut self, id: RecoveryId, outcome: ReplayerOutcome) {
         let Some(active) = self.active.iter_mut().find(|active| active.id == id) else {
             return;
@@ -311,8 +310,8 @@ impl RecoveryMaster {
         self.active.iter().map(Active::held).collect()
     }
 
-    /// Ends those of the tries that nobody will take over, as the coordinator says of what was reported:
-    /// what they replayed is swept. One that has come to its end since was perhaps given out since.
+    /// Ends the tries that the coordinator no longer wants; their objects are swept. Keeps a try
+    /// that has finished since the report, because its tablets may have been assigned meanwhile.
     pub fn end_over(&mut self, store: &Store, over: &[HeldTry]) {
         let is_over = |active: &mut Active| {
             let known = active.held();
@@ -333,7 +332,7 @@ impl RecoveryMaster {
         self.bad.iter().copied().collect()
     }
 
-    /// Whether there is something to drive.
+    /// Whether no recovery needs to be driven.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         !self.active.iter().any(Active::is_running) && self.started.is_empty()
@@ -341,7 +340,7 @@ impl RecoveryMaster {
 }
 
 impl Active {
-    /// It is over with: what it worked with goes.
+    /// Sets the final state of the try and frees its buffers.
     fn come_to(&mut self, progress: TryState) {
         self.progress = progress;
         self.gather.rest();
@@ -369,7 +368,7 @@ impl Active {
             && (!failed || !mutants::FAILED_TRY_BEGINS_ANEW.is_planted())
     }
 
-    /// More was told of leases that have ended. The store has learned it before.
+    /// Notes a page of ended client leases, which the store has already applied.
     fn hear(&mut self, ended: &EndedClients) {
         self.untold = self.untold.and_then(|round| left_of(round, ended));
     }
@@ -396,7 +395,7 @@ impl Active {
     }
 }
 
-/// The round, unless this page is what was left of it.
+/// Advances the round by a page; `None` if that completes it.
 fn left_of(mut round: EndedRound, page: &EndedClients) -> Option<EndedRound> {
     round.took(page);
     (!round.is_complete()).then_some(round)
@@ -416,13 +415,13 @@ fn note_bad(all: &mut BTreeSet<DamagedReplica>, gather: &mut Gather) {
 }
 
 fn end(store: &Store, active: &Active) {
-    // One that has not begun finds that it was ended when it asks for work.
+    // A replayer that has not begun learns of the end when it asks for a job.
     if let Some(replay) = active.replay {
         store.end_replay(replay);
     }
 }
 
-/// The answer if the tablets, or some of them, are served here.
+/// The reply to an order whose tablets are all served here already.
 fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
     let tablets = store.tablets();
     let taken = |range: &TabletGrant| {
@@ -447,7 +446,7 @@ fn overlaps(one: &RecoveryOrder, other: &RecoveryOrder) -> bool {
     one.master == other.master && one.tablets.iter().any(|a| of_other(&a.range))
 }
 
-/// Whether nothing of the master is needed any more, so that an order is a late one.
+/// Whether the crashed master is fully recovered, so that an order for it is stale.
 fn is_over(list: &ServerList, master: ServerId) -> bool {
     let entry = list.servers.iter().find(|entry| entry.server == master);
     entry.is_some_and(|entry| entry.recovered && entry.state == ServerState::Crashed)

@@ -1,13 +1,13 @@
-//! The half of a recovery that takes a core: proving segments, and replaying them.
+//! The CPU-bound half of a recovery: proves segments and replays them.
 //!
 //! # Invariants
-//! 1. Proving holds no lock; replay holds the writer's for a batch at a time, and the recoveries are
-//!    locked only to take a job or to tell what came of one.
-//! 2. What can't be proved is not looked into.
-//! 3. A replay that failed or was given up is ended with the step that finds out.
-//! 4. What a replay appends runs at most twice [`MAX_AHEAD`] and a batch ahead of what is durable: writes of
-//!    clients stand in the same line, and a backup that is far behind is sent bytes without a
-//!    certificate, which make nothing durable until it has caught up. What clients append holds up no replay.
+//! 1. Proving holds no lock. Replaying holds the writer's lock for one batch at a time. The
+//!    recoveries are locked only to take a job or report its result.
+//! 2. Entries of an unproved segment are never used.
+//! 3. The step that detects a failed or abandoned replay also ends it.
+//! 4. A replay runs at most twice [`MAX_AHEAD`] and one batch ahead of the durable position. Client
+//!    writes queue behind the replay, and a backup that lags far gets bytes without a certificate,
+//!    which make nothing durable. Client writes do not count toward the limit.
 
 use std::ops::DerefMut;
 
@@ -24,10 +24,10 @@ use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
 
-/// Bytes that a replay takes in before it waits until all that it had taken in before them is durable.
+/// After this many bytes a replay waits until its earlier bytes are durable.
 const MAX_AHEAD: usize = 1 << 19;
 
-/// What came of some work.
+/// The result of a replayer's job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayerOutcome {
     /// The replay is known to the store.
@@ -36,42 +36,42 @@ pub enum ReplayerOutcome {
     Digest {
         /// The segments that its digest names.
         items: Vec<DigestItem>,
-        /// All of them can be replayed: there is more memory than they can take.
+        /// Whether the whole log fits in memory.
         admitted: bool,
     },
-    /// What counts of all segments, all of which are proved, can be replayed.
+    /// All segments are proved, and their live data fits in memory.
     Admitted,
-    /// There is no memory for what counts, and nothing was appended.
+    /// The live data does not fit in memory. Nothing was appended.
     NoRoom {
-        /// Bytes that it takes.
+        /// Bytes needed.
         needs: u64,
-        /// Bytes that could be promised.
+        /// Bytes available.
         room: u64,
     },
-    /// A copy of a segment is what it should be.
+    /// A replica matches its certificate.
     Proved {
-        /// Which.
+        /// The segment.
         segment: SegmentId,
-        /// The memory that its bytes took.
+        /// The segment's buffer, for reuse.
         memory: Vec<u8>,
     },
-    /// All that counts of a segment is in the log.
+    /// All live entries of a segment are in the log.
     Replayed {
-        /// Which.
+        /// The segment.
         segment: SegmentId,
-        /// The memory that its bytes took: fresh memory costs as much as replaying it.
+        /// The segment's buffer, for reuse: fresh memory costs as much time as the replay.
         memory: Vec<u8>,
     },
-    /// A copy is not what it should be.
+    /// A replica does not match its certificate.
     Bad {
-        /// Of which segment.
+        /// The segment.
         segment: SegmentId,
-        /// Who gave it.
+        /// The backup that sent the replica.
         from: ServerId,
     },
-    /// All is in the log.
+    /// All entries are in the log.
     Finished(Finished),
-    /// It can't be done here; nothing more comes.
+    /// The replay failed. No further outcome follows.
     Failed(String),
 }
 
@@ -80,15 +80,15 @@ pub enum ReplayerOutcome {
 pub enum Driven {
     /// There is more to do.
     Worked,
-    /// Its recovery was told something, and may have more to ask of backups.
+    /// The replayer reported a result, so the recovery may have new requests for backups.
     Told,
     /// The log is rolling over, or its backups are far behind: go on when they have answered.
     WaitsForBackups,
     /// Go on when segments have come.
     WaitsForSegments,
-    /// All is in the log, which ends here. There is nothing left to drive.
+    /// The replay is complete and ends at this log position. Stop driving.
     Finished(LogPosition),
-    /// It failed, or was given up. There is nothing left to drive; what it appended is swept in time.
+    /// The replay failed or was abandoned; its objects are swept later. Stop driving.
     Ended,
 }
 
@@ -99,9 +99,9 @@ enum Stepped {
     Worked,
     /// The log is rolling over: go on in a while.
     Wait,
-    /// It needs a job.
+    /// The replayer needs a job.
     Idle,
-    /// This came of it.
+    /// The replayer has a result to report.
     Said(ReplayerOutcome),
 }
 
@@ -129,7 +129,7 @@ enum Then {
     Measure,
 }
 
-/// Proves and replays what it is given.
+/// Proves and replays the fetched segments of one recovery.
 #[derive(Debug)]
 pub struct Replayer {
     key: CertificateKey,
@@ -141,7 +141,7 @@ pub struct Replayer {
     end: Option<ProvedSegment>,
     /// What the crashed master reported last.
     last: Option<LastReport>,
-    /// There is memory for all that it will append.
+    /// Whether memory is reserved for the whole replay.
     admitted: bool,
     /// Bytes taken in since the log stood at `behind`, which must be durable before many more follow.
     ahead: usize,
@@ -165,9 +165,8 @@ impl Replayer {
         }
     }
 
-    /// Does a piece of its recovery's work: proves one segment, replays one batch, takes a job, or
-    /// tells what came of one. Whoever drives it stops with [`Driven::Finished`] or
-    /// [`Driven::Ended`].
+    /// Does one step: proves a segment, replays a batch, takes a job, or reports a result. The
+    /// caller stops after [`Driven::Finished`] or [`Driven::Ended`].
     pub fn drive<R: DerefMut<Target = RecoveryMaster>>(
         &mut self,
         id: RecoveryId,
@@ -360,7 +359,7 @@ impl Replayer {
         Ok(())
     }
 
-    /// The end is proved: it says how long the log is, and so whether to measure it first.
+    /// Reads the digest of the proved end. The log's length decides whether to measure first.
     fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> Result<Stepped, ReplayError> {
         let Some(items) = digest_of(&end.segment()) else {
             let segment = end.segment().claim().segment;

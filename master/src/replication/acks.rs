@@ -10,8 +10,8 @@ use super::Replication;
 use super::placement::Health;
 
 impl Replication {
-    /// Takes in an acknowledgement that came on the current connection to `from`. One that says that this
-    /// master was decided crashed is a refusal like others: only the coordinators' word ends a master.
+    /// Handles an acknowledgement from the current connection to `from`. The status `Fenced` counts
+    /// as an ordinary refusal: only the coordinators can fence a master.
     pub fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         let has_few = ack.flags & flags::FEW_FRAMES != 0;
         self.backups.has_few_frames(from, has_few);
@@ -38,21 +38,21 @@ impl Replication {
             return;
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
-            // It has nothing that recovery could ask it for.
+            // This backup holds nothing of the segment that a recovery could use.
             segment.witnesses.retain(|witness| *witness != from);
         }
         let until = now + Duration::from_micros(self.config.retry_us);
         let health = match ack.status {
             ReplicateStatus::NoFrame => Health::Full { until },
-            // A replica that can't be brought to what it should be is replaced by another.
+            // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };
         self.backups.doubt(from, health);
         self.lose(ack.segment, from);
     }
 
-    /// Whether an acknowledgement is of a replica that was given up. Every message is answered
-    /// once, in order: so many as were on their way then come before any other.
+    /// Whether an acknowledgement belongs to an abandoned replica. Backups answer each message once
+    /// and in order, so counting the messages that were in flight is enough.
     fn is_late(&mut self, from: ServerId, segment: SegmentId) -> bool {
         let Entry::Occupied(mut left) = self.late_acks.entry((from, segment)) else {
             return false;

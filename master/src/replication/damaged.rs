@@ -1,10 +1,9 @@
-//! Closed replicas that turned out not to be what their backup acknowledged.
+//! Closed replicas that scrubbing found damaged.
 //!
 //! # Invariants
-//! 1. A damaged replica counts for nothing: it is freed at once, without waiting for another, and
-//!    before anything is sent that could put another in its place on the same backup.
-//! 2. A free that may not have come is sent again on the next connection, unless the backup has
-//!    another replica of the segment by then.
+//! 1. A damaged replica is freed at once, before the same backup can be sent a replacement.
+//! 2. The request to free it may get lost, so each new connection repeats it, unless the backup has
+//!    a new replica of the segment by then.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +15,7 @@ use super::{Replication, ReplicationOutput};
 #[derive(Debug, Default)]
 pub(super) struct DamagedReplicas {
     all: BTreeSet<(ServerId, SegmentId)>,
-    /// Of those, the ones whose backup is still to be told to free them.
+    /// The replicas whose backup must still be told to free them.
     due: BTreeSet<(ServerId, SegmentId)>,
 }
 
@@ -26,7 +25,7 @@ impl DamagedReplicas {
         self.all.contains(&(server, id))
     }
 
-    /// What was sent to it before may not have come.
+    /// A backup has reconnected and may have missed earlier requests.
     pub(super) fn connected(&mut self, server: ServerId) {
         let own = (server, SegmentId(0))..=(server, SegmentId(u64::MAX));
         self.due.extend(self.all.range(own));
@@ -49,7 +48,7 @@ impl DamagedReplicas {
 }
 
 impl Replication {
-    /// A closed replica is not what it should be: another is made.
+    /// Replaces a damaged closed replica.
     pub fn replica_damaged(&mut self, id: SegmentId, server: ServerId) {
         if !self.is_closed_on(id, server) {
             return;
@@ -86,8 +85,7 @@ impl Replication {
         })
     }
 
-    /// The closed replica after this one, by backup and segment, of those segments that are wanted; after the last, the
-    /// first.
+    /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
     #[must_use]
     pub fn next_closed(
         &self,

@@ -2,11 +2,10 @@
 //! to clients.
 //!
 //! # Invariants
-//! 1. A segment that lacks a replica waits in its turn; those of which no closed replica is left come
-//!    first and are not paced, for their only other copy is in memory; nor are survivors that never had all their
-//!    replicas, for the cleaner waits for them.
-//! 2. Of paced copies one message is unanswered at most, and after its answer they rest [`REST`] times
-//!    as long as it took: on a loaded machine answers take longer, and healing slows down with it.
+//! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
+//!    any closed replica, and new survivors, for which the cleaner waits.
+//! 2. Paced copies have at most one message in flight. After its answer they pause [`REST`] times
+//!    as long as the answer took, so healing slows down on a loaded machine.
 //! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further copy.
 
 use std::collections::BTreeSet;
@@ -18,10 +17,9 @@ use super::replica::Replica;
 use super::segment::Replicated;
 use super::{COPY_TRIES, MAX_COPIES, MAX_PACED, Replication};
 
-/// Copies rest so many times as long as their last message took: they have a sixth of the way to
-/// backups at most.
+/// The pause as a multiple of the last round trip: copies use at most a sixth of the time.
 const REST: u32 = 5;
-/// Longest rest: an answer that was held up once does not hold up healing.
+/// The longest pause, so that one slow answer does not stall healing.
 const MAX_REST: Duration = Duration::from_millis(50);
 /// Other copies do not wait longer for an answer.
 const STALLED: Duration = Duration::from_millis(500);
@@ -37,7 +35,7 @@ pub(super) struct Lacking {
 #[derive(Debug, Default)]
 struct HealingQueue {
     waiting: BTreeSet<SegmentId>,
-    /// The last of them that was looked at.
+    /// The segment that had the last turn.
     looked_at: SegmentId,
 }
 
@@ -48,7 +46,7 @@ pub(super) struct HealingPace {
 }
 
 impl Lacking {
-    /// It lacks a replica. Those that are `bare` come first.
+    /// Queues a segment that lacks a replica. `bare` segments are urgent.
     pub(super) fn put(&mut self, id: SegmentId, bare: bool) {
         self.remove(id);
         self.turns(bare).waiting.insert(id);
@@ -97,19 +95,19 @@ impl HealingPace {
 }
 
 impl Replicated {
-    /// Whether its copies come first: no backup holds it closed, or the cleaner waits for it.
+    /// Whether copying is urgent: no backup holds the segment closed, or the cleaner waits for it.
     pub(super) fn is_bare(&self) -> bool {
         self.young || !self.replicas.iter().any(|one| one.acked.closed)
     }
 
-    /// Whether its copies leave way to clients.
+    /// Whether the segment is copied slowly, in favour of clients.
     pub(super) fn is_paced(&self) -> bool {
         self.closed_everywhere && !self.is_bare()
     }
 }
 
 impl Replication {
-    /// Has closed segments that lack a replica copied, a few at a time, in turns.
+    /// Starts to copy a few of the closed segments that lack a replica, round robin.
     pub(super) fn begin_copies(&mut self, now: Micros) {
         if self.lacking.is_empty() {
             return;
@@ -153,7 +151,7 @@ impl Replication {
         replicas.all(|one| one.in_flight.is_empty() || is_stalled(now, one))
     }
 
-    /// The backups that let copies wait: they are not given more.
+    /// The backups with a stalled copy. They get no further copies.
     pub(super) fn stalled(&self, now: Micros) -> BTreeSet<ServerId> {
         let active = self.active.iter().filter_map(|id| self.segments.get(id));
         let copied = active.filter(|segment| segment.closed_everywhere);
@@ -162,15 +160,14 @@ impl Replication {
         stalled.map(|one| one.backup).collect()
     }
 
-    /// Whether copies are under way: then [`pump`](Self::pump) is to be called more often than time
-    /// passes otherwise.
+    /// Whether copies are under way. If so, call [`pump`](Self::pump) between ticks, too.
     #[must_use]
     pub fn is_healing(&self) -> bool {
         self.active.len() > self.heads().count()
     }
 }
 
-/// Whether it has let a message wait for so long that others do not wait with it.
+/// Whether a replica's answer is so late that other copies stop waiting for it.
 fn is_stalled(now: Micros, replica: &Replica) -> bool {
     !replica.in_flight.is_empty() && now.since(replica.waiting_since) >= STALLED
 }

@@ -4,14 +4,13 @@
 //! 1. A grant counts from when the request that it answers was *sent*, by the master's own clock.
 //!    The margin for the rates of two clocks is on the side of the backup, which waits longer than
 //!    it granted (`wire::limits::CLOCK_RATE_PARTS`): nothing is taken off here.
-//! 2. The lease is held as long as it is from every witness of every head that is not durably
-//!    closed: from each backup that recovery could have the head from. A backup becomes one with
-//!    the first message that would make its copy whole, and is one until an epoch is recorded whose
-//!    set is without it. So old and new backups count together while a change is under way
-//!    (SAFETY 3), and old and new head while the log rolls over.
-//! 3. Copies of closed segments don't count: nobody takes them for the log's end.
+//! 2. The lease needs a grant from every witness of every head that is not durably closed. A
+//!    witness is a backup from which a recovery could get the head. A backup is a witness from the
+//!    first message that would complete its replica until an epoch without it is recorded. So old
+//!    and new backups both count during a change (SAFETY 3), and both heads during a roll over.
+//! 3. Replicas of closed segments need no grant: they cannot be the log's end.
 //!
-//! With k = 0 there is no backup to ask; the coordinator grants the lease (SAFETY 7, `core.rs`).
+//! With k = 0 there is no backup; the coordinator grants the lease (SAFETY 7, `core/reports.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +20,10 @@ use ramkeep_wire::{Micros, ServerId};
 use super::Replication;
 use crate::mutants;
 
-/// A lease is renewed after one part in so many of its length without a message that does as well.
+/// Renewals per lease length while no replication message renews the lease.
 pub const RENEWALS_PER_LEASE: u64 = 8;
-/// A backup is suspected that lets a message wait for so many eighths of a lease: early enough that
-/// a backup in its place is recorded before the lease of the old set runs out.
+/// A backup becomes suspect after this many eighths of a lease without an answer. That leaves time
+/// to record its replacement before the lease runs out.
 pub const SUSPECT_EIGHTHS: u64 = 3;
 
 // The last grant counts from one renewal before the message that is not answered; half of the lease
@@ -34,9 +33,9 @@ const _: () = assert!((1 + SUSPECT_EIGHTHS) * 2 <= RENEWALS_PER_LEASE && RENEWAL
 /// What one backup has granted.
 #[derive(Clone, Copy, Debug, Default)]
 struct BackupGrant {
-    /// When it was last asked.
+    /// When the backup was last asked.
     asked: Micros,
-    /// The lease from it is over then.
+    /// When the grant expires.
     until: Micros,
 }
 
@@ -48,7 +47,7 @@ impl Leases {
     /// A message goes out that asks for a grant.
     pub(super) fn asked(&mut self, now: Micros, backup: ServerId) {
         if !self.0.contains_key(&backup) {
-            // What has run out says nothing any more.
+            // Drop expired grants.
             self.0
                 .retain(|_, grant| grant.until > now || grant.asked >= now);
         }

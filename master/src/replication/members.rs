@@ -1,5 +1,4 @@
-//! Which backups hold what: connections that come and go, crashes, restarts, and the choice of
-//! backups in their place.
+//! Tracks connections, crashes and restarts of backups, and chooses replacements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +12,8 @@ use super::{
 };
 
 impl Replication {
-    /// The connection to a backup is there (again): it may be chosen. What it was told on an
-    /// earlier one may not have come.
+    /// The connection to a backup is up, so the backup may be chosen. Messages on an earlier
+    /// connection may have been lost.
     pub fn link_up(&mut self, server: ServerId) {
         if server == self.config.me || !self.backups.connected(server) {
             return;
@@ -28,7 +27,7 @@ impl Replication {
     /// segments that were being copied to it.
     pub fn link_down(&mut self, server: ServerId) {
         self.backups.set(server, Health::Away);
-        // What was on its way will not come.
+        // Messages in flight will never be answered.
         let segments = self.segments.values_mut();
         for replica in segments.flat_map(|segment| &mut segment.replicas) {
             if replica.backup == server {
@@ -56,14 +55,14 @@ impl Replication {
         self.orphans.forget(server);
     }
 
-    /// Whether tablets of a crashed master wait to be recovered, somewhere.
+    /// Notes whether any crashed master in the cluster waits for recovery.
     pub fn recovering(&mut self, any: bool) {
         let since = self.recovering_since.unwrap_or(self.pumped);
         self.recovering_since = any.then_some(since);
     }
 
-    /// Whether a crashed master's tablets are recovered just now, as far as is known: what nobody waits
-    /// for leaves the machines to that, but not for ever.
+    /// Whether a recovery is under way in the cluster. Background work yields to it for a limited
+    /// time.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.recovers_for_less_than(RECOVERY_FIRST)
@@ -88,8 +87,8 @@ impl Replication {
         self.look_for_orphans(server);
     }
 
-    /// The first server known to have had the frames that `server` has. A server that crashed
-    /// before it knew who it was leaves them to the next without a trace of itself.
+    /// The first known owner of the frames of `server`. A server that crashed before it learned its
+    /// id leaves no trace in this chain.
     fn frames(&self, server: ServerId) -> ServerId {
         self.frames_of.get(&server).copied().unwrap_or(server)
     }
@@ -133,7 +132,7 @@ impl Replication {
         self.orphans.add(server, id);
     }
 
-    /// If this process slept, what backups left unanswered meanwhile is no reason to suspect them.
+    /// Restarts the backups' timeouts if this process was paused.
     pub(super) fn note_own_pause(&mut self, now: Micros) {
         let last = std::mem::replace(&mut self.pumped, now);
         if now.since(last) < OWN_PAUSE {
@@ -147,9 +146,9 @@ impl Replication {
         }
     }
 
-    /// Replaces backups that have let a message wait too long, if others are there. Backs off: a loaded machine doesn't answer slowness with copying
-    /// (SAFETY 10). Without a coordinator a change could not be recorded, and one who is slow is
-    /// better than one who is gone: that it answered a while ago is not enough.
+    /// Replaces slow backups if spares exist. Backs off, so that an overloaded machine does not add
+    /// copying to its load (SAFETY 10). Requires a recent answer from the coordinator: the change
+    /// must be recorded there, and a slow backup is better than none.
     pub(super) fn replace_slow(&mut self, now: Micros) {
         if now < self.next_change_not_before || !self.coordinator_is_there(now) {
             return;
@@ -158,7 +157,7 @@ impl Replication {
         if quiet > u128::from(self.change_back_off_us) {
             self.change_back_off_us = 0;
         }
-        // Several at once only out of the blue.
+        // Replace several at once only after a quiet period.
         let most = if self.change_back_off_us == 0 {
             MAX_SUSPECTED
         } else {
@@ -202,10 +201,10 @@ impl Replication {
         self.next_change_not_before = now + Duration::from_micros(self.change_back_off_us);
     }
 
-    /// Whether a head's set is to go on with fewer than k backups (SAFETY 9): there is nobody to take
-    /// the place of those that are missing, each of them was decided crashed, and the lease that is
-    /// left of them is about to run out. One that only can't be reached may hold the last copy of
-    /// what was acknowledged, if more are lost; a new epoch would outdate that copy.
+    /// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
+    /// missing backups were decided crashed, and their grants are about to expire. A backup that is
+    /// only unreachable may hold the last copy of acknowledged data, which a new epoch would
+    /// outdate.
     pub(super) fn must_shrink(&self, now: Micros, segment: &Replicated) -> bool {
         let missing = |backup: &&ServerId| !segment.is_on(**backup);
         let mut missing = segment.witnesses.iter().filter(missing);
@@ -237,7 +236,7 @@ impl Replication {
             let taken = |backup| {
                 segment.is_on(backup) || owes_answers(late, backup) || stalled.contains(&backup)
             };
-            // One that has damaged it before is the last choice.
+            // A backup that has damaged this segment before is the last choice.
             let shunned = |backup| taken(backup) || self.damaged.was_on(backup, id);
             let chosen = self.backups.choose(now, shunned);
             let Some(backup) = chosen.or_else(|| self.backups.choose(now, taken)) else {
@@ -249,8 +248,8 @@ impl Replication {
     }
 }
 
-/// Whether a backup that was given up has not answered yet what it was sent before: it may be
-/// stopped, and is not chosen until it shows that it lives.
+/// Whether an abandoned backup still owes answers. It may be paused, so it is not chosen until it
+/// answers.
 fn owes_answers(late: &BTreeMap<(ServerId, SegmentId), usize>, server: ServerId) -> bool {
     let all = (server, SegmentId(0))..=(server, SegmentId(u64::MAX));
     late.range(all).next().is_some()

@@ -10,11 +10,11 @@
 //!    previous head is closed on all its backups (SAFETY 11).
 //! 4. A replica that replaces another counts only when it is complete (SAFETY 3).
 //! 5. A segment that is neither active nor lacking is closed on k backups, so far as they live.
-//! 6. Reads are answered under a lease from whoever recovery could have a head from: `lease.rs`.
-//! 7. Copies of closed segments leave most of the way to backups to clients: `healing.rs`.
+//! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.
+//! 7. Copies of closed segments leave most of the bandwidth to clients: `healing.rs`.
 //! 8. What `pump` does is bounded by what is open or being copied, not by the log's size.
-//! 9. The first word on each connection to a backup names the segments that the log has: whatever was lost before,
-//!    a free or the backup itself, replicas of others do not stay.
+//! 9. The first message on each connection to a backup lists the log's segments. The backup frees
+//!    all other replicas of this log, so a lost message leaks no frames.
 //!
 //! Driven by progress: [`Replication::pump`] derives the next messages from the difference between
 //! the log and what the backups acknowledged. A pure state machine; the shell sends what comes out.
@@ -48,33 +48,34 @@ use orphans::Orphans;
 use placement::Backups;
 use segment::Replicated;
 
-/// Copies under way at once of closed segments that no backup holds any more (SAFETY 10).
+/// Concurrent copies of closed segments that no backup holds any more (SAFETY 10).
 pub const MAX_COPIES: usize = 3;
-/// The same of segments that lack one of several. They take turns anyway.
+/// Concurrent copies of segments that still have a replica. These copies take turns anyway.
 pub const MAX_PACED: usize = 2;
-/// Copies are not begun for so long while a crashed master's tablets are recovered: those wait for the
-/// same machines, and nobody waits for a copy.
+/// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
+/// clients wait only for the recovery.
 pub const RECOVERY_FIRST: Duration = Duration::from_secs(5);
 
-/// Frames of a crashed master's replicas are waited for so long: the largest take a while to be replayed.
+/// How long to expect that a recovery will free the crashed master's frames. Large logs take a
+/// while.
 const FRAMES_RETURN: Duration = Duration::from_secs(60);
-/// Closed segments of either kind looked at in one pump for one that can be copied.
+/// Candidates for a copy that one pump tries from each queue.
 const COPY_TRIES: usize = 16;
 /// Segments freed by one message.
 pub const MAX_FREES: usize = 256;
 /// Longest back-off between two replacements of slow backups, microseconds.
 const MAX_BACK_OFF_US: u64 = 30_000_000;
-/// Slow backups that are replaced in one go (SAFETY 10); then it backs off.
+/// Slow backups that are replaced at once before the master backs off (SAFETY 10).
 const MAX_SUSPECTED: usize = 2;
-/// Time passes here every few milliseconds. After a gap of this length it was the master that slept,
-/// and what went unanswered meanwhile says nothing of its backups.
+/// Pumps come every few milliseconds. A gap this long means that the master itself was paused, so
+/// missing answers say nothing about its backups.
 const OWN_PAUSE: Duration = Duration::from_millis(50);
 
 /// What replication needs of the log. Implemented by the store's writer.
 pub trait ReplicatedLog {
     /// The head and, while it is not durably closed, the one before it; oldest first.
     fn open_heads(&self) -> [Option<SegmentId>; 2];
-    /// What a segment is, if it is in the log.
+    /// Describes a segment, if it is in the log.
     fn segment(&self, id: SegmentId) -> Option<LogSegment>;
     /// Length and certificate of an open or sealed head at its appended length, under `epoch`.
     fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate);
@@ -84,22 +85,22 @@ pub trait ReplicatedLog {
     fn predecessor_closed(&mut self, id: SegmentId);
     /// Where the head's active mark ends, once it is appended.
     fn active_end(&self, id: SegmentId) -> Option<u32>;
-    /// The segments that have left the log since this was asked last.
+    /// The segments that have left the log since the last call.
     fn take_gone(&mut self) -> Vec<SegmentId>;
-    /// The survivors that were sealed since this was asked last.
+    /// The survivors that were sealed since the last call.
     fn take_survivors(&mut self) -> Vec<SegmentId>;
     /// A survivor is closed on all its backups.
     fn survivor_closed(&mut self, id: SegmentId);
     /// All segments, in growing order.
     fn all(&self) -> Vec<SegmentId>;
-    /// Whether a head that opens now may have frames that backups refuse others.
+    /// Whether a new head may use the frames that backups reserve for cleaning.
     fn opens_for_cleaner(&self) -> bool;
 }
 
-/// A segment as the log has it.
+/// The log's description of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSegment {
-    /// What it is for.
+    /// Head or survivor.
     pub kind: SegmentKind,
     /// Bytes appended.
     pub length: u32,
@@ -116,14 +117,14 @@ pub struct ReplicationConfig {
     pub replicas: usize,
     /// Longest time without an acknowledgement before a head's backup is replaced, microseconds.
     pub slow_backup_us: u64,
-    /// The same for a copy of a closed segment, which keeps nobody waiting.
+    /// The same limit for a copy of a closed segment, for which no client waits.
     pub slow_copy_us: u64,
-    /// How often a lease is asked for when there is nothing else to say, microseconds.
+    /// Interval between lease renewals of an idle master, microseconds.
     pub renew_us: u64,
     /// How long a backup is left alone after its connection broke or it found no frame.
     pub retry_us: u64,
-    /// How long ago the coordinator must have been asked what it answered, at most, when a head's
-    /// backup is given up for being slow: the change needs its record.
+    /// A slow backup is replaced only if the coordinator answered a request sent within this time,
+    /// because the coordinator must record the change.
     pub coordinator_fresh_us: u64,
     /// How long writes wait for enough backups before they are refused (SAFETY 9).
     pub backup_wait_us: u64,
@@ -138,7 +139,7 @@ pub enum ReplicationOutput {
     Replicate {
         /// To which backup.
         to: ServerId,
-        /// Without its bytes.
+        /// The message, without its bytes.
         message: Replicate<'static>,
     },
     /// Tell a backup that this master has no use for its replicas of these segments any more.
@@ -152,10 +153,10 @@ pub enum ReplicationOutput {
     Keep {
         /// Which backup.
         to: ServerId,
-        /// All of them, in growing order.
+        /// All segments, in ascending order.
         segments: Vec<SegmentId>,
     },
-    /// Have the coordinator record the replication epoch of a head; answer with
+    /// Ask the coordinator to record a head's replication epoch, then call
     /// [`Replication::epoch_recorded`].
     RecordEpoch {
         /// Which segment.
@@ -178,18 +179,18 @@ pub struct Replication {
     active: BTreeSet<SegmentId>,
     /// Closed segments that have lost a replica and wait for their turn to be copied.
     lacking: Lacking,
-    /// Backups that are to be told first what the log has.
+    /// Newly connected backups that still need the list of the log's segments.
     greeted: BTreeSet<ServerId>,
-    /// How fast they are copied.
+    /// The pace of healing.
     pace: HealingPace,
     /// Replicas left behind by changes, to be freed once they are not needed.
     orphans: Orphans,
-    /// Replicas that are not what they should be.
+    /// Replicas that scrubbing found damaged.
     damaged: DamagedReplicas,
-    /// Whose frames a server took over by restarting with their directory, back to the first.
+    /// For each restarted server, the first known owner of its frames.
     frames_of: BTreeMap<ServerId, ServerId>,
-    /// Acknowledgements on their way that are of replicas given up since: they say nothing of a
-    /// later replica of the same segment on the same backup.
+    /// Outstanding acknowledgements of abandoned replicas. They must not count for a later replica
+    /// of the same segment on the same backup.
     late_acks: BTreeMap<(ServerId, SegmentId), usize>,
     /// Since when there are tablets to be recovered, if there are.
     recovering_since: Option<Micros>,
@@ -199,7 +200,7 @@ pub struct Replication {
     leases: Leases,
     /// When `pump` was called last.
     pumped: Micros,
-    /// When the coordinator was asked what it answered last; none: it was asked in vain since.
+    /// When the last answered request to the coordinator was sent; `None` if one failed since.
     coordinator_heard: Option<Micros>,
     next_change_not_before: Micros,
     change_back_off_us: u64,
@@ -269,7 +270,7 @@ impl Replication {
         self.active.range(from..).next().copied()
     }
 
-    /// Segments have left the log, and survivors have come into it.
+    /// Forgets segments that have left the log, and queues new survivors for copying.
     fn follow_cleaner(&mut self, log: &mut impl ReplicatedLog) {
         for id in log.take_gone() {
             self.forget(id);
@@ -285,7 +286,7 @@ impl Replication {
         }
     }
 
-    /// Tells who has just been connected which segments there are (invariant 9).
+    /// Sends the list of segments to newly connected backups (invariant 9).
     fn greet(&mut self, log: &impl ReplicatedLog, send: &mut impl FnMut(ReplicationOutput)) {
         for to in std::mem::take(&mut self.greeted) {
             if self.backups.is_connected(to) && !mutants::FREE_ONLY_ONCE.is_planted() {
@@ -343,7 +344,7 @@ impl Replication {
         }
     }
 
-    /// Draws the conclusions from what was acknowledged.
+    /// Acts on acknowledgements: records epochs, advances the durable position, closes the segment.
     fn progress(
         &mut self,
         now: Micros,
@@ -359,8 +360,7 @@ impl Replication {
         let shrinks = segment.change.is_some()
             && segment.replicas.len() < replicas
             && self.must_shrink(now, segment);
-        // Reads go on under a lease from those that are left; nothing becomes durable until there
-        // are k again.
+        // Reads continue under a lease from the remaining backups. Durability needs k again.
         let least = if shrinks { 1 } else { replicas };
         let segment = self.segments.get_mut(&id).expect("looked up above");
         if let Some(record) = segment.due_record(least) {
@@ -398,7 +398,7 @@ impl Replication {
                 log.survivor_closed(id);
             }
         } else if segment.closed_everywhere && !segment.copying() {
-            // Nobody to copy it to, now: others may have their turn.
+            // No backup is available now: give other segments their turn.
             self.active.remove(&id);
             let bare = segment.is_bare();
             self.lacking.put(id, bare);
@@ -414,8 +414,8 @@ impl Replication {
             .filter(|(_, segment)| !segment.closed_everywhere)
     }
 
-    /// A head is short of backups as long as one is missing, or has not taken it on: a backup that
-    /// is asked again and again and has no frame is none.
+    /// Notes since when a head has fewer than k open replicas. A backup that keeps refusing for
+    /// lack of frames does not count.
     fn note_shortage(&mut self, now: Micros) {
         let replicas = self.config.replicas;
         if !self.heads().any(|(_, head)| head.is_short(replicas)) {
@@ -425,7 +425,7 @@ impl Replication {
         }
     }
 
-    /// The coordinator answered what it was asked at `heard`; `None`: it was asked in vain.
+    /// The coordinator answered a request sent at `heard`; `None`: a request failed.
     pub fn coordinator_answered(&mut self, heard: Option<Micros>) {
         self.coordinator_heard = heard;
     }
@@ -468,8 +468,8 @@ impl Replication {
                 .any(|s| s.closed_everywhere || s.open_on_all(self.config.replicas))
     }
 
-    /// Segments that lack a replica, or whose replicas are not closed though they should be. Of what young
-    /// survivors hold there are replicas.
+    /// Counts segments that lack a replica, or whose replicas should be closed but are not. New
+    /// survivors do not count, since their sources are still replicated.
     #[must_use]
     pub fn under_replicated(&self) -> usize {
         let whole = |s: &Replicated| {

@@ -13,7 +13,7 @@ use super::{MAX_FREES, Replication, ReplicationOutput};
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
     left: BTreeMap<ServerId, BTreeSet<SegmentId>>,
-    /// Something has happened after which some may be freed.
+    /// Whether some replicas may have become ready to free.
     pub(super) due: bool,
 }
 
@@ -23,14 +23,14 @@ impl Orphans {
         self.left.entry(server).or_default().insert(id);
     }
 
-    /// A backup is dead, and all that it held with it.
+    /// Forgets the replicas of a crashed backup.
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);
     }
 }
 
 impl Replication {
-    /// Frees what can be freed by now.
+    /// Frees the replicas that are no longer needed.
     pub(super) fn free_orphans(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
         if !std::mem::take(&mut self.orphans.due) {
             return;

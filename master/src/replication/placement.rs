@@ -33,7 +33,7 @@ impl Random {
     }
 }
 
-/// How a backup is, as far as its master knows.
+/// A backup's state as this master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// Answers, or nothing else is known.
@@ -58,13 +58,13 @@ pub enum Health {
 #[derive(Debug)]
 pub struct Backups {
     health: BTreeMap<ServerId, Health>,
-    /// Those that have said last that few of their frames are left.
+    /// Backups whose last acknowledgement reported few free frames.
     nearly_full: BTreeSet<ServerId>,
     random: Random,
 }
 
 impl Backups {
-    /// None yet.
+    /// Starts without backups.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl Backups {
         }
     }
 
-    /// There is a connection to a backup; true if there was none before.
+    /// Marks a backup as connected. Returns true if it was away or unknown.
     pub fn connected(&mut self, server: ServerId) -> bool {
         let health = self.health.entry(server).or_insert(Health::Away);
         let new = *health == Health::Away;
@@ -116,7 +116,7 @@ impl Backups {
         }
     }
 
-    /// Whether it is for want of frames that a segment would hardly find `replicas` backups.
+    /// Whether `replicas` backups are connected, but fewer than that have enough free frames.
     #[must_use]
     pub fn run_short_of_frames(&self, replicas: usize) -> bool {
         if self.nearly_full.is_empty() {
@@ -128,7 +128,7 @@ impl Backups {
         few > 0 && all >= replicas && all - few < replicas
     }
 
-    /// How a backup is; an unknown one counts as dead.
+    /// A backup's health. An unknown backup counts as crashed.
     #[must_use]
     pub fn health(&self, server: ServerId) -> Health {
         self.health.get(&server).copied().unwrap_or(Health::Crashed)
@@ -156,7 +156,7 @@ impl Backups {
         self.spares(now, taken).nth(chosen)
     }
 
-    /// Whether there is one to choose.
+    /// Whether [`Self::choose`] would find a backup.
     #[must_use]
     pub fn has_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> bool {
         self.spares(now, taken).next().is_some()

@@ -1,9 +1,8 @@
 //! One replica's progress, and the next message that it implies.
 //!
-//! Replication converges from progress rather than following a script: what a replica should be
-//! follows from the log, what it is from the backup's acknowledgements, and the next message from
-//! the difference. A replica whose connection breaks before it is closed is given up: another takes
-//! its place, on the same backup perhaps, and what that has already is only compared.
+//! The log gives a replica's goal, and acknowledgements give its state. The next message follows
+//! from the difference. A replica whose connection breaks before it is closed is abandoned and
+//! replaced. If the same backup is chosen again, it only compares the bytes that it already has.
 
 use std::collections::VecDeque;
 
@@ -22,7 +21,7 @@ pub const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 /// What is left of a segment goes in one message if it is no more than this.
 const MAX_MESSAGE: u32 = MAX_REPLICATE_BYTES as u32 / 2;
 
-// What a backup that does not read can make wait on its connection: two heads, and the copies.
+// The most bytes that can queue up for a backup that does not read: two heads, and the copies.
 const UNREAD: usize = 2 * (MAX_BYTES_IN_FLIGHT + MAX_MESSAGE) as usize
     + (super::MAX_COPIES + super::MAX_PACED) * COPY_IN_FLIGHT * COPY_CHUNK as usize;
 const _: () = assert!(UNREAD < MAX_UNSENT);
@@ -30,28 +29,28 @@ const _: () = assert!(UNREAD < MAX_UNSENT);
 /// What a replica has, as sent or as acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// It exists.
+    /// Whether the replica exists.
     pub opened: bool,
-    /// Its bytes.
+    /// Its length in bytes.
     pub length: u32,
     /// Its replication epoch.
     pub epoch: ReplicationEpoch,
     /// Bytes under its certificate.
     pub certified: u32,
-    /// Nothing follows.
+    /// Whether the replica is closed.
     pub closed: bool,
 }
 
-/// What a replica should be.
+/// The state that a replica should reach.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaGoal {
     /// The segment's bytes.
     pub length: u32,
     /// The replication epoch.
     pub epoch: ReplicationEpoch,
-    /// It may be closed: it is sealed, and a newer head is open on all its backups.
+    /// Whether to close it: the segment is sealed, and a newer head is open on all its backups.
     pub close: bool,
-    /// Its master needs a lease for it: it may be taken for the log's end.
+    /// Whether to ask for a lease: a recovery could take the segment for the log's end.
     pub lease: bool,
 }
 
@@ -75,7 +74,7 @@ pub struct Replica {
     pub sent: Progress,
     /// What was acknowledged.
     pub acked: Progress,
-    /// When each of the messages was sent that are not acknowledged, oldest first.
+    /// Send times of the unacknowledged messages, oldest first.
     pub in_flight: VecDeque<Micros>,
     /// When the oldest of them was sent, or the last acknowledgement came.
     pub waiting_since: Micros,
@@ -151,8 +150,8 @@ impl Replica {
         };
     }
 
-    /// The message that renews the lease and changes nothing: what was sent last, without a byte.
-    /// None while something is on its way that does as well, or nothing is there to name.
+    /// An empty message that only renews the lease. `None` if the replica is not open, or a message
+    /// in flight renews the lease anyway.
     #[must_use]
     pub fn renewal(&self) -> Option<NextMessage> {
         let idle = self.sent.opened && self.in_flight.is_empty();
@@ -163,7 +162,7 @@ impl Replica {
         })
     }
 
-    /// A message goes out at `now`, whose answer is waited for.
+    /// Notes a message in flight, sent at `now`.
     pub fn waits_from(&mut self, now: Micros) {
         if self.in_flight.is_empty() {
             self.waiting_since = now;

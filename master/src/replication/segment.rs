@@ -20,7 +20,7 @@ pub(super) struct Change {
 pub(super) struct Replicated {
     /// Recorded at the coordinator, or the first, which needs no record.
     pub(super) epoch: ReplicationEpoch,
-    /// Highest ever tried.
+    /// The highest epoch ever tried.
     tried: ReplicationEpoch,
     pub(super) change: Option<Change>,
     pub(super) replicas: Vec<Replica>,
@@ -29,17 +29,17 @@ pub(super) struct Replicated {
     /// A survivor that was never closed on k backups: what it holds is safe elsewhere.
     pub(super) young: bool,
     durable: u32,
-    /// The longest that any replica was told to be.
+    /// The greatest length sent to any replica.
     pub(super) told: u32,
-    /// The frames of every backup that was ever sent a byte of it, by the first server that is
-    /// known to have had them.
+    /// All backups that were ever chosen for the segment, each named by the first owner of its
+    /// frames.
     ever_in: Vec<ServerId>,
-    /// The backups that recovery could have this head from: each that was sent it whole, under the
-    /// recorded epoch or a later one. Reads need a lease from all of them.
+    /// The backups from which a recovery could get this head: each was sent a complete replica
+    /// under the recorded epoch or a later one. Reads need a lease from all of them.
     pub(super) witnesses: Vec<ServerId>,
 }
 
-/// Of a segment's first set of backups.
+/// The epoch of a segment's first set of backups.
 const FIRST_EPOCH: ReplicationEpoch = ReplicationEpoch(1);
 
 impl Replicated {
@@ -58,7 +58,7 @@ impl Replicated {
         }
     }
 
-    /// One that is sealed, and can't be the log's end: it only has to be copied.
+    /// A sealed survivor. It cannot be the log's end and only needs to be copied.
     pub(super) fn survivor() -> Self {
         Self {
             closed_everywhere: true,
@@ -81,7 +81,7 @@ impl Replicated {
     }
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
-        // One more in a set that is recorded, or about to be, with too few.
+        // Adding to a set that is recorded, or being recorded, needs a new epoch.
         let shrunk = self
             .change
             .map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
@@ -94,7 +94,7 @@ impl Replicated {
         }
     }
 
-    /// Whether a byte of it was ever sent to one with these frames.
+    /// Whether a backup with these frames was ever chosen for the segment.
     pub(super) fn was_in(&self, frames: ServerId) -> bool {
         self.ever_in.contains(&frames)
     }
@@ -105,13 +105,12 @@ impl Replicated {
         on.any(|replica| !self.closed_everywhere || !replica.acked.closed)
     }
 
-    /// Whether fewer than `k` backups have taken it on.
+    /// Whether the segment has fewer than `k` open replicas.
     pub(super) fn is_short(&self, k: usize) -> bool {
         self.replicas.len() < k || self.replicas.iter().any(|r| !r.acked.opened)
     }
 
-    /// Whether a backup can be as an acknowledgement says: no replica is longer than any was told
-    /// to be, or has an epoch that was never tried.
+    /// Whether an acknowledgement is plausible: its length and epoch do not exceed those sent.
     pub(super) fn is_possible(&self, ack: &ReplicateAck) -> bool {
         ack.length <= self.told && ack.epoch <= self.tried
     }
@@ -136,7 +135,7 @@ impl Replicated {
         });
     }
 
-    /// Whether all of `k` backups hold what was first sent of it, under a settled epoch.
+    /// Whether `k` backups hold a certified replica and no change is under way.
     pub(super) fn open_on_all(&self, k: usize) -> bool {
         self.change.is_none()
             && self.replicas.len() >= k
@@ -157,8 +156,8 @@ impl Replicated {
         self.closed_everywhere && self.replicas.iter().any(|r| !r.acked.closed)
     }
 
-    /// The epoch to have recorded now: every backup of the new set, which has `least` or more,
-    /// holds it, over at least all that was ever durable.
+    /// The epoch to record now, if any. The new set must have `least` or more backups, and each
+    /// must hold all durable bytes under that epoch.
     pub(super) fn due_record(&mut self, least: usize) -> Option<ReplicationEpoch> {
         let durable = self.durable.max(1);
         let change = self.change.as_mut()?;
@@ -179,7 +178,7 @@ impl Replicated {
         {
             self.epoch = epoch;
             self.change = None;
-            // Copies of those who are not in the new set are outdated from here on.
+            // Replicas outside the new set are outdated from now on.
             self.witnesses.clear();
             let set = self.replicas.iter().map(|replica| replica.backup);
             self.witnesses.extend(set);

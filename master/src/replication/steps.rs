@@ -1,4 +1,4 @@
-//! What is sent for one segment: what its replicas lack, and what renews the lease.
+//! Sends the messages for one segment: missing bytes and lease renewals.
 
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
@@ -19,7 +19,7 @@ impl Replication {
     ) {
         let may_close = info.sealed.is_some() && self.may_close(id);
         let paced = self.segments.get(&id).is_some_and(Replicated::is_paced);
-        // Heads, which clients wait for, do not ask.
+        // Heads are never paced, because clients wait for them.
         let mut may_copy = paced && self.may_copy(now);
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
@@ -32,7 +32,7 @@ impl Replication {
         };
         // All complete steps are to the same length and epoch: one certificate serves them.
         let mut complete = info.sealed.filter(|_| wanted.close);
-        // Copies that heal take none of the frames that are kept for those.
+        // Healing must not use the frames that backups reserve for cleaning.
         let cleans = segment.young || (!segment.closed_everywhere && log.opens_for_cleaner());
         for replica in &mut segment.replicas {
             let to = replica.backup;
@@ -86,7 +86,7 @@ impl Replication {
     }
 }
 
-/// Without its bytes.
+/// Builds a message without its bytes.
 fn message(
     segment: SegmentId,
     info: &LogSegment,

@@ -1,10 +1,10 @@
-//! The account of a master's memory: what may be used, what counts, what the cleaner needs.
+//! The account of a master's memory: the budget, the live data, and the cleaner's reserve.
 //!
 //! # Invariants
 //! 1. Segments, index and what is kept for replays together stay within the budget.
-//! 2. What stays when everything is cleaned, with what is promised to replays, leaves some of the log free: so
-//!    the cleaner always finds a segment that gives back more than it takes, and whoever waits for it goes on.
-//! 3. [`CLEANERS`] segments are for nobody but the cleaner.
+//! 2. Live data and the reservations of replays never fill the log. So the cleaner can always gain
+//!    space, and waiting writers always make progress.
+//! 3. [`CLEANERS`] segments are reserved for the cleaner.
 //! 4. Removing an object never takes more than it gives back, once it is cleaned.
 
 use ramkeep_wire::coordinator::CleaningStats;
@@ -15,40 +15,40 @@ use super::log::{Large, Log};
 /// The most that one insert adds to the index: two splits, their overflow buckets, and one more.
 const INDEX_GROWTH: u64 = 4 << 10;
 
-/// Segments that clients and replays leave to the cleaner: the survivor that it fills, the next one while that is
-/// replicated, and a head whose digest lets something leave.
+/// Segments reserved for the cleaner: a survivor, the next survivor while the first is replicated,
+/// and a head for the digest that drops cleaned segments.
 pub(super) const CLEANERS: usize = 3;
 
-/// Segments whose objects do not count as room: the cleaner's, two heads, and one that is never quite full.
+/// Segments that do not count as capacity: the cleaner's, two heads, and one that is never full.
 const NOT_ROOM: usize = CLEANERS + 3;
 
 /// The fewest segments that a log can be cleaned in.
 pub(super) const LEAST_SEGMENTS: usize = NOT_ROOM + 1;
 
-/// One part in so many of the room stays free: cleaning the last of it would cost more than it is worth.
+/// `1 / NOT_FILLED` of the capacity stays free, because cleaning a full log costs too much.
 const NOT_FILLED: u64 = 32;
 
-/// What a replay will append, or may still append, once it is admitted (SAFETY 26).
+/// The memory that an admitted replay may still use (SAFETY 26).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Need {
     /// Bytes of the log that stay in use.
     pub(super) bytes: u64,
-    /// The objects of that which are not small, and the longest of the others.
+    /// The large objects among these bytes; `small` is the length of the longest other object.
     pub(super) large: Large,
     pub(super) small: u64,
-    /// Bytes that large objects may leave unused at the ends of segments, where these are not known.
+    /// Bytes that may be unused at the ends of segments, if object sizes are unknown.
     pub(super) ends: u64,
-    /// Bytes beside the log: in the index, and kept until the end.
+    /// Bytes outside the log: index growth and the replay's own state.
     pub(super) beside: u64,
 }
 
 impl Need {
-    /// All of it, for people and for who looks for a master that has the room.
+    /// The total in bytes, for messages and for the coordinator's choice of a recovery master.
     pub(crate) fn total(&self) -> u64 {
         self.bytes + self.ends + self.beside
     }
 
-    /// Both together.
+    /// The sum of two needs.
     pub(super) fn and(self, other: &Self) -> Self {
         Self {
             bytes: self.bytes + other.bytes,
@@ -60,8 +60,7 @@ impl Need {
     }
 }
 
-/// What an object takes of the log for good: its entry, or the tombstone that comes in its place if that is
-/// longer.
+/// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
 #[inline]
 pub(super) fn stays(key: usize, entry: usize) -> u64 {
     entry.max(tombstone_len(key)) as u64
@@ -79,13 +78,13 @@ pub(super) struct Account {
     pub(super) objects: u64,
     /// Keys and values of all live objects.
     pub(super) payload: u64,
-    /// What is kept for a while beside log and index: tombstones that a replay remembers.
+    /// Temporary memory outside log and index: tombstones and completions that replays remember.
     pub(super) kept: u64,
-    /// What all replays that are admitted may still take.
+    /// Memory reserved for all admitted replays.
     pub(super) promised: Need,
-    /// What cleaning took and gave.
+    /// The cleaner's statistics.
     pub(super) cleaning: CleaningStats,
-    /// The same when clients were asked last whether they are to help.
+    /// The cleaner's statistics at the last call of `Writer::owes_help`.
     pub(super) helped: CleaningStats,
 }
 
@@ -108,7 +107,7 @@ impl Account {
         self.budget
     }
 
-    /// Segments that the log may have beside so many bytes of the index, and of what else is not the log's.
+    /// Segments that the log may have if `beside` bytes are used outside the log.
     #[inline]
     pub(super) fn segments(&self, log: &Log, beside: u64) -> usize {
         let left = self.budget.saturating_sub(beside + INDEX_GROWTH);
@@ -116,7 +115,7 @@ impl Account {
         log.max_segments().min(affordable as usize)
     }
 
-    /// Bytes of objects that the log can have beside an index of `index_bytes`, if the next has `next`.
+    /// The log's capacity for objects, given the index's size and a next object of `next` bytes.
     fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let segments = self.segments(log, index_bytes + self.kept);
         let usable = segments.saturating_sub(NOT_ROOM) * log.fresh_room(segments);
@@ -124,13 +123,13 @@ impl Account {
         usable.saturating_sub(log.usage().waste(segments, &self.promised, next))
     }
 
-    /// Results that may be saved at a time, so that their completions take up half of what is not filled.
+    /// How many results may be saved. Their completions fill at most half of the free margin.
     pub(super) fn results(&self) -> usize {
         let part = self.budget / (2 * NOT_FILLED);
         usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
     }
 
-    /// Bytes of the log that are left for more objects, of which the next has `next`.
+    /// Log bytes left for objects, if the next object has `next` bytes.
     #[inline]
     pub(super) fn room(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let taken = self.live + self.reserved + self.promised.bytes + self.promised.ends;
@@ -138,7 +137,7 @@ impl Account {
         capacity.saturating_sub(taken)
     }
 
-    /// An object came to be.
+    /// Counts a new object.
     #[inline]
     pub(super) fn added(&mut self, key: usize, value: usize, entry: usize) {
         self.reserved += stays(key, entry) - entry as u64;
@@ -147,7 +146,7 @@ impl Account {
         self.objects += 1;
     }
 
-    /// An object is no more.
+    /// Stops counting an object.
     #[inline]
     pub(super) fn removed(&mut self, key: usize, value: usize, entry: usize) {
         self.reserved -= stays(key, entry) - entry as u64;

@@ -1,4 +1,4 @@
-//! What came of an operation, and when it may be shown.
+//! The result of an operation, and when a client may see it.
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::{LogPosition, Version};
@@ -12,16 +12,16 @@ pub type Shown = Result<Durable, LogPosition>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RefusedOp(pub(super) Status);
 
-/// What came of a mutation.
+/// The result of a mutation.
 #[derive(Clone, Copy, Debug)]
 pub struct MutationAnswer {
-    /// How it went.
+    /// Success, or the reason for failure.
     pub status: Status,
     /// See [`Status`].
     pub version: Version,
     /// The new value of a counter.
     pub counter: Option<i64>,
-    /// When the client may know.
+    /// When the client may see the result.
     pub shown: Shown,
     /// Whether something was appended. If not, the answer is a read, whatever was asked (SAFETY 1).
     pub appended: bool,
@@ -39,7 +39,7 @@ impl MutationAnswer {
         }
     }
 
-    /// The answer to what was appended.
+    /// The answer to a successful mutation.
     #[inline]
     pub(super) fn appended(version: Version, shown: Shown) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl MutationAnswer {
         }
     }
 
-    /// The answer to what was refused unseen.
+    /// The answer to a refused mutation. It reveals nothing about any object.
     #[inline]
     pub(super) fn refused(status: Status) -> Self {
         Self::new(status, Version(0), Ok(Durable::of_nothing()))

@@ -1,4 +1,4 @@
-//! What may be done by who is at the other end of a connection.
+//! Access control for the peer of a data connection.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use ramkeep_wire::data::Op;
 
 use super::Store;
 
-/// Who asks.
+/// The peer of a connection; `None` has all rights.
 #[derive(Debug, Default)]
 pub(super) struct DataPeer(Option<Limited>);
 
-/// A client that may do what it was given rights for.
+/// A client with limited rights.
 #[derive(Debug)]
 struct Limited {
     user: String,
-    /// As of which rights its permissions are.
+    /// The access rules from which `permissions` was derived.
     known: Option<Arc<Access>>,
     permissions: Permissions,
 }
 
 impl DataPeer {
-    /// The client with this name in its certificate; one without may do everything.
+    /// The client whose certificate names `user`. Without a name the peer has all rights.
     pub(super) fn new(user: Option<&str>) -> Self {
         Self(user.map(|user| Limited {
             user: user.to_owned(),
@@ -31,12 +31,12 @@ impl DataPeer {
         }))
     }
 
-    /// The name in its certificate, if it is limited by that.
+    /// The user name, if the peer has limited rights.
     pub(super) fn user(&self) -> Option<&str> {
         self.0.as_ref().map(|limited| limited.user.as_str())
     }
 
-    /// From now on what the store says now counts.
+    /// Updates the permissions from the store's current access rules.
     #[inline]
     pub(super) fn look(&mut self, store: &Store) {
         if let Some(limited) = &mut self.0 {
@@ -44,7 +44,7 @@ impl DataPeer {
         }
     }
 
-    /// Whether it may do that with a table.
+    /// Whether the peer may run `op` on `table`.
     #[inline]
     pub(super) fn may(&self, op: Op, table: TableId) -> bool {
         match &self.0 {

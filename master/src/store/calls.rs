@@ -1,4 +1,4 @@
-//! What an item asks for, done once.
+//! Runs each mutation exactly once.
 //!
 //! # Invariants
 //! 1. A call is looked up, run and saved under one hold of the writer's lock.
@@ -14,18 +14,18 @@ use super::completions::CallAdmission;
 use super::tablets::Owned;
 use super::writer::Writer;
 
-/// Whose calls an envelope carries.
+/// The client that sent an envelope.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CallingClient {
-    /// Who; 0: nobody whose calls are remembered.
+    /// The client's id; 0 turns off exactly-once tracking.
     pub client: ClientId,
     /// All its calls up to this one are over.
     pub ack: RpcId,
 }
 
 impl Writer {
-    /// Does what an item asks for, unless its call has run: then what came of it comes again, as a
-    /// read (SAFETY 1). `gate` refuses what has not run.
+    /// Runs a mutation. A repeated call gets its saved result instead, which counts as a read
+    /// (SAFETY 1). If `gate` is set, new calls are refused with that status.
     #[inline]
     pub fn call(
         &mut self,

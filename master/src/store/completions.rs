@@ -1,19 +1,19 @@
-//! What came of clients' calls, so that a call that comes again gets its result and does not run
-//! again (RIFL, Lee et al., SOSP 2015, sections 3 and 4).
+//! Saved results of clients' calls. A repeated call gets its result and does not run again (RIFL,
+//! Lee et al., SOSP 2015, sections 3 and 4).
 //!
 //! # Invariants
-//! 1. A call that has run, and that its client has not said to be over, is known here: its result is
-//!    saved before the writer is let go.
+//! 1. Every call that has run and is not acknowledged has a result here. The result is saved before
+//!    the writer is unlocked.
 //! 2. Results are forgotten only up to the client's ack id, with their tablet, or with the client once
 //!    its lease is known to have ended. Calls up to the ack id, and all of a client whose lease has
 //!    ended, are refused from then on.
-//! 3. What is kept is bounded: [`MAX_SAVED`] results, or fewer where memory is small, of [`MAX_CLIENTS`] clients;
-//!    beyond that an equal share of them for each client, and one whose next ack id waits for it; and what clients that
-//!    live may still ask for of what was replayed here.
+//! 3. Memory is bounded: [`MAX_CLIENTS`] clients and [`MAX_SAVED`] results (fewer in a small
+//!    master). Above that limit a client may still use an equal share, and run the call right after
+//!    its ack id. Replayed results are always accepted.
 //!
-//! A call that changed something has a completion in the log, in the group of its effect. One that
-//! changed nothing is known here alone: should the master crash, nobody has seen an answer of its
-//! who could still ask, and the connections on which it could come late are gone with the master.
+//! A call that changed something has a completion in the log, in the group of its effect. The
+//! result of any other call is only in memory. That is safe after a crash: a client that retries
+//! has not seen the result, and late duplicates are lost with the master's connections.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,7 +34,7 @@ use crate::mutants;
 pub const MAX_SAVED: usize = 1 << 20;
 /// Clients that one master knows at most.
 pub const MAX_CLIENTS: usize = 1 << 17;
-/// Room for results that a client without any keeps.
+/// Capacity that a client's empty queue of results keeps.
 const KEPT_ROOM: usize = 1 << 10;
 
 /// A call that runs now, for the first time. Only [`Completions::admit`] makes one.
@@ -46,7 +46,7 @@ pub(super) struct Fresh {
 }
 
 impl Fresh {
-    /// What is appended with the effect of the call.
+    /// The completion to append with the call's effect.
     #[inline]
     pub(super) fn completion<'a>(
         &self,
@@ -69,13 +69,13 @@ impl Fresh {
 /// Whether a call may run.
 #[derive(Debug)]
 pub(super) enum CallAdmission {
-    /// It runs; its result must be saved.
+    /// The call is new; its result must be saved.
     Fresh(Fresh),
-    /// It runs, and nobody will ask for its result again.
+    /// The call runs without exactly-once tracking.
     Unremembered,
-    /// It ran.
+    /// The call has already run.
     Known(SavedResult),
-    /// It may not, or not now.
+    /// The call is refused with this status.
     Refused(Status),
 }
 
@@ -85,7 +85,7 @@ pub(super) struct SavedResult {
     rpc: RpcId,
     pub(super) version: Version,
     counter: i64,
-    /// May be told once the log is durable up to here.
+    /// The result may be sent once the log is durable up to here.
     pub(super) until: LogPosition,
     hash: KeyHash,
     table: TableId,
@@ -110,7 +110,7 @@ impl SavedResult {
         }
     }
 
-    /// What it made of a counter.
+    /// The counter's new value, if the call was an increment.
     pub(super) fn counter(&self) -> Option<i64> {
         self.has_counter.then_some(self.counter)
     }
@@ -158,7 +158,7 @@ struct ClientCalls {
 }
 
 impl ClientCalls {
-    /// Forgets what is over.
+    /// Forgets the results up to `ack`.
     #[inline]
     fn acknowledge(&mut self, ack: RpcId, kept: &mut Kept) {
         if ack > self.ack {
@@ -184,14 +184,14 @@ impl ClientCalls {
     }
 }
 
-/// All that is known of clients' calls.
+/// The saved results and ack ids of all clients.
 #[derive(Debug, Default)]
 pub(super) struct Completions {
     ended: KnownEnded,
     places: BTreeMap<ClientId, usize>,
     calls: Vec<ClientCalls>,
     free: Vec<usize>,
-    /// The client asked for last, and its place.
+    /// Cache of the last lookup in `places`.
     last: Option<(ClientId, usize)>,
     kept: Kept,
     /// Results that may be saved.
@@ -199,7 +199,7 @@ pub(super) struct Completions {
 }
 
 impl Completions {
-    /// For calls that run here: so many results may be saved.
+    /// An empty table that saves up to `most` results.
     pub(super) fn saving(most: usize) -> Self {
         Self {
             most: most.min(MAX_SAVED),
@@ -207,7 +207,7 @@ impl Completions {
         }
     }
 
-    /// Nothing, but for which leases have ended.
+    /// An empty table that knows which client leases have ended.
     pub(super) fn knowing(ended: &KnownEnded) -> Self {
         Self {
             ended: ended.clone(),
@@ -215,7 +215,7 @@ impl Completions {
         }
     }
 
-    /// Bytes of results beyond those that may be saved here, for which room is kept: they came with replays.
+    /// Log bytes of the results above the limit. Replays bring such results.
     #[inline]
     pub(super) fn bytes_beyond(&self) -> u64 {
         let beyond = self.kept.results.saturating_sub(self.most);
@@ -263,7 +263,7 @@ impl Completions {
         }
     }
 
-    /// Saves what came of a call; if it appended something that is in the slot `head`.
+    /// Saves a call's result. If the call appended a completion, that is in the slot `head`.
     #[inline]
     pub(super) fn save(
         &mut self,
@@ -292,8 +292,7 @@ impl Completions {
         }
     }
 
-    /// The place of a client whose lease is not known to have ended; of one more than `most` there is
-    /// none.
+    /// Finds or adds a client. Fails if its lease has ended, or if it would exceed `most` clients.
     #[inline]
     fn enter(&mut self, client: ClientId, most: usize) -> Result<usize, Status> {
         match self.last {
@@ -322,7 +321,7 @@ impl Completions {
         Ok(place)
     }
 
-    /// Forgets the clients whose leases have ended. Only those are looked at that something is said of.
+    /// Forgets the clients whose leases have ended. Visits only the id range that `ended` covers.
     pub(super) fn clients_ended(&mut self, ended: &EndedClients) {
         if !self.ended.learn(ended) {
             return;
@@ -340,7 +339,7 @@ impl Completions {
         }
     }
 
-    /// Forgets results of what is not served here any more: a whole table, or ranges.
+    /// Forgets the results for keys in `ranges`.
     pub(super) fn forget_where(&mut self, ranges: &[TabletGrant]) {
         for calls in &mut self.calls {
             if calls.saved.is_empty() {
@@ -359,8 +358,8 @@ impl Completions {
         }
     }
 
-    /// Notes a completion of another master's log that belongs here, `until` a position of this log, in which it
-    /// stands in `slot`.
+    /// Saves the result of a replayed completion, which is in `slot` and ends at `until` in this
+    /// log.
     pub(super) fn replayed(
         &mut self,
         completion: &Completion,
@@ -392,7 +391,8 @@ impl Completions {
         );
     }
 
-    /// Notes what a client said in another master's log. False if nothing of the call is wanted.
+    /// Applies an ack id from a replayed completion. Returns whether the client may still retry
+    /// `rpc`.
     pub(super) fn heard(&mut self, client: ClientId, ack: RpcId, rpc: RpcId) -> bool {
         let Ok(place) = self.enter(client, usize::MAX) else {
             return false;
@@ -422,13 +422,13 @@ impl Completions {
         }
     }
 
-    /// Bytes of a slot that are completions of which the clients may still ask for the result.
+    /// Bytes of live completions in a slot.
     pub(super) fn bytes_in(&self, slot: Slot) -> u64 {
         let bytes = self.kept.bytes.get(slot.0 as usize);
         bytes.copied().unwrap_or(0).into()
     }
 
-    /// The same of all slots.
+    /// Bytes of live completions in all slots.
     pub(super) fn bytes(&self) -> u64 {
         self.kept.bytes.iter().copied().map(u64::from).sum()
     }
@@ -438,7 +438,7 @@ impl Completions {
         self.kept.results
     }
 
-    /// Takes a result out, with what a completion of it says.
+    /// Removes one result and returns it as a completion.
     pub(super) fn pop(&mut self) -> Option<Completion> {
         while let Some((&client, &place)) = self.places.first_key_value() {
             let calls = &mut self.calls[place];

@@ -1,4 +1,4 @@
-//! What is durable: shared by the writer, who moves it on, and by readers, who show nothing past it.
+//! The durable position. The writer advances it, and readers show nothing beyond it.
 //!
 //! # Invariants
 //! 1. A slot's durable length and the durable position only grow while the slot holds the same
@@ -20,7 +20,7 @@ use crate::mutants;
 pub struct Durable(());
 
 impl Durable {
-    /// For an answer that tells nothing of any object: a refusal.
+    /// For a refusal, which reveals nothing about any object.
     #[inline]
     pub(super) fn of_nothing() -> Self {
         Self(())
@@ -44,14 +44,14 @@ struct DurableLength {
     length: AtomicU32,
 }
 
-/// How much of each segment, and of the log, is on all backups. What changes with every write is
-/// apart from what every read loads.
+/// How much of each segment, and of the log, is on all backups. Fields that every write changes
+/// have their own cache lines.
 #[derive(Debug)]
 pub struct Durability {
     slots: Box<[DurableLength]>,
     /// A [`LogPosition`]: the log is durable up to here.
     position: CachePadded<AtomicU64>,
-    /// Where the newest removal ends. Who finds nothing may be seeing that removal (SAFETY 2).
+    /// Where the newest removal ends. A miss may be the effect of that removal (SAFETY 2).
     last_removal: CachePadded<AtomicU64>,
 }
 
@@ -95,15 +95,14 @@ impl Durability {
         ))
     }
 
-    /// Whether an absence may be shown that was seen before this call; if not, the position to wait
-    /// for.
+    /// Whether a miss that was seen before this call may be shown.
     ///
     /// # Errors
     /// The position that must become durable first.
     #[inline]
     pub fn miss(&self) -> Result<Durable, LogPosition> {
-        // The writer publishes a removal here before it takes the entry out of the index: who saw
-        // the index without it sees the position too.
+        // The writer publishes a removal here before it changes the index. So a reader that missed
+        // the entry also sees this position.
         let removal = LogPosition(self.last_removal.load(Ordering::Acquire));
         if mutants::MISS_DOES_NOT_WAIT.is_planted() {
             return Ok(Durable(()));

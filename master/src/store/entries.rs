@@ -58,7 +58,7 @@ impl<'g> Entries<'g> {
         found.map(|object| LocatedObject { object, reference })
     }
 
-    /// Asks for the object that the index most likely gives for `hash`. Only a hint.
+    /// Prefetches the first object whose tag matches `hash`.
     #[inline]
     pub(super) fn prefetch_likely(self, index: &Index, hash: KeyHash) {
         let _ = index.lookup(hash, |reference| {

@@ -1,7 +1,7 @@
 //! The store: log, index and tablets of a master, and the operations on them.
 //!
-//! Readers hold a guard and take no lock; whoever changes something holds the [`Writer`]. Nothing
-//! is shown to a client but with a [`Durable`], and nothing is done but with an [`Owned`].
+//! Readers hold a guard and take no lock. Every change goes through the [`Writer`]. Each operation
+//! needs an [`Owned`], and each reply needs a [`Durable`].
 
 mod account;
 mod answer;

@@ -10,14 +10,14 @@ use super::tablets::Owned;
 /// What a read found, and when that may be shown.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAnswer<'g> {
-    /// The object; none if there is none.
+    /// The object, if the key exists.
     pub object: Option<Object<'g>>,
-    /// When the client may know.
+    /// When the client may see the result.
     pub shown: Shown,
 }
 
 impl Store {
-    /// The object of a key. What `guard` was made before is seen.
+    /// Looks up a key. `guard` keeps the object's memory from being freed.
     #[must_use]
     #[inline]
     pub fn read<'g>(&'g self, guard: &'g Guard, owned: Owned<'_>) -> ReadAnswer<'g> {

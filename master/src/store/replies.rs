@@ -1,8 +1,7 @@
 //! Replies on their way out: sent at once with a [`Durable`], or held until there is one.
 //!
 //! # Invariants
-//! 1. No byte of a reply gets to the output without a [`Durable`], and none that shows what was
-//!    looked up without the master lease.
+//! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease.
 //! 2. Held replies go out in the order in which they were held.
 //! 3. What is held is bounded: [`ReplySink::is_over`] is asked before each operation.
 
@@ -18,10 +17,10 @@ use super::answer::Shown;
 use super::durability::{Durability, Durable};
 use super::session::MasterLease;
 
-/// Held bytes that were sent are cut off once there are so many of them.
+/// Sent bytes are dropped from the buffer once there are this many.
 const COMPACT_AT: usize = 64 << 10;
 
-/// Memory for held bytes that stays when none are held.
+/// Capacity that the empty buffer keeps.
 const KEPT_BYTES: usize = 1 << 20;
 
 /// The envelopes being built at the end of a connection's output.
@@ -49,7 +48,8 @@ impl<'o> Replies<'o> {
         let len = RESPONSE_ITEM_LEN + item.value.len();
         self.make_room(header, len);
         if len > RESPONSE_SPLIT {
-            // It is alone in its envelope; twice its size would be a waste for who does not read it.
+            // A large item fills its own envelope. Doubling the buffer would waste memory on slow
+            // readers.
             self.out.reserve_exact(len);
         }
         item.write(self.out);
@@ -62,8 +62,8 @@ impl<'o> Replies<'o> {
         self.out.extend_from_slice(item);
     }
 
-    /// Has those who asked for what can't be answered ask somebody else. The bytes are an item for
-    /// an envelope with this header, or whole envelopes of items.
+    /// Answers held replies with `WrongServer`. `bytes` is one item if `header` is set, else whole
+    /// envelopes.
     #[cold]
     fn refuse(&mut self, header: Option<&Header>, bytes: &[u8]) {
         let Some(header) = header else {
@@ -93,7 +93,7 @@ impl<'o> Replies<'o> {
         }
     }
 
-    /// Has an envelope with this header open in which `len` bytes more are not too many.
+    /// Makes sure that an envelope with this header is open and has room for `len` bytes.
     #[inline]
     fn make_room(&mut self, header: &Header, len: usize) {
         if let Some((start, open)) = &self.open
@@ -113,20 +113,20 @@ struct HeldReply {
     /// Until the log is durable up to here.
     position: LogPosition,
     len: usize,
-    /// Of the envelope that it goes in; none for bytes that are whole envelopes.
+    /// The header of the reply's envelope; `None` if the bytes are whole envelopes.
     header: Option<Header>,
     claim: ReplyClaim,
 }
 
-/// What a reply tells of, and so what it needs beside a [`Durable`].
+/// The kind of a reply, which decides whether it needs the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplyClaim {
-    /// What was looked up: the lease, and others are asked if it is gone.
+    /// A read. It needs the lease, and the client is redirected if the lease is gone.
     Looked,
-    /// What was appended and acknowledged by backups: nothing.
+    /// A mutation that backups acknowledge. It needs no lease.
     Backed,
-    /// What was appended and has no backups (k = 0), perhaps beside what was looked up: the lease.
-    /// It was done, so that nobody else may be asked, however long it takes.
+    /// A mutation without backups (k = 0), perhaps mixed with reads. It waits for the lease without
+    /// limit: the mutation has run, so the client must not be redirected.
     Unbacked,
 }
 
@@ -190,7 +190,7 @@ impl HeldReplies {
         }
     }
 
-    /// Sends what is durable by now, and may be told under this lease.
+    /// Sends the replies that are durable and that the lease allows.
     pub(super) fn release(
         &mut self,
         durability: &Durability,
@@ -237,14 +237,14 @@ impl HeldReplies {
     }
 }
 
-/// Where answers go: out, or to those that wait.
+/// Takes answers, and sends or holds each.
 #[derive(Debug)]
 pub(super) struct ReplySink<'s> {
     pub(super) replies: Replies<'s>,
     pub(super) held: &'s mut HeldReplies,
     /// Something was appended that has no backups to wait for.
     unbacked: bool,
-    /// More than this is not to be in the output.
+    /// The limit on bytes in the output.
     room: usize,
 }
 
@@ -278,8 +278,8 @@ impl ReplySink<'_> {
         }
     }
 
-    /// Ends the envelopes in the output from `start` on, all of answers that were not held. Without
-    /// the lease they are taken back, and wait for it.
+    /// Seals the output. Without the lease, moves the envelopes from `start` on to the held
+    /// replies.
     #[inline]
     pub(super) fn judge(&mut self, start: usize, lease: MasterLease) {
         self.replies.seal();
@@ -293,7 +293,7 @@ impl ReplySink<'_> {
         }
     }
 
-    /// Whether there is so much that waits or is unsent that operations are refused.
+    /// Whether held or unsent replies exceed the limit, so that operations are refused.
     #[inline]
     pub(super) fn is_over(&self) -> bool {
         self.replies.len() > self.room || self.held.is_full(self.room)

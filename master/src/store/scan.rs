@@ -1,6 +1,6 @@
-//! Scans: pages of a table in the order of (spot, key), built a few buckets at a time so that a
-//! scan of a sparse table keeps nobody waiting. A page ends after so many buckets, full or not: its reader sees that the
-//! scan goes on.
+//! Scans: pages of a table in the order of (spot, key). A page is built a few buckets at a time, so
+//! a sparse table blocks no other request. It ends after a fixed number of buckets, full or not, so
+//! the client sees progress.
 //!
 //! # Invariants
 //! 1. A bucket covers a range of spots that growth only cuts smaller, and is seen whole at one
@@ -46,15 +46,15 @@ struct OpenPage {
     header: Header,
     id: u32,
     table: TableId,
-    /// Objects of these hashes are shown,
+    /// The hash ranges to scan.
     hashes: Vec<RangeInclusive<KeyHash>>,
-    /// from here on,
+    /// The next spot to scan.
     at: Spot,
-    /// and of those that are just there, the ones after this key (empty: all).
+    /// At the spot `at`, only keys after this one are shown (empty: all).
     after: Vec<u8>,
-    /// Begins with the spot until which it goes.
+    /// The page's bytes. They begin with the last spot that the page covers.
     page: Vec<u8>,
-    /// Buckets that it may still look at.
+    /// Buckets that this page may still visit.
     buckets: usize,
     /// The log must be durable up to here before the page is shown.
     wait: LogPosition,
@@ -62,12 +62,12 @@ struct OpenPage {
     last: Spot,
 }
 
-/// How a page stands.
+/// The state of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PageProgress {
     /// There are buckets to look at.
     Building,
-    /// It shows all that there is up to this spot; of the last object's only what is before that.
+    /// The page is complete up to this spot. More keys may follow at the last object's spot.
     Until(Spot),
     /// An object can't be read before its memory is mended.
     Rotten,
@@ -92,7 +92,7 @@ impl Scans {
         self.queue.is_empty()
     }
 
-    /// Takes on an item, or says at once why not.
+    /// Queues a scan, or returns the status that refuses it.
     pub(super) fn add(&mut self, header: &Header, item: &Item<'_>) -> Result<(), Status> {
         let cursor = ScanCursor::read(item.value).map_err(|_| Status::Invalid)?;
         if self.queue.len() >= MAX_SCANS {
@@ -113,7 +113,7 @@ impl Scans {
         Ok(())
     }
 
-    /// Tells all to ask another server.
+    /// Answers all scans with `WrongServer`.
     pub(super) fn refuse(&mut self, output: &mut ReplySink<'_>) {
         for scan in self.queue.drain(..) {
             let item = response(scan.id, Status::WrongServer, &[]);
@@ -132,7 +132,7 @@ impl Scans {
         let Some(scan) = self.queue.front_mut() else {
             return;
         };
-        // Each time anew: the table may have been dropped since the last step, or the right to read it taken.
+        // Check at every step: the table may be dropped, or the right to read it revoked.
         let refusal = if !asker.may(Op::Scan, scan.table) {
             Some(Status::Denied)
         } else if !scan.is_owned(store) {

@@ -5,9 +5,9 @@
 //! 1. The writer's lock is taken at the first mutation of a batch and kept to the batch's end.
 //! 2. Tablets and rights are looked up in a state loaded after the operation came in; for mutations, in
 //!    the state that the writer's lock keeps from changing.
-//! 3. An answer to what appended nothing goes out only if the master lease was held after it was
-//!    looked up (SAFETY 1). What was appended needs no lease: it needs its backups.
-//! 4. Nothing runs in the name of a client that does not show the seal of its lease.
+//! 3. An operation that appended nothing is answered only if the master lease was held after its
+//!    lookup (SAFETY 1). An append needs its backups instead of the lease.
+//! 4. A client's calls run only if its client lease has a valid seal.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -30,14 +30,14 @@ use crate::mutants;
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
 const WINDOW: usize = 16;
 
-/// Whether this master may answer reads (SAFETY 1). Judged after looking, before answering.
+/// Whether this master may answer reads (SAFETY 1). Checked between the lookup and the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterLease {
-    /// From everybody it is needed from.
+    /// All necessary grants are valid.
     Held,
-    /// Not now: what was looked up waits.
+    /// The lease has expired; replies wait for a renewal.
     Lost,
-    /// For too long: who asks is told to ask somebody else.
+    /// The lease expired too long ago; clients are told to ask another server.
     Gone,
 }
 
@@ -45,7 +45,7 @@ pub enum MasterLease {
 #[derive(Debug, Default)]
 pub struct DataSession {
     asker: DataPeer,
-    /// The last one that was proved.
+    /// The last client lease that was verified.
     lease: ClientLease,
     held: HeldReplies,
     scans: Scans,
@@ -74,22 +74,22 @@ pub struct OperationBatch<'s> {
     scans: &'s mut Scans,
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
-    /// Whose envelope is being read.
+    /// The sender of the current envelope.
     caller: CallingClient,
-    /// The output was this long before.
+    /// The output's length when the batch began.
     start: usize,
-    /// What it answers was judged.
+    /// Whether the master lease was checked for the answers.
     ended: bool,
 }
 
 impl DataSession {
-    /// For a new connection of who may do everything.
+    /// A session for a peer with all rights.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// For a new connection of the client that has this name in its certificate.
+    /// A session for the client whose certificate names `user`.
     #[must_use]
     pub fn of(user: Option<&str>) -> Self {
         Self {
@@ -122,8 +122,8 @@ impl DataSession {
         }
     }
 
-    /// Appends the replies that may be shown by now to `out`, and works on scans. True if something
-    /// was appended. `lease` judges by a clock that it reads when it is called.
+    /// Appends the replies that are ready to `out`, and works on scans. Returns whether it appended
+    /// any. `lease` must read the clock when it is called.
     pub fn release(
         &mut self,
         store: &Store,
@@ -161,8 +161,8 @@ impl DataSession {
         !self.held.is_empty() || !self.scans.is_empty()
     }
 
-    /// Whether there is work that waits for nothing but another [`release`](Self::release), with so many bytes in
-    /// the output.
+    /// Whether another [`release`](Self::release) would advance a scan, with `unsent` bytes in the
+    /// output.
     #[must_use]
     pub fn works(&self, unsent: usize) -> bool {
         !self.scans.is_empty() && unsent <= self.room.0 && !self.full()
@@ -207,8 +207,8 @@ impl OperationBatch<'_> {
         Ok(())
     }
 
-    /// Ends the batch: the writer is free for others, and answers are shown or wait. `lease` judges
-    /// by a clock that it reads when it is called, which is when all is looked up.
+    /// Ends the batch: unlocks the writer, and sends or holds the answers. `lease` is called after
+    /// all lookups and must read the clock then.
     pub fn end(mut self, lease: impl FnOnce() -> MasterLease) {
         self.writer = None;
         let (early, late) = if mutants::LEASE_BEFORE_LOOKING.is_planted() {
@@ -232,7 +232,7 @@ impl OperationBatch<'_> {
         self.output.is_over()
     }
 
-    /// The right to change things that the batch holds, if it has changed something.
+    /// The locked writer, if the batch had a mutation.
     pub fn writer(&mut self) -> Option<&mut Writer> {
         self.writer.as_deref_mut()
     }
@@ -315,7 +315,7 @@ impl OperationBatch<'_> {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return MutationAnswer::refused(Status::WrongServer);
         };
-        // What has run is answered, whatever its client may do now.
+        // A call that has already run gets its result, even if the client has lost the right since.
         let gate = match self.asker.may(item.op, item.table) {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
@@ -354,7 +354,7 @@ impl OperationBatch<'_> {
 }
 
 impl Drop for OperationBatch<'_> {
-    /// What was not judged is not shown.
+    /// Holds back answers for which the lease was not checked.
     fn drop(&mut self) {
         if !self.ended {
             self.output.judge(self.start, MasterLease::Lost);

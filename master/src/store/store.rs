@@ -31,15 +31,15 @@ use super::tablets::{NotTaken, Tablets};
 use super::writer::Writer;
 use crate::index::Index;
 
-/// Bytes of the smallest object with its room in the index, rounded down: bounds the index.
+/// The index's buckets may take `1 / INDEX_SHARE` of the memory.
 const INDEX_SHARE: u64 = 2;
 
-/// Whose store it is and how much memory it may use.
+/// The store's owner and memory budget.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
     /// The cluster.
     pub cluster: ClusterId,
-    /// What it has drawn.
+    /// The cluster's random secrets.
     pub secrets: Secrets,
     /// The master.
     pub master: ServerId,
@@ -47,7 +47,7 @@ pub struct StoreConfig {
     pub key: Option<CertificateKey>,
     /// Bytes for segments and index together.
     pub memory: u64,
-    /// Bytes of a segment; [`SEGMENT_SIZE`] but in tests.
+    /// Bytes of a segment, at most [`SEGMENT_SIZE`].
     pub segment_size: u32,
     /// The id of the log's first segment.
     pub first_segment: SegmentId,
@@ -72,7 +72,7 @@ pub enum StoreError {
     Log(#[from] LogError),
 }
 
-/// Whether mutations are taken.
+/// Whether the store accepts mutations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Gate {
@@ -80,7 +80,7 @@ pub enum Gate {
     Open = 0,
     /// No: this master may not serve yet, or no longer.
     NotReady = 1,
-    /// No: fewer backups than replicas are wanted are there.
+    /// No: fewer than k backups are available.
     NotEnoughBackups = 2,
 }
 
@@ -97,7 +97,7 @@ pub struct Store {
     gate: AtomicU8,
     /// Locked before the writer.
     pub(super) cleaner: Mutex<Cleaner>,
-    /// Apart from what every read loads.
+    /// Padded, so that locking does not invalidate the cache lines of readers.
     writer: CachePadded<Mutex<Writer>>,
 }
 
@@ -162,18 +162,18 @@ impl Store {
         })
     }
 
-    /// What clients may do.
+    /// The current access rules.
     pub(super) fn access(&self) -> arc_swap::Guard<Arc<Access>> {
         self.access.load()
     }
 
-    /// From now on clients may do that. What changes something under earlier rights is over when this returns.
+    /// Replaces the access rules, and waits for mutations that run under the old rules.
     pub fn set_access(&self, access: Access) {
         self.access.store(Arc::new(access));
         drop(self.writer());
     }
 
-    /// Judges a client lease as it is shown.
+    /// Verifies the seal of a client lease.
     ///
     /// # Errors
     /// If the cluster has not issued it to `user`.
@@ -190,8 +190,7 @@ impl Store {
         self.memory.pin()
     }
 
-    /// Makes all segment memory resident, so that no write waits for the system to find and clear
-    /// pages. Takes as long as that takes.
+    /// Faults in all segment memory, so that no write waits for a page fault. This can be slow.
     pub fn populate(&self) {
         self.memory.populate_all();
     }
@@ -202,7 +201,7 @@ impl Store {
         self.tablets.load()
     }
 
-    /// The right to change things, when nobody else has it.
+    /// Locks the writer.
     pub fn writer(&self) -> MutexGuard<'_, Writer> {
         self.writer.lock()
     }
@@ -213,9 +212,8 @@ impl Store {
         &self.memory
     }
 
-    /// Has the system back the memory that will be needed next, so that no operation pays for page
-    /// faults, and takes back what the log had before the index needed it. For a thread of its own, about ten times a
-    /// second.
+    /// Faults in the memory that is needed next, and releases log memory that the index now needs.
+    /// Call from a background thread, about ten times a second.
     pub fn populate_ahead(&self) {
         self.index.populate_ahead();
         let segments = self.writer().segments();
@@ -224,7 +222,7 @@ impl Store {
         }
     }
 
-    /// What of the log is durable.
+    /// The log's durable position.
     #[must_use]
     #[inline]
     pub fn durability(&self) -> &Durability {
@@ -253,8 +251,8 @@ impl Store {
         }
     }
 
-    /// Serves tablets from now on; returns where the log stood when each was taken over, in the
-    /// order of the grants: a recovered one was when its replay began. Repeating it changes nothing.
+    /// Starts to serve tablets and returns the takeover position of each. For a recovered tablet
+    /// that is where its replay began. Idempotent.
     ///
     /// # Errors
     /// If a grant overlaps a tablet that is owned or under recovery, and is not the same; nothing
@@ -264,7 +262,7 @@ impl Store {
         self.take(&mut writer, grants)
     }
 
-    /// The same for tablets that were recovered here.
+    /// Starts to serve tablets that were recovered here.
     ///
     /// # Errors
     /// As for [`take_tablets`](Self::take_tablets); and if the replay that began there was given up
@@ -294,7 +292,7 @@ impl Store {
         writer: &mut Writer,
         grants: &[TabletGrant],
     ) -> Result<Vec<LogPosition>, NotTaken> {
-        // What is left of an earlier stay must not come to light again.
+        // Objects from an earlier ownership must not reappear.
         if grants.iter().any(|grant| writer.sweep.is_pending(grant)) {
             while writer.sweep(&self.pin(), usize::MAX) && writer.sweep.gives_back() {}
             if let Some(left) = grants.iter().find(|grant| writer.sweep.is_pending(grant)) {
@@ -317,13 +315,13 @@ impl Store {
         Ok(taken)
     }
 
-    /// Serves nothing of a table from now on; false if nothing was served of it. Its objects are
-    /// gone at once for clients, their memory after [`sweep`](Self::sweep).
+    /// Stops serving a table; false if it had no tablet here. Clients lose its objects at once, and
+    /// [`sweep`](Self::sweep) frees their memory.
     pub fn drop_table(&self, table: TableId) -> bool {
         self.drop_tables(&[table])
     }
 
-    /// The same for several; false if nothing was served of any.
+    /// Like [`drop_table`](Self::drop_table) for several tables; false if none had a tablet here.
     pub fn drop_tables(&self, tables: &[TableId]) -> bool {
         let mut writer = self.writer();
         for table in tables {
@@ -348,8 +346,7 @@ impl Store {
         true
     }
 
-    /// These clients' leases have ended: what they did may be forgotten, and nothing of theirs runs any
-    /// more.
+    /// Forgets the results of clients whose leases have ended, and refuses their calls from now on.
     pub fn clients_ended(&self, ended: &EndedClients) {
         self.writer().completions.clients_ended(ended);
     }

@@ -1,15 +1,14 @@
-//! Sweeping out of the index what nobody owns, a few buckets at a time: what dropped tables left, and
-//! ranges whose recovery was given up or is about to begin anew.
+//! Removes unowned objects from the index, a few buckets at a time: those of dropped tables and of
+//! abandoned replays.
 //!
-//! Nobody can ask for objects outside of this master's tablets; so these only take up room. They
-//! leave no tombstones: recovery replays nothing of tables that are not in the tablet map, nor of
-//! what stood in the log before a tablet was taken over.
+//! Clients cannot reach these objects. They need no tombstones: a recovery skips tables that are
+//! not in the tablet map, and entries before a tablet's takeover.
 //!
 //! # Invariants
 //! 1. What is to be swept never overlaps a tablet that is owned or replayed into: a table is dropped
 //!    with all its tablets, and a replay begins when its ranges are swept.
-//! 2. Of memory that rots nothing is swept before it is mended: nobody knows whose the object is. All else is, and
-//!    then that is waited for.
+//! 2. A corrupt object is not swept before it is repaired, because its table is unknown. The sweep
+//!    does all other objects and then waits.
 
 use std::collections::BTreeMap;
 
@@ -25,15 +24,15 @@ use crate::index::{EntryHashes, Reference};
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;
 
-/// Ranges to be swept, and how far that has come: it goes round and round through the index.
+/// The ranges to sweep, and a cursor that cycles through the index.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// By table and last hash, each apart from the others: the first hash, and where its sweep began. When that comes
-    /// round to there nothing of the range is left.
+    /// Disjoint ranges: (table, last hash) to (first hash, spot where its sweep began). A range is
+    /// done when the cursor returns to that spot.
     ranges: BTreeMap<(TableId, KeyHash), (KeyHash, Spot)>,
-    /// What is swept next.
+    /// The cursor.
     at: Spot,
-    /// The first bucket since something was swept that waits for memory to be mended.
+    /// The first bucket with a corrupt object since the sweep last made progress.
     first_waiting: Option<Spot>,
     /// All that is left waits for memory to be mended.
     waits: bool,
@@ -43,7 +42,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     pub(super) fn add(&mut self, mut range: TabletGrant) {
-        // What it overlaps becomes part of it, and is gone through once more.
+        // Merge with overlapping ranges, whose sweep starts over.
         while let Some(other) = self.overlapping(&range) {
             self.ranges.remove(&(other.table, other.last));
             range.first = range.first.min(other.first);
@@ -72,19 +71,19 @@ impl Sweep {
     }
 }
 
-/// What came of a bucket.
+/// The result of sweeping one bucket.
 struct Swept {
     /// Its last spot.
     end: Spot,
-    /// Memory of it is to be mended.
+    /// The bucket has a corrupt object that waits for repair.
     waits: bool,
     /// Something was swept.
     any: bool,
 }
 
 impl Writer {
-    /// Sweeps at most `buckets` buckets of the index; when all is swept, has it give some of its memory back. True if there
-    /// is more to do.
+    /// Sweeps at most `buckets` buckets, or shrinks the index if nothing is left to sweep. Returns
+    /// true if work remains.
     pub fn sweep(&mut self, guard: &Guard, buckets: usize) -> bool {
         if self.sweep.ranges.is_empty() {
             return self.shrink_index(guard);
@@ -109,12 +108,12 @@ impl Writer {
         };
         let more = self.index.shrink(MERGES, &entries);
         self.heed_rot();
-        // A sweep begins where a bucket does, whatever was merged.
+        // After merges, only spot 0 is sure to be the start of a bucket.
         self.sweep.at = Spot(0);
         more
     }
 
-    /// None if all that is left has to wait.
+    /// Sweeps the next bucket. Returns `None` if all remaining work waits for a repair.
     fn sweep_next(&mut self, guard: &Guard) -> Option<()> {
         let at = self.sweep.at;
         let is_first = self.sweep.first_waiting == Some(at);
@@ -122,11 +121,11 @@ impl Writer {
         if swept.waits && is_first {
             return None;
         }
-        // Buckets are only cut smaller during a sweep, so that one ends where each range began.
+        // During a sweep buckets only split, so each range's start stays on a bucket boundary.
         let next = swept.end.next().unwrap_or_default();
         let ranges = &mut self.sweep.ranges;
         if swept.waits {
-            // Whatever is there may be of any of them: they are done after another round.
+            // The corrupt object may belong to any range, so all ranges need another round.
             ranges.values_mut().for_each(|(_, began)| *began = next);
             self.sweep.first_waiting.get_or_insert(at);
         } else {
@@ -156,7 +155,7 @@ impl Writer {
         for &reference in &bucket {
             let found = entries.object(reference);
             let found = found.map(|object| (object, hasher.hash(object.table, object.key)));
-            // A key that rots has another hash than the one under which the index has it.
+            // A corrupt key no longer hashes to its place in the index.
             let is_there = |hash| self.index.index().lookup(hash, |one| one == reference);
             let Some((object, hash)) = found.filter(|(_, hash)| is_there(*hash).is_some()) else {
                 waits |= self.log.set_rotten(self.log.segment_of(reference));

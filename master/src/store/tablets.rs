@@ -61,13 +61,13 @@ pub struct Overlap {
 /// Why tablets can't be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
-    /// See there.
+    /// See [`Overlap`].
     #[error(transparent)]
     Overlaps(#[from] Overlap),
-    /// What was to be replayed of it is not here.
+    /// This master has no finished replay of the tablet.
     #[error("the replay of {:?} from {:?} on is not known here", .0.table, .0.first)]
     NotReplayed(TabletGrant),
-    /// The memory of what an earlier stay left there rots: it is mended first.
+    /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
     #[error("{0:?} can be taken when memory is mended")]
     Rotten(TabletGrant),
 }
@@ -80,7 +80,7 @@ pub struct Tablets {
 }
 
 impl Tablets {
-    /// None, in a cluster that hashes keys so.
+    /// An empty set of tablets.
     pub(super) fn new(hasher: KeyHasher) -> Self {
         Self {
             hasher,
@@ -101,7 +101,7 @@ impl Tablets {
         self.owned_at(table, key, self.hasher.hash(table, key))
     }
 
-    /// The same for a key whose hash is known.
+    /// Like [`Self::owned`], for a key whose hash is known.
     #[must_use]
     #[inline]
     pub(super) fn owned_at<'k>(
@@ -152,7 +152,7 @@ impl Tablets {
         if grant.first > grant.last {
             return Err(Overlap { grant });
         }
-        // Tablets are in order and do not overlap: of those with a hash of the grant this is the first.
+        // Tablets are sorted and disjoint: find the first that could overlap the grant.
         let place = |owned: &OwnedTablet| {
             (owned.range.table, owned.range.last) < (grant.table, grant.first)
         };
@@ -175,7 +175,7 @@ impl Tablets {
         }
     }
 
-    /// Gives up all tablets of these tables; those of which there were some.
+    /// Removes all tablets of these tables. Returns the tables that had any.
     pub(super) fn drop_tables(&mut self, tables: &[TableId]) -> BTreeSet<TableId> {
         let wanted: BTreeSet<_> = tables.iter().collect();
         let gone = |tablet: &mut OwnedTablet| wanted.contains(&tablet.range.table);

@@ -6,8 +6,8 @@
 //!    version, and a removal raises the safe version above what it removed.
 //! 3. A mutation that is refused has changed nothing.
 //! 4. What a call changes stands in one entry group with its completion.
-//! 5. Clients can't add a key where many were chosen to have one hash. All else is done there: what was added is
-//!    overwritten, removed, relocated and replayed.
+//! 5. Clients cannot add a key to an index chain that is crowded with collisions. Overwrites,
+//!    removals, relocation and replay still work there.
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::coordinator::MasterStats;
@@ -28,7 +28,7 @@ use super::tablets::Owned;
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
 
-/// Everything that only one may change at a time.
+/// The state that the writer's lock protects.
 #[derive(Debug)]
 pub struct Writer {
     pub(super) log: Log,
@@ -40,7 +40,7 @@ pub struct Writer {
     pub(super) completions: Completions,
 }
 
-/// The object that a mutation meets.
+/// The existing object of a key that is being mutated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CurrentObject {
     pub(super) reference: Reference,
@@ -83,7 +83,7 @@ impl Writer {
         &mut self.log
     }
 
-    /// Sets a key's value, unless `rules` refuse. Nobody asks for the result again.
+    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking.
     #[inline]
     pub fn write(
         &mut self,
@@ -117,8 +117,8 @@ impl Writer {
         }
     }
 
-    /// Removes a key's object, unless `rules` refuse. Removing what is not there is done at once,
-    /// with version 0. Nobody asks for the result again.
+    /// Removes a key's object, unless `rules` refuse. Removing an absent key succeeds with version
+    /// 0. Runs without exactly-once tracking.
     #[inline]
     pub fn remove(
         &mut self,
@@ -247,7 +247,7 @@ impl Writer {
         })
     }
 
-    /// When an answer may be shown that tells of `current`, or of its absence.
+    /// When a client may see an answer that reveals `current` or its absence.
     fn seen(&self, current: Option<&CurrentObject>) -> Shown {
         let durability = self.log.durability();
         match current {
@@ -256,7 +256,7 @@ impl Writer {
         }
     }
 
-    /// Writes a key's next version, with the completion of the call and what it made of a counter.
+    /// Writes a key's next version with the call's completion, which includes `counter`.
     #[inline]
     fn put(
         &mut self,
@@ -295,8 +295,8 @@ impl Writer {
         Ok((version, self.appended(end)))
     }
 
-    /// Appends an object, whose value has `value` bytes, with a completion, and shows it in the index; with the
-    /// tombstone of the one it replaces, unless its entry is that as well.
+    /// Appends an object with a value of `value` bytes and its completion, and updates the index.
+    /// Adds a tombstone for `current`, unless the object's entry acts as one.
     #[inline]
     pub(super) fn place(
         &mut self,
@@ -311,7 +311,7 @@ impl Writer {
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| account::stays(key.len(), old.len));
-        // The object stands last; what there is of the others before it.
+        // The object is last in its group.
         let (mut group, mut first) = ([object; MAX_GROUP_ENTRIES], 2);
         if let Some(old) = current.filter(|_| !replaces) {
             first -= 1;
@@ -322,7 +322,7 @@ impl Writer {
             group[first] = completion;
         }
         let appended = self.append(&group[first..], account::stays(key.len(), len), frees)?;
-        // Who sees the object durable knows that all of the group is.
+        // So the whole group is durable when the object is.
         let reference = appended.last();
         self.log.usage_mut().add_object(reference.slot(), len);
         let entries = Entries {
@@ -350,7 +350,7 @@ impl Writer {
         Ok(appended.end)
     }
 
-    /// What keeps the index from growing or shrinking is to be mended.
+    /// Requests the repair of a corrupt entry that blocks the index from growing or shrinking.
     #[inline]
     pub(super) fn heed_rot(&mut self) {
         if let Some(rotten) = self.index.take_rotten() {
@@ -399,8 +399,8 @@ impl Writer {
         self.killed(owned, old, tombstone, tombstone_len(owned.key().len()));
     }
 
-    /// The index does not show an object any more. What says so stands there and takes so many bytes as long as the
-    /// object is in the log; the object's entry has to say it of the one before from now on.
+    /// Accounts for an object that has left the index. Its tombstone is at `told` and has `takes`
+    /// live bytes. The dead entry still acts as the tombstone of its own previous version.
     #[inline]
     fn killed(&mut self, owned: Owned<'_>, old: &CurrentObject, told: Reference, takes: usize) {
         let (key, slot) = (owned.key().len(), old.reference.slot());
@@ -432,7 +432,7 @@ impl Writer {
         })
     }
 
-    /// Appends a group that takes so much of the log for good, and gives back so much.
+    /// Appends a group that adds `takes` bytes of live data and frees `gives` bytes.
     #[inline]
     pub(super) fn append(
         &mut self,
@@ -462,7 +462,7 @@ impl Writer {
         appended.map_err(refusal)
     }
 
-    /// Live data fills what the log can hold. Of dropped tables it is about to be given back: that is waited for.
+    /// The refusal when live data fills the log. It is temporary while a sweep is freeing memory.
     #[cold]
     fn no_memory(&mut self) -> RefusedOp {
         let comes_back = self.sweep.gives_back();
@@ -473,7 +473,7 @@ impl Writer {
         })
     }
 
-    /// Bytes of the log that are left for more objects, of which the next has `next`.
+    /// Log bytes left for objects, if the next object has `next` bytes.
     pub(super) fn room(&self, next: u64) -> u64 {
         let room = self
             .account
@@ -481,8 +481,8 @@ impl Writer {
         room.saturating_sub(self.completions.bytes_beyond())
     }
 
-    /// Whether all that is alive fits beside what replays keep, and what others than this one were promised. Then the
-    /// cleaner can make room for whoever waits.
+    /// Whether the live data fits beside the state of replays and the reservations of other
+    /// replays. If so, the cleaner can make room.
     pub(super) fn fits_alive(&self, replay: ReplayId) -> bool {
         let mut account = self.account;
         account.promised = self.promised_but(Some(replay));
@@ -490,19 +490,19 @@ impl Writer {
         room > self.completions.bytes_beyond() || self.sweep.gives_back()
     }
 
-    /// Bytes that may be unused at the ends of segments, if the log has all that it may.
+    /// Bytes that may be unused at the ends of segments when the log has its maximum size.
     pub(super) fn unused_ends(&self) -> u64 {
         let usage = self.log.usage();
         usage.waste(self.segments(), &Need::default(), 0)
     }
 
-    /// Whether the log has more segments than it may, and they do not leave it soon.
+    /// Whether the log has too many segments, even without those about to leave.
     pub(super) fn is_over_budget(&self) -> bool {
         let (leaving, _) = self.log.waiting_sources();
         self.log.segment_count() > self.segments() + leaving
     }
 
-    /// Has the log do without what was cleaned, as far as that is due.
+    /// Drops cleaned segments from the digest, and frees them once that is durable.
     pub(super) fn let_leave(&mut self) {
         let segments = self.segments_of_cleaner();
         self.log.settle();
@@ -516,14 +516,13 @@ impl Writer {
         self.account.segments(&self.log, beside)
     }
 
-    /// Segments that the log may have while it is cleaned. What replays remember is not taken from these: they wait for the
-    /// cleaner, and would go on remembering.
+    /// The cleaner's limit on segments. It ignores the memory that replays keep, because replays
+    /// hold that memory while they wait for the cleaner.
     pub(super) fn segments_of_cleaner(&self) -> usize {
         self.account.segments(&self.log, self.index.index().bytes())
     }
 
-    /// Segments that clients and replays may have filled: what replays were promised beside the log counts as
-    /// taken.
+    /// The limit on segments for clients and replays. Reservations outside the log count as used.
     pub(super) fn segments_of_clients(&self) -> usize {
         let account = &self.account;
         let beside = self.index.index().bytes() + account.kept + account.promised.beside;
@@ -536,8 +535,8 @@ impl Writer {
         self.log.frames.limit(segments)
     }
 
-    /// Whether backups run short of frames: the log does not grow then, as long as there is something to clean.
-    /// While crashed masters are recovered their replicas take frames that come back.
+    /// Notes whether backups are short of frames, which stops the log's growth. `recovers`: a
+    /// running recovery will free frames soon.
     pub fn follow_frames(&mut self, are_short: bool, recovers: bool) {
         let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
         let segments = self.log.clients_segments();
@@ -565,7 +564,7 @@ impl Writer {
 #[cold]
 pub(super) fn refusal(error: AppendError) -> RefusedOp {
     RefusedOp(match error {
-        // The account says what fits: it is the cleaner that is waited for.
+        // The account has accepted the group, so the cleaner or the backups will make room.
         AppendError::Full | AppendError::Rolling => Status::RetryLater,
         AppendError::TooLarge => Status::TooLarge,
     })

@@ -1,7 +1,8 @@
-//! Segments on their way: which is fetched next, from whom, and what comes of it.
+//! Fetches segments: chooses the next segment and its backup, and collects the bytes.
 //!
 //! # Invariants
-//! 1. A segment is fetched from one backup at a time; what it costs counts until it was replayed.
+//! 1. A segment is fetched from one backup at a time. Its bytes count against the memory limit
+//!    until the replayer is done with it.
 
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
 use ramkeep_wire::certificate::Claim;
@@ -10,8 +11,8 @@ use ramkeep_wire::{Certificate, Micros, SegmentId, SegmentKind, ServerId};
 
 use super::{Aim, AskId, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES, Needed};
 
-/// Bytes asked for at a time. With its header the answer fits the buffers of connections as they are,
-/// and a backup has others to answer in between.
+/// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
+/// other requests in between.
 const FETCH_BYTES: u32 = 248 << 10;
 
 const _: () = assert!(FETCH_BYTES as usize <= MAX_REPLICATE_BYTES);
@@ -55,7 +56,7 @@ impl Gather {
             if needed.taken || (needed.proved && self.aim == Aim::Prove) {
                 continue;
             }
-            // The first always has room.
+            // One segment is always allowed.
             if self.bytes > 0 && self.bytes + needed.length as usize > MAX_BYTES {
                 break;
             }
@@ -129,7 +130,7 @@ impl Gather {
         replica: &ReplicaInfo,
         bytes: &[u8],
     ) {
-        // An answer to a fetch that was given up and begun anew may come beside the new one's.
+        // Ignore late answers to an abandoned fetch of the same segment.
         let of_this = |fetch: &Fetch| {
             fetch.segment == segment
                 && fetch.from == from
@@ -158,7 +159,7 @@ impl Gather {
         }
     }
 
-    /// A whole segment with what it is said to be.
+    /// Pairs a complete segment with the claim that its certificate must prove.
     fn claimed(&self, fetch: Fetch) -> Fetched {
         let Fetch {
             segment,

@@ -1,4 +1,4 @@
-//! Segments that nobody has, and what is said of them.
+//! Detects and reports segments that no backup can supply.
 
 use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
 use ramkeep_wire::{Micros, SegmentId};
@@ -7,8 +7,8 @@ use super::{Aim, Gather, GatherFailure, Needed};
 use crate::mutants;
 
 impl Gather {
-    /// Once everybody has been asked: what is to be had from nobody is lost, or left out if it may be
-    /// missing; what is to be had again is not lost any more.
+    /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
+    /// them up. A lost segment that is available again becomes needed again.
     pub(super) fn note_missing(&mut self, now: Micros) {
         if !self.inventory.is_settled(now) {
             return;
@@ -38,7 +38,7 @@ impl Gather {
         }
     }
 
-    /// Whether a copy of a segment that may be it is with one who answers.
+    /// Whether a reachable backup holds a matching replica of the segment.
     fn is_to_be_had(&self, segment: SegmentId, needed: &Needed) -> bool {
         let mut copies = self.inventory.copies(segment);
         copies.any(|(server, info)| {
@@ -46,7 +46,7 @@ impl Gather {
         })
     }
 
-    /// Goes over to the replay when all is proved; fails when all is that can be.
+    /// Ends the proving phase once all available segments are proved. Fails if a segment is lost.
     pub(super) fn judge(&mut self, now: Micros) -> Result<(), GatherFailure> {
         if self.end.length as usize > SEGMENT_SIZE {
             return Err(format!("an end of {} bytes can't be", self.end.length).into());

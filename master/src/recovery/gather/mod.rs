@@ -1,15 +1,15 @@
-//! Gathering a crashed master's segments: who holds what, the end and its digest, and whole
-//! segments, newest first, from several backups at a time.
+//! Gathers a crashed master's segments: first the backups' inventories, then the log's end and its
+//! digest, then all other segments, newest first, from several backups at a time.
 //!
 //! # Invariants
-//! 1. A copy is asked for only if its holder says of it what the decided end, or the digest, says.
-//! 2. A segment is done when it was replayed; a copy that is not what it should be is set aside, and
-//!    the next one is fetched. Without another the segment is lost. Then nothing more is replayed; the
-//!    others are proved, so that the recovery fails once, and names all that are lost.
+//! 1. A replica is fetched only if its inventory entry matches the decided end or the digest.
+//! 2. A segment is done when it is replayed. A damaged replica is set aside and the next one is
+//!    fetched. If none is left, the segment is lost and the replay stops. The other segments are
+//!    still proved, so that one failure names all lost segments.
 //! 3. Bytes fetched or waiting to be replayed are at most [`MAX_BYTES`], requests in flight at most
 //!    [`MAX_ASKS`].
-//! 4. Nothing is replayed before that was admitted: at once where there is memory for all of the log, else
-//!    once all of it is proved and measured; then it is fetched again (SAFETY 26).
+//! 4. The replay starts only after admission. If the whole log fits in memory, admission is
+//!    immediate. Otherwise the log is proved and measured first, then fetched again (SAFETY 26).
 
 mod fetching;
 mod missing;
@@ -40,11 +40,11 @@ pub struct AskId(u64);
 /// A segment's bytes, not proved yet.
 #[derive(Clone, Debug)]
 pub struct Fetched {
-    /// Who gave them.
+    /// The backup that sent the bytes.
     pub from: ServerId,
-    /// What they are said to be.
+    /// The expected identity and length of the segment.
     pub claim: Claim,
-    /// What must prove it.
+    /// The certificate that must prove the claim.
     pub certificate: Certificate,
     /// The bytes.
     pub contents: Vec<u8>,
@@ -53,32 +53,32 @@ pub struct Fetched {
 /// Work for a replayer.
 #[derive(Clone, Debug)]
 pub enum ReplayJob {
-    /// Prove the end, tell its digest, and keep it.
+    /// Prove the end, report its digest, and keep its bytes.
     End(Fetched),
-    /// All is proved: is there memory for what counts?
+    /// All segments are proved: check that the live data fits in memory.
     Admit,
     /// Replay the end.
     ReplayEnd,
-    /// Prove a segment, and measure what counts of it.
+    /// Prove a segment and measure its live data.
     Proof(Fetched),
     /// Prove a segment and replay it.
     Segment(Fetched),
-    /// All are replayed.
+    /// All segments are replayed: finish the replay.
     Finish,
 }
 
 /// What segments are fetched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Aim {
-    /// To be proved, since not all are, or not all can be.
+    /// Only for proof: the replay is not admitted yet, or a segment is lost.
     Prove,
-    /// None, until it is said whether there is memory for what counts.
+    /// The recovery waits for admission.
     Admit,
     /// To be replayed.
     Replay,
 }
 
-/// Why it can't be done.
+/// Why a recovery failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GatherFailure {
     /// For people.
@@ -138,7 +138,7 @@ enum FetchTarget {
     Bytes(SegmentId, u32),
 }
 
-/// The asking half of a recovery.
+/// The half of a recovery that talks to backups.
 #[derive(Debug)]
 pub(super) struct Gather {
     cluster: ClusterId,
@@ -148,12 +148,12 @@ pub(super) struct Gather {
     aim: Aim,
     /// There is memory for what will be appended.
     admitted: bool,
-    /// The replayer was asked.
+    /// The replayer was asked for admission.
     asked_admission: bool,
     needed: BTreeMap<SegmentId, Needed>,
-    /// Needed, and to be had from nobody.
+    /// Needed segments that no backup can supply.
     lost: BTreeMap<SegmentId, Needed>,
-    /// These may be missing.
+    /// Segments that an operator gave up; they may be missing.
     given_up: Vec<SegmentId>,
     has_digest: bool,
     /// The end is proved, and not replayed.
@@ -167,7 +167,7 @@ pub(super) struct Gather {
     bytes: usize,
     replayed: (u32, u64),
     finishing: bool,
-    /// Memory of segments that are replayed: at most as much as was ever in use.
+    /// Buffers of finished segments, kept for reuse.
     spare: Vec<Vec<u8>>,
     bad: Vec<DamagedReplica>,
 }
@@ -180,7 +180,7 @@ impl Gather {
             taken: false,
             proved: false,
         };
-        // Nothing may be left, and an operator has accepted that.
+        // An operator may have given up the whole log.
         let nothing = order.end == LogEnd::NOTHING;
         let end = (!nothing).then_some((order.end.segment, end));
         Self {
@@ -215,7 +215,7 @@ impl Gather {
         (segments, if self.has_digest { of } else { 0 }, bytes)
     }
 
-    /// Nothing more is gathered.
+    /// Stops gathering and frees the buffers.
     pub(super) fn rest(&mut self) {
         self.fetches.clear();
         self.fetched.clear();
@@ -311,7 +311,7 @@ impl Gather {
         ))
     }
 
-    /// Whether a copy, as its holder describes it, can be what is needed.
+    /// Whether a replica, as its backup describes it, matches the needed segment.
     fn fits(&self, segment: SegmentId, needed: &Needed, info: &ReplicaInfo) -> bool {
         if segment == self.end.segment && !self.end.is_closed() {
             return info.length >= needed.length;
@@ -319,7 +319,7 @@ impl Gather {
         info.closed && info.length == needed.length && info.certificate == needed.certificate
     }
 
-    /// Takes in an answer, or that there was none.
+    /// Handles a backup's answer (`None`: no answer).
     pub(super) fn handle_answer(
         &mut self,
         now: Micros,
@@ -382,8 +382,7 @@ impl Gather {
         }
     }
 
-    /// The end is proved: these are the segments of the log. There is memory for all of it if it is
-    /// admitted.
+    /// Handles the digest of the proved end. `admitted`: the whole log fits in memory.
     pub(super) fn handle_digest(
         &mut self,
         items: Vec<DigestItem>,
@@ -420,7 +419,7 @@ impl Gather {
         Ok(())
     }
 
-    /// Sets aside what is closed and yet not what the digest names: it was changed since.
+    /// Sets aside closed replicas that do not match the digest: they are damaged.
     fn reject_misfits(&mut self) {
         if !self.has_digest {
             return;
@@ -436,7 +435,7 @@ impl Gather {
         }
     }
 
-    /// There is memory for what counts.
+    /// The live data fits in memory.
     pub(super) fn handle_admitted(&mut self) {
         self.admitted = true;
         if self.aim == Aim::Admit {
@@ -465,7 +464,7 @@ impl Gather {
         }
     }
 
-    /// A copy is not what it should be.
+    /// Sets a damaged replica aside and notes it for the next report.
     pub(super) fn handle_bad(&mut self, segment: SegmentId, from: ServerId) {
         self.inventory.put_aside(segment, from);
         self.bad.push(DamagedReplica {

@@ -1,11 +1,11 @@
-//! One batch of the cleaner: entries are parsed, and looked up, beside writers; what still counts then is looked
-//! up again, copied and shown in the index under the writer's lock.
+//! One batch of the cleaner. Entries are first parsed and looked up without the writer's lock.
+//! Under the lock, the live ones are checked again, copied, and updated in the index.
 //!
 //! # Invariants
 //! 1. No copy of an object that lost the race against a writer is in a survivor (SAFETY 32).
-//! 2. Of tombstones and completions only those are relocated that a recovery may need: of tablets that are served or
-//!    replayed into, from after the takeover; tombstones while what they kill is in the log, completions while
-//!    their clients may ask.
+//! 2. A tombstone or completion is relocated only if a recovery may need it. Its tablet must be
+//!    served or replayed here, and it must follow the takeover. A tombstone lives while its object
+//!    is in the log, a completion while its client may retry.
 
 use ramkeep_wire::entry::{self, Entry, NewEntry, OPTIONAL_LEN, Object, object_in_memory};
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId};
@@ -22,7 +22,7 @@ pub(super) const ENTRIES: usize = 32;
 /// A batch is closed when its entries have this many bytes.
 pub(super) const BYTES: usize = 64 << 10;
 
-/// An entry that counted when it was looked up.
+/// An entry that may still be live.
 #[derive(Clone, Copy, Debug)]
 struct LiveEntry {
     at: usize,
@@ -33,7 +33,7 @@ struct LiveEntry {
 
 #[derive(Clone, Copy, Debug)]
 enum What {
-    /// With where the version before stood: its entry is the tombstone of that.
+    /// An object, and the segment of the previous version, for which it acts as a tombstone.
     Object(Option<SegmentId>),
     Tombstone(TableId, SegmentId),
     Completion(TableId, ClientId, RpcId),
@@ -42,7 +42,7 @@ enum What {
 /// How far a batch came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RelocationProgress {
-    /// To its end.
+    /// The batch is done.
     All,
     /// The survivor is full.
     Full,
@@ -54,9 +54,9 @@ pub(super) enum RelocationProgress {
 #[derive(Debug, Default)]
 pub(super) struct RelocationBatch {
     candidates: Vec<LiveEntry>,
-    /// So many of them are done with.
+    /// How many candidates are done.
     done: usize,
-    /// Where the first entry stands, and where those after them begin.
+    /// The batch covers the offsets `first..next`.
     first: usize,
     next: usize,
 }
@@ -67,12 +67,12 @@ impl RelocationBatch {
         self.next
     }
 
-    /// Bytes of the source that it goes through.
+    /// Bytes of the source that the batch covers.
     pub(super) fn bytes(&self) -> u64 {
         (self.next - self.first) as u64
     }
 
-    /// Collects what counts from `first` on.
+    /// Collects candidates, starting at offset `first`.
     pub(super) fn collect(
         &mut self,
         store: &Store,
@@ -107,7 +107,7 @@ impl RelocationBatch {
         (self.done, self.first, self.next) = (0, first, at);
     }
 
-    /// Relocates what still counts.
+    /// Relocates the candidates that are still live.
     pub(super) fn relocate(
         &mut self,
         writer: &mut Writer,
@@ -138,7 +138,7 @@ impl RelocationBatch {
     }
 }
 
-/// What an entry is, if it may count, and the hash of its key.
+/// The key hash and kind of an entry; `None` for kinds that are never relocated.
 #[inline]
 fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
     let (_, hash) = entry.place(hasher)?;
@@ -152,7 +152,7 @@ fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
 }
 
 impl CleanableSegment {
-    /// Whether the index shows an object of this segment.
+    /// Whether the index points to this entry.
     #[inline]
     fn is_shown(&self, index: &Index, one: &LiveEntry) -> bool {
         let own = Reference::new(self.slot, one.at);
@@ -162,7 +162,8 @@ impl CleanableSegment {
 }
 
 impl Writer {
-    /// What is to be relocated of an entry: an object, a tombstone that an object is as well, or the entry as it stands.
+    /// The entry to write to the survivor, if any. An object that also acts as a tombstone keeps
+    /// only the roles that are still needed.
     #[inline]
     fn what_counts<'e>(
         &self,
@@ -214,7 +215,7 @@ impl Writer {
         counts.then_some(NewEntry::Verbatim(entry))
     }
 
-    /// Copies an entry into the survivor, and has the index show it there.
+    /// Copies an entry into the survivor and points the index to the copy.
     #[inline]
     fn relocate(
         &mut self,
@@ -228,7 +229,7 @@ impl Writer {
         survivor.append(&[*entry], len, |_, at| place = at);
         self.log.took(survivor.id);
         let slot = survivor.slot();
-        // What a tombstone, or an object that is one as well, takes as long as what it kills is in the log.
+        // Bytes that act as a tombstone stay live while the dead object is in the log.
         let (victim, takes) = match (one.what, entry) {
             (What::Tombstone(_, victim), _) => (Some(victim), len),
             (What::Object(_), NewEntry::Tombstone(dead)) => (Some(dead.segment), len),

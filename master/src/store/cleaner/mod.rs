@@ -1,14 +1,16 @@
-//! The cleaner: empties segments of which little counts into survivors, while clients read and write
-//! (Rumble et al., FAST'14, section 3, but for compaction in memory: replicas are memory here, too).
+//! The cleaner: moves the live entries of mostly dead segments into survivors, while clients read
+//! and write (Rumble et al., FAST'14, section 3; without compaction, since replicas are in memory,
+//! too).
 //!
 //! # Invariants
-//! 1. Nothing is taken of a segment unless all of it is what was written: memory that rots is not passed on under
-//!    a new certificate.
+//! 1. The cleaner verifies a whole segment before it relocates any entry, so corrupt memory never
+//!    gets a new certificate.
 //! 2. The writer's lock is held for [`batch::ENTRIES`] entries or [`batch::BYTES`] at a time.
 //! 3. A survivor has content only of segments with lower ids ([`super::log`]).
-//! 4. A segment whose memory rots stays until a backup has shown what was written: that is relocated instead.
+//! 4. A corrupt ("rotten") segment stays until a backup supplies a good copy. The cleaner then
+//!    relocates from that copy.
 //!
-//! Pure: whoever drives it brings a thread, or steps of a simulator.
+//! The cleaner has no thread of its own: the shell or the simulator drives it.
 
 mod batch;
 
@@ -20,24 +22,24 @@ use super::writer::Writer;
 use crate::mutants;
 use batch::{RelocationBatch, RelocationProgress};
 
-/// So many sources are kept waiting by a survivor that is not full, at most; in a larger log one part in
+/// A survivor is sealed early once this many emptied segments wait for it. A larger log allows 1 /
 /// [`WAITING_PART`] of its segments.
 const WAITING: usize = 2;
 const WAITING_PART: usize = 16;
 const MOST_WAITING: usize = 16;
 
-/// Survivors that are not on all their backups yet, at most: each has memory and frames that nothing was given back
-/// for so far.
+/// The most survivors that may wait for replication. Each uses memory and frames before its sources
+/// are freed.
 const MOST_UNSAFE: usize = 4;
 
-/// Of the segments that hold nothing alive when all is cleaned one in so many is usually free, and no more than that.
+/// The cleaner keeps `1 / FREE_PART` of the reclaimable segments free, at most `MOST_FREE`.
 const FREE_PART: usize = 8;
 const MOST_FREE: usize = 16;
 
-/// Who writes goes through so many bytes of segments for each that it wrote, when no segment is free any more. At 94 %
-/// live as many have to be for one to come free.
+/// Bytes that a writer cleans per byte written when no segment is free. At 94 % utilization this
+/// frees as much as was written.
 const HELP: u64 = 16;
-/// Bytes that it goes through at a time, at most: half a millisecond.
+/// The most bytes that a writer cleans at a time: half a millisecond.
 const MOST_HELP: u64 = 256 << 10;
 
 /// How a step of the cleaner went.
@@ -47,7 +49,7 @@ pub enum Cleaned {
     Worked,
     /// A survivor is to be replicated. There is more to do.
     Sealed,
-    /// It goes on when backups have answered.
+    /// The cleaner waits for answers from backups.
     Waits,
     /// Enough is free, or nothing can be gained.
     Rests,
@@ -57,29 +59,30 @@ pub enum Cleaned {
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
     source: Option<CleanableSegment>,
-    /// What was written to the source, or is to the next one, if memory does not have it any more.
+    /// A backup's copy of a corrupt segment, which is the current source or the next.
     copy: Option<(SegmentId, Vec<u8>)>,
     survivor: Option<OpenSegment>,
     /// What is relocated next.
     batch: RelocationBatch,
-    /// There was nothing to do, and so much help was not wanted since.
+    /// While the cleaner is idle: the bytes of help offered since its last step.
     spared: Option<u64>,
 }
 
 impl Store {
-    /// Does a piece of the cleaner's work, unless `free` segments are free for clients; as many as suits the log
-    /// if that is not said.
+    /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
+    /// target that suits the log.
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
         self.cleaner.lock().step(self, free)
     }
 
-    /// Cleans for who wrote, as much as [`Writer::owes_help`] said, unless somebody cleans just now: to wait for a thread
-    /// that may not have a core would hold up reads as well.
+    /// Lets a writer clean `owes` bytes (see [`Writer::owes_help`]). Returns at once if another
+    /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
+    /// too.
     pub fn help(&self, owes: u64) -> Cleaned {
         let Some(mut cleaner) = self.cleaner.try_lock() else {
             return Cleaned::Worked;
         };
-        // To look costs the writers' lock.
+        // Check for work only rarely, because the check takes the writer's lock.
         if let Some(spared) = &mut cleaner.spared {
             *spared += owes;
             if *spared < self.memory().slot_size() as u64 {
@@ -96,12 +99,12 @@ impl Store {
         }
     }
 
-    /// The memory of a segment is not what was written: nothing is relocated from there.
+    /// Marks a segment's memory as corrupt, so that the cleaner does not relocate from it.
     pub fn set_rotten(&self, segment: SegmentId) {
         self.writer().log.set_rotten(segment);
     }
 
-    /// What was written to a rotten segment, as its certificate proves: the cleaner empties it from there.
+    /// Supplies the verified contents of a corrupt segment. The cleaner relocates from this copy.
     pub fn mend(&self, segment: SegmentId, contents: Vec<u8>) {
         let mut cleaner = self.cleaner.lock();
         if cleaner.copy.is_none() {
@@ -111,9 +114,9 @@ impl Store {
 }
 
 impl Writer {
-    /// How much whoever wrote since this was asked last is to help the cleaner, which falls behind: not at all while as
-    /// much is free as usually is, and the more the less there is. So writers slow down before they have to wait; and who
-    /// has to wait helps.
+    /// Bytes that the caller should clean for the writes since the last call. The amount grows from
+    /// zero as free segments fall below the target, so writers slow down before they must wait. A
+    /// writer that had to wait owes the maximum.
     pub fn owes_help(&mut self) -> u64 {
         let work = self.account.cleaning;
         let before = std::mem::replace(&mut self.account.helped, work);
@@ -128,9 +131,8 @@ impl Writer {
         (news * HELP * lacking / usual as u64).min(MOST_HELP)
     }
 
-    /// Segments that are to be free for clients, so that they need not wait for the cleaner: few, for the longer a
-    /// segment stays the less of it is left to relocate. Where backups have few frames half of what is dead is given
-    /// back, for others need them.
+    /// The target number of free segments. It is small, because an older segment has less to
+    /// relocate. If backups have few frames, half of the dead space is freed for other masters.
     fn usually_free(&self, segments: usize) -> usize {
         let live = self.account.live / self.log.segment_size() as u64;
         let dead = segments.saturating_sub(live as usize);
@@ -210,7 +212,7 @@ impl Cleaner {
         Cleaned::Worked
     }
 
-    /// Begins with the segment of which there is a copy.
+    /// Starts to clean the corrupt segment for which a copy has arrived.
     fn begin_mending(&mut self, store: &Store) -> Cleaned {
         let Some((id, contents)) = &self.copy else {
             return Cleaned::Worked;
@@ -262,7 +264,7 @@ impl Cleaner {
         }
     }
 
-    /// Nothing more goes into the survivor.
+    /// Seals the survivor and adds it to the log.
     fn seal(&mut self, store: &Store) -> Cleaned {
         if let Some(mut survivor) = self.survivor.take() {
             let config = *store.writer().log.config();

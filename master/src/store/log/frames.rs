@@ -1,26 +1,26 @@
-//! Backups that run short of frames: the log does not grow then, as long as cleaning gives some back.
+//! Stops the log's growth while backups are short of frames and cleaning can free some.
 //!
 //! # Invariants
-//! 1. Clients are held as soon as frames are few. They wait for the cleaner, which has something to clean.
-//! 2. Where it has not, only what takes no more than it gives back is written: overwrites and removals go on, and make
-//!    something to clean.
-//! 3. Heads that open meanwhile may have frames that backups refuse others: nothing leaves the log before they are
-//!    durable.
+//! 1. As soon as frames are few, clients get no additional segments and wait for the cleaner.
+//! 2. If the cleaner finds nothing to clean, only mutations that do not grow the live data are
+//!    accepted. These create dead entries to clean.
+//! 3. New heads may then use the frames that backups reserve for cleaning, because no segment
+//!    leaves the log before the head is durable.
 
 /// What is known of the backups' frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) enum FrameBudget {
-    /// There are enough.
+    /// Backups have enough frames.
     #[default]
     Enough,
-    /// They are few: clients do with so many segments while the cleaner works.
+    /// Frames are few: clients are limited to this many segments while the cleaner works.
     Few(usize),
-    /// They are few, and all that they hold is alive. Perhaps only until a recovery has ended.
+    /// Frames are few, and cleaning gains nothing. A running recovery may still free some.
     Full { recovering: bool },
 }
 
 impl FrameBudget {
-    /// Backups run short, or do not, and the log has so many segments.
+    /// Updates the state from the backups' reports. `segments` is the log's current size.
     pub(in crate::store) fn follow(&mut self, are_short: bool, recovering: bool, segments: usize) {
         *self = match *self {
             _ if !are_short => Self::Enough,
@@ -30,12 +30,12 @@ impl FrameBudget {
         };
     }
 
-    /// Whether there are few.
+    /// Whether frames are few.
     pub(in crate::store) fn are_few(self) -> bool {
         self != Self::Enough
     }
 
-    /// There is something to clean, and the log has so many segments.
+    /// The cleaner has found work in a log of `segments` segments.
     pub(in crate::store) fn can_be_cleaned(&mut self, segments: usize) {
         if matches!(self, Self::Full { .. }) {
             *self = Self::Few(segments);
@@ -49,7 +49,7 @@ impl FrameBudget {
         }
     }
 
-    /// Segments that clients may fill, of so many that there is memory for.
+    /// How many of the `segments` that fit in memory clients may fill.
     #[inline]
     pub(in crate::store) fn limit(self, segments: usize) -> usize {
         match self {

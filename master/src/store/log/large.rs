@@ -1,15 +1,15 @@
-//! How many large objects there are of which size, and what they leave unused.
+//! A size histogram of large objects, which bounds the unused space at the ends of segments.
 //!
 //! An entry that does not fit at the end of a segment begins the next one. So what is unused at the ends of all
 //! segments is less than the largest objects together, one for each segment.
 
-/// An entry of at most one part in so many of a segment is small: where it does not fit, little is lost.
+/// An entry of at most `1 / SMALL` of a segment is small: it wastes little where it does not fit.
 const SMALL: usize = 64;
-/// So many for each power of two between the smallest large one and a whole segment.
+/// Size classes per power of two.
 const OF_OCTAVE: usize = 2;
 const CLASSES: usize = OF_OCTAVE * SMALL.ilog2() as usize;
 
-/// What is large in segments of one size.
+/// The size classes for one segment size.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct SizeClasses {
     /// The longest entry that is small.
@@ -33,7 +33,7 @@ impl SizeClasses {
         Some((octave as usize * OF_OCTAVE + within).min(CLASSES - 1))
     }
 
-    /// No entry of the class is longer.
+    /// The longest entry of a class.
     #[inline]
     fn longest(self, class: usize) -> u64 {
         let parts = (OF_OCTAVE + class % OF_OCTAVE + 1) as u64;
@@ -50,7 +50,7 @@ impl SizeClasses {
 /// Large objects by their class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Large {
-    /// Of all classes.
+    /// The number of objects in all classes.
     count: u64,
     counts: [u32; CLASSES],
     bytes: [u64; CLASSES],
@@ -62,7 +62,7 @@ impl Large {
         self.count == 0
     }
 
-    /// One more; of small ones nothing is noted.
+    /// Counts an object, unless it is small.
     #[inline]
     pub(in crate::store) fn add(&mut self, scale: SizeClasses, len: u64) {
         if let Some(class) = scale.class(len) {
@@ -72,7 +72,7 @@ impl Large {
         }
     }
 
-    /// One less. False if there was none.
+    /// Stops counting an object. Returns false if it is small or its class is empty.
     #[inline]
     pub(in crate::store) fn remove(&mut self, scale: SizeClasses, len: u64) -> bool {
         let class = scale.class(len).filter(|class| self.counts[*class] > 0);
@@ -84,7 +84,7 @@ impl Large {
         class.is_some()
     }
 
-    /// These and those.
+    /// The sum of two histograms.
     #[inline]
     pub(in crate::store) fn and(mut self, others: &Self) -> Self {
         if others.count > 0 {
@@ -97,7 +97,7 @@ impl Large {
         self
     }
 
-    /// What may be unused at the ends of so many segments. `small` is the longest object that is small.
+    /// The most bytes unused at the ends of `segments` segments. `small`: the longest small object.
     #[inline]
     pub(super) fn waste(&self, scale: SizeClasses, segments: usize, small: u64) -> u64 {
         let (mut left, mut waste) = (segments as u64, 0);

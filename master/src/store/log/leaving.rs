@@ -1,13 +1,13 @@
-//! How the log is cleaned: survivors come into it, and the segments that they were taken from leave it.
+//! The log's side of cleaning: survivors join the log, and their source segments leave it.
 //!
 //! # Invariants
-//! 1. A survivor's id is above those of all segments that something was taken from, and below the head's at the
-//!    time: what is relocated stays on its side of every takeover (SAFETY 31, 32).
-//! 2. Sources leave in the order in which they were begun, each with the first digest after all survivors that
-//!    took something of it are closed on all their backups.
-//! 3. A digest that leaves something out takes effect when it is durable. Until then what it leaves out keeps its
-//!    memory, its replicas, and its place in the digest that may be the end.
-//! 4. Once something was taken of a source, it leaves.
+//! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
+//!    stays on its side of every takeover (SAFETY 31, 32).
+//! 2. Sources leave in the order in which their cleaning began. Each leaves with the first digest
+//!    after all survivors with its entries are closed on all their backups.
+//! 3. A digest that omits a segment takes effect when it is durable. Until then the segment keeps
+//!    its memory and replicas, because a recovery may use the previous digest.
+//! 4. Once an entry of a source is relocated, that source will leave.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,20 +23,20 @@ use crate::store::account::Need;
 /// Ids between a head and the next that survivors can have.
 pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
 
-/// A segment that is emptied, or was.
+/// A segment that the cleaner is emptying or has emptied.
 #[derive(Clone, Copy, Debug)]
 struct SourceSegment {
     id: SegmentId,
-    /// The last survivor that took something of it.
+    /// The last survivor that received one of its entries.
     within: Option<SegmentId>,
-    /// All of it that counts is in survivors.
+    /// Whether all its live entries are in survivors.
     is_empty: bool,
 }
 
 /// How far the cleaner has come, counted since the log began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CleanerSteps {
-    /// Segments that were begun to be emptied.
+    /// Segments whose cleaning has begun.
     pub begun: u64,
     /// Survivors that were sealed.
     pub sealed: u64,
@@ -53,17 +53,17 @@ pub struct CleanerSteps {
 pub(super) struct Leaving {
     /// The survivor that is being filled.
     filling: Option<(SegmentId, Slot)>,
-    /// The newest survivor; of the next head's the one before.
+    /// The next survivor gets the id after this one: the newest survivor or the previous head.
     last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
     unsafe_yet: BTreeSet<SegmentId>,
     /// In the order in which they were begun.
     sources: VecDeque<SourceSegment>,
-    /// So many sources are not in the last digest, which ends there.
+    /// How many sources the last digest omits, and where that digest ends.
     left_out: Option<(usize, LogPosition)>,
-    /// Not to be touched: what stands there is not what was written.
+    /// Segments with corrupt memory, which must not be cleaned.
     rotten: BTreeSet<SegmentId>,
-    /// What replication has not heard of yet: survivors, and segments that have left.
+    /// Changes that replication has not taken yet: new survivors, and segments that have left.
     new: Vec<SegmentId>,
     gone: Vec<SegmentId>,
     steps: CleanerSteps,
@@ -124,15 +124,15 @@ impl Leaving {
         self.sources.iter().take_while(is_ready).count()
     }
 
-    /// Whether a digest names a closed segment when it leaves out so many sources.
+    /// Whether a digest that omits the first `left_out` sources names a closed segment.
     pub(super) fn names(&self, id: SegmentId, left_out: usize) -> bool {
         !self.unsafe_yet.contains(&id) && !self.sources.iter().take(left_out).any(|s| s.id == id)
     }
 }
 
 impl Log {
-    /// Opens a survivor, if the log may have that many segments. One stays for a head whose digest lets
-    /// something leave, unless this one has room for it.
+    /// Opens a survivor if the log stays within `segments` segments. Keeps one segment free for a
+    /// new head, unless the current head has room for another digest.
     pub(in crate::store) fn open_survivor(&mut self, segments: usize) -> Option<OpenSegment> {
         let free = segments.saturating_sub(self.segment_count());
         let spare = usize::from(self.room() < digest_len(self.segment_count() + 1));
@@ -142,7 +142,7 @@ impl Log {
         }
         let id = SegmentId(last.0 + 1);
         if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
-            // Above the next head there are more ids. If it can't be opened now, this is tried again.
+            // The ids below the head are used up, so roll over. If that fails, the cleaner retries.
             let _ = self.roll(0, segments);
             return None;
         }
@@ -172,8 +172,8 @@ impl Log {
         }
     }
 
-    /// Entries of a survivor up to there may be shown: what they are copies of is durable, and stays in the log
-    /// until the survivor is safe.
+    /// Lets readers see the survivor's entries. Their originals are durable and stay in the log
+    /// until the survivor is replicated.
     #[inline]
     pub(in crate::store) fn relocated(&self, survivor: &OpenSegment) {
         self.durability
@@ -196,13 +196,13 @@ impl Log {
         self.leaving.steps
     }
 
-    /// The segment that pays best to be cleaned: what it gives back, times how long that may stay so, over what
-    /// it costs (FAST'14, section 3.1). While a survivor is being filled, in which `left` bytes are left, only
-    /// those with lower ids. `results` says how many bytes of a slot are results that may still be asked for.
+    /// Chooses the segment with the best ratio of gain times age to cost (FAST'14, section 3.1).
+    /// While a survivor with `left` free bytes is open, only lower ids qualify. `results` gives the
+    /// bytes of live completions in a slot.
     ///
-    /// If all together would give back a segment, but none by itself gives back anything, or they would only without
-    /// their tombstones, it is the oldest: one after the other they close up, and what a tombstone kills is in an older
-    /// segment than that itself.
+    /// Falls back to the oldest segment if only several segments together free one, or only after
+    /// their tombstones die. Cleaning oldest first packs the segments, and removes dead objects
+    /// before their tombstones.
     pub(in crate::store) fn choose_source(
         &self,
         left: usize,
@@ -212,7 +212,7 @@ impl Log {
         let size = self.segment_size() as u64;
         let (mut best, mut oldest) = (None, None);
         let (mut all, mut tombstones, mut segments) = (left as u64, 0, 0);
-        // What a rotten segment holds is killed for ever.
+        // Tombstones for objects in a corrupt segment stay live.
         let rotten = self.leaving.rotten.iter();
         let rotten: Vec<Slot> = rotten.filter_map(|id| self.slot_of(*id)).collect();
         for (id, closed) in &self.closed {
@@ -232,7 +232,8 @@ impl Log {
             let choice = CleanableSegment::of(*id, closed);
             oldest = oldest.or(Some(choice));
             let gain = free.saturating_sub(self.usage.waste_of(slot));
-            // Of the segment: with that of its contents more is copied, by half where all is overwritten alike.
+            // Use the segment's age. The age of its contents causes 50 % more copying under uniform
+            // overwrites.
             let age = (self.head.id.0 - id.0).max(1);
             let score = match live {
                 0 => u128::MAX,
@@ -242,10 +243,10 @@ impl Log {
                 best = Some((score, choice));
             }
         }
-        // Each segment has an end where an object does not fit, but only few the longest.
+        // Each segment wastes space at its end, but only a few waste the maximum.
         let kept = size + self.usage.waste(segments, &Need::default(), 0);
         match best {
-            // Of what holds nothing alive all is gained.
+            // A segment without live entries is always worth cleaning.
             Some((score, best)) if all >= kept || score == u128::MAX => Some(best),
             _ => oldest.filter(|_| all + tombstones >= kept),
         }
@@ -257,14 +258,14 @@ impl Log {
         !is_known && !leaving.sources.iter().any(|source| source.id == id)
     }
 
-    /// What stands in a segment is not what was written there: it is left as it is. Whether it will be mended.
+    /// Marks a segment's memory as corrupt. Returns whether the segment will be repaired.
     pub(in crate::store) fn set_rotten(&mut self, id: SegmentId) -> bool {
         let is_source = self.leaving.sources.iter().any(|source| source.id == id);
         let can_be_mended = self.closed.contains_key(&id) && !is_source;
         if can_be_mended && self.leaving.rotten.insert(id) {
             tracing::error!(segment = %id, "memory is not what was written: a backup is asked for it");
         }
-        // One that is being emptied may be so from a copy: what stands there is known once it has left.
+        // A source may be under repair from a copy already. The corruption leaves the log with it.
         (can_be_mended || is_source) && self.is_replicated()
     }
 
@@ -292,7 +293,7 @@ impl Log {
         });
     }
 
-    /// A survivor took something of the segment that was begun last.
+    /// Notes that a survivor received an entry of the current source.
     #[inline]
     pub(in crate::store) fn took(&mut self, survivor: SegmentId) {
         if let Some(source) = self.leaving.sources.back_mut() {
@@ -300,7 +301,7 @@ impl Log {
         }
     }
 
-    /// All that counts of the segment that was begun last is in survivors.
+    /// Notes that all live entries of the current source are in survivors.
     pub(in crate::store) fn emptied(&mut self) {
         if let Some(source) = self.leaving.sources.back_mut() {
             source.is_empty = true;
@@ -312,7 +313,7 @@ impl Log {
         self.leaving.unsafe_yet.len()
     }
 
-    /// Sources that are waited for to leave: all, and those that only the survivor that is being filled keeps.
+    /// Counts the sources that wait to leave: all, and those that wait for the open survivor.
     pub(in crate::store) fn waiting_sources(&self) -> (usize, usize) {
         let sources = &self.leaving.sources;
         let filling = self.leaving.filling.map(|(id, _)| id);
@@ -320,8 +321,8 @@ impl Log {
         (sources.len(), sources.iter().filter(is_held).count())
     }
 
-    /// Whether a tombstone that is relocated still counts: what it kills is in a segment that stays in the log
-    /// longer than the one that it is taken from, which was begun last.
+    /// Whether `victim` stays in the log longer than the current source. If so, tombstones for its
+    /// objects must be relocated.
     pub(in crate::store) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
         let filling = leaving.filling.is_some_and(|(id, _)| id == victim);
@@ -340,7 +341,7 @@ impl Log {
         slot.or_else(|| Some(self.info(id)?.slot))
     }
 
-    /// Appends a digest without what can leave by now, in a new head if this one has no room for it.
+    /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
     pub(in crate::store) fn commit(&mut self, segments: usize) {
         if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
             return;
@@ -350,19 +351,19 @@ impl Log {
             self.append_own(&[NewEntry::Digest(&items)]);
             self.leave_out();
         } else {
-            // It waits while the log is rolling over already, or for memory.
+            // If the log is rolling over already or lacks memory, a later call retries.
             let _ = self.roll(0, segments);
         }
     }
 
-    /// The digest that was just appended leaves out what can leave.
+    /// Records which sources the digest just appended omits.
     pub(super) fn leave_out(&mut self) {
         let ready = self.leaving.ready();
         self.leaving.left_out = (ready > 0).then(|| (ready, self.appended_position()));
         self.leaving.steps.left_out += u64::from(ready > 0);
     }
 
-    /// What the last digest leaves out is gone once that is durable.
+    /// Frees the segments that the last digest omits, once that digest is durable.
     pub(in crate::store) fn settle(&mut self) {
         let durable = self.durability.position();
         let early = mutants::FREE_BEFORE_DURABLE.is_planted();
@@ -380,18 +381,18 @@ impl Log {
         }
     }
 
-    /// The segments that have left the log since this was asked last.
+    /// The segments that have left the log since the last call.
     pub fn take_gone(&mut self) -> Vec<SegmentId> {
         self.settle();
         std::mem::take(&mut self.leaving.gone)
     }
 
-    /// The survivors that were sealed since this was asked last.
+    /// The survivors that were sealed since the last call.
     pub fn take_survivors(&mut self) -> Vec<SegmentId> {
         std::mem::take(&mut self.leaving.new)
     }
 
-    /// What every segment begins with.
+    /// The first entry of a segment.
     pub(super) fn header<'a>(&self, segment: SegmentId, kind: SegmentKind) -> NewEntry<'a> {
         NewEntry::SegmentHeader(SegmentHeader {
             kind,

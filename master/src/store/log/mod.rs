@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Exactly one segment takes appends: the head. It begins with its header, a digest that names
-//!    every segment of the log, and the safe version. The last digest of a head counts: those further back in it
-//!    let cleaned segments leave (`leaving.rs`).
+//!    every segment of the log, and the safe version. The cleaner appends further digests that omit
+//!    cleaned segments (`leaving.rs`). The last digest counts.
 //! 2. At most one head before it is not durably closed. That one is sealed, and its certificate is
 //!    in the head's digest. While it is not durably closed, no third head opens (SAFETY 11).
 //! 3. The head gets its active mark when its predecessor is durably closed, and keeps the room for
@@ -11,8 +11,8 @@
 //! 4. A group of entries lands in one segment, or not at all.
 //! 5. Segment ids grow in creation order; heads leave room between theirs for survivors.
 //!
-//! The log gives positions; what of it is durable is replication's to say. Without a key (no
-//! replicas) nothing is hashed, and whatever is appended counts as closed and durable at once.
+//! Replication decides which positions are durable. A log without a key has no replicas: it hashes
+//! nothing, and appended entries are durable at once.
 
 mod frames;
 mod large;
@@ -51,7 +51,7 @@ pub use segment::SegmentInfo;
 /// Entries a group may have: an object, the tombstone of the one it replaces, a completion.
 pub const MAX_GROUP_ENTRIES: usize = 3;
 
-/// Whose log it is and how large it may become.
+/// The log's owner and size limits.
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
     /// The cluster.
@@ -69,7 +69,7 @@ pub struct LogConfig {
 /// Where a group was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Of each of its entries.
+    /// The reference of each entry.
     references: [Option<Reference>; MAX_GROUP_ENTRIES],
     /// The segment it is in.
     pub segment: SegmentId,
@@ -113,7 +113,7 @@ pub enum AppendError {
 /// The log can't be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// Segments of that size, or so many, are not possible in the given memory.
+    /// The segment size is out of range or differs from the memory's slot size.
     #[error("a log can't have segments of {segment_size} bytes in slots of {slot_size}")]
     Size {
         /// The size asked for.
@@ -126,8 +126,8 @@ pub enum LogError {
     NoMemory,
 }
 
-/// The safe version stays at or below this: the same number of versions follows, more than all masters ever use. Only a log
-/// whose master lied says that a higher one was used, and that is not to leave other keys without any.
+/// The limit of the safe version. More versions remain above it than all masters ever use. Only a
+/// forged log claims a higher version, and it must not exhaust the versions of other keys.
 const MOST_SAFE: Version = Version(1 << 63);
 
 /// The log. Owned by the writer.
@@ -154,7 +154,7 @@ impl Log {
     /// A log whose first segment has id 1.
     ///
     /// # Errors
-    /// If segments of that size can't be, or there is no memory for the first.
+    /// If the segment size is invalid, or there is no memory for the first segment.
     pub fn new(config: LogConfig, memory: SegmentMemory) -> Result<Self, LogError> {
         Self::starting_at(config, memory, SegmentId(1))
     }
@@ -162,7 +162,7 @@ impl Log {
     /// A log whose first segment has id `first`.
     ///
     /// # Errors
-    /// If segments of that size can't be, or there is no memory for the first.
+    /// If the segment size is invalid, or there is no memory for the first segment.
     pub fn starting_at(
         config: LogConfig,
         memory: SegmentMemory,
@@ -243,7 +243,7 @@ impl Log {
         self.head.slot()
     }
 
-    /// The head before it, if that is sealed but not durably closed yet.
+    /// The previous head, if it is sealed but not durably closed yet.
     #[must_use]
     pub fn previous_head(&self) -> Option<SegmentId> {
         self.previous.as_ref().map(|previous| previous.id)
@@ -264,13 +264,13 @@ impl Log {
         self.clients_segments() + usize::from(self.leaving.is_filling())
     }
 
-    /// The same without that one.
+    /// How many segments the log has, without the survivor that is being filled.
     #[inline]
     pub(super) fn clients_segments(&self) -> usize {
         self.closed.len() + usize::from(self.previous.is_some()) + 1
     }
 
-    /// What a segment is, if it is in the log.
+    /// Describes a segment, if it is in the log.
     #[must_use]
     pub fn info(&self, id: SegmentId) -> Option<SegmentInfo> {
         match self.open_head(id) {
@@ -318,8 +318,8 @@ impl Log {
         (head.length(), certificate)
     }
 
-    /// The first `length` bytes of a segment are on all its backups. Of the closed ones only their
-    /// order in the log is of interest, and all before a head's durable bytes is durable.
+    /// Notes that the first `length` bytes of a head are on all its backups, which makes all
+    /// earlier positions durable. Ignores closed segments.
     pub fn set_durable(&mut self, id: SegmentId, length: u32) {
         if let Some(head) = self.open_head(id) {
             assert!(
@@ -356,13 +356,13 @@ impl Log {
         LogPosition::new(self.head.id, self.head.length())
     }
 
-    /// Whether a head that opens now may have frames that backups refuse others.
+    /// Whether a new head may use the frames that backups reserve for cleaning.
     #[must_use]
     pub fn opens_for_cleaner(&self) -> bool {
         self.frames.are_few()
     }
 
-    /// What of the log is durable, for readers.
+    /// The durable position, shared with readers.
     #[must_use]
     pub fn durability(&self) -> &Arc<Durability> {
         &self.durability
@@ -388,8 +388,8 @@ impl Log {
         self.safe_version
     }
 
-    /// Makes the safe version at least `version`. Written at the front of each head from now on; the
-    /// caller appends something that proves it for the segments until then.
+    /// Raises the safe version to at least `version`. Each later head records it. For the current
+    /// head, the caller must append an entry that implies it.
     #[inline]
     pub(super) fn raise_safe_version(&mut self, version: Version) {
         self.safe_version = self.safe_version.max(version.min(MOST_SAFE));
@@ -435,13 +435,13 @@ impl Log {
         self.durability.segment_in(reference.slot())
     }
 
-    /// Bytes that may be unused at the ends of segments that hold so many of its objects.
+    /// Bytes that may be unused at the ends of the segments that hold `objects` bytes of objects.
     pub(super) fn unused_ends(&self, objects: u64) -> u64 {
         let segments = objects as usize / self.segment_size() + 1;
         self.usage.waste(segments, &Need::default(), 0)
     }
 
-    /// What counts in each segment.
+    /// The live bytes of each segment.
     #[inline]
     pub(super) fn usage(&self) -> &Usage {
         &self.usage
@@ -453,7 +453,7 @@ impl Log {
         &mut self.usage
     }
 
-    /// Bytes of entries in a segment that count.
+    /// The live bytes of a segment.
     #[must_use]
     pub fn live_bytes(&self, id: SegmentId) -> Option<u64> {
         self.info(id).map(|info| self.usage.live(info.slot))
@@ -487,7 +487,7 @@ impl Log {
         let appender = self.memory.claim().ok_or(AppendError::Full)?;
         self.head.seal(&self.config, &self.memory);
         let id = SegmentId(self.head.id.0 + SURVIVOR_IDS + 1);
-        // After 2^34 heads. Its successors begin anew.
+        // Ids run out after 2^34 heads. Recovery then moves the data to younger logs.
         assert!(
             id < SegmentId::END,
             "a log has no more ids: others are to replay it"
@@ -506,7 +506,7 @@ impl Log {
         Ok(())
     }
 
-    /// A slot holds a new segment, nothing of which is durable or counts.
+    /// Resets the durable length and live bytes of a slot for a new segment.
     fn opened(&mut self, slot: Slot, id: SegmentId) {
         self.durability.opened(slot, id);
         self.usage.opened(slot);
@@ -525,7 +525,7 @@ impl Log {
         self.leave_out();
     }
 
-    /// All segments but survivors that are not safe yet, and what can leave by now.
+    /// Lists all segments except unreplicated survivors and sources that can leave.
     fn digest(&self) -> Vec<DigestItem> {
         let left_out = self.leaving.ready();
         let named = self.closed.iter();
@@ -557,7 +557,7 @@ impl Log {
         self.head.active_end = Some(self.head.length());
     }
 
-    /// Appends entries of the log's own making, for which there is always room.
+    /// Appends the log's own metadata, for which there is always room.
     fn append_own(&mut self, entries: &[NewEntry<'_>]) {
         let len = entries.iter().map(NewEntry::encoded_len).sum();
         self.head.append(entries, len, |_, _| ());
@@ -573,10 +573,10 @@ const ACTIVE_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 8;
 /// Bytes of a segment in a digest.
 const DIGEST_ITEM_LEN: usize = 8 + 4 + Certificate::LEN;
 
-/// A log has no more segments than one part in so many of a segment can name.
+/// A digest takes at most `1 / DIGEST_PART` of a segment, which limits the number of segments.
 const DIGEST_PART: usize = 2;
 
-/// Bytes of a digest of so many segments.
+/// Bytes of a digest that names `segments` segments.
 fn digest_len(segments: usize) -> usize {
     ramkeep_wire::entry::HEADER_LEN + 4 + segments * DIGEST_ITEM_LEN
 }

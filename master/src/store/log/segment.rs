@@ -1,5 +1,4 @@
-//! One segment of the log as its writer has it: its slot, and while it may be the log's end, the
-//! hash of its bytes so far.
+//! The writer's view of one segment: its slot and, while it is open, the running hash of its bytes.
 
 use ramkeep_memory::{Appender, ClosedSlot, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{CertificateKey, Certifier, Claim};
@@ -8,10 +7,10 @@ use ramkeep_wire::{Certificate, SegmentId, SegmentKind};
 
 use super::LogConfig;
 
-/// What a segment is and how far it has come.
+/// A description of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// What it is for.
+    /// Head or survivor.
     pub kind: SegmentKind,
     /// Where it is in memory.
     pub slot: Slot,
@@ -126,7 +125,7 @@ impl OpenSegment {
         }
     }
 
-    /// The certificate of what `claim` makes of the appended length, over all appended bytes.
+    /// Certifies all appended bytes. `claim` builds the claim from their length.
     pub(super) fn certify(
         &mut self,
         memory: &SegmentMemory,
@@ -155,7 +154,7 @@ impl OpenSegment {
         self.sealed = Some(self.certify(memory, closed));
     }
 
-    /// It can't be the log's end any more: what stays of it.
+    /// Closes a sealed segment that can no longer be the log's end.
     pub(super) fn close(self) -> (SegmentId, ClosedSegment) {
         let certificate = self
             .sealed

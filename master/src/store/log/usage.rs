@@ -1,35 +1,35 @@
-//! How much of each segment counts: what the cleaner chooses by, and what it can't gain.
+//! The live bytes of each segment, by which the cleaner chooses its sources.
 //!
 //! # Invariants
-//! 1. An object counts in the segment in which the index finds it; a tombstone as long as the segment of the
-//!    object that it kills is in the log, unless that is its own.
-//! 2. Completions are counted by who knows which of them may still be asked for ([`crate::store::completions`]).
+//! 1. An object is live in the segment that the index points to. A tombstone is live while its
+//!    object's segment is in the log, unless both are in the same segment.
+//! 2. Live completions are counted in [`crate::store::completions`].
 
 use ramkeep_memory::Slot;
 
 use super::large::{Large, SizeClasses};
 use crate::store::account::Need;
 
-/// What counts in one slot. Bytes.
+/// The live bytes of one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotUsage {
     objects: u64,
-    /// Of that, objects that are not small, and how many they are.
+    /// Bytes of large objects; `larges` is their number.
     large: u64,
     larges: u64,
     tombstones: u64,
 }
 
-/// What counts in all slots.
+/// The live bytes of all slots.
 #[derive(Debug)]
 pub(in crate::store) struct Usage {
     slots: Box<[SlotUsage]>,
     /// Bytes of tombstones, by their slot and the slot of what they kill.
     tombstones: Box<[u32]>,
     scale: SizeClasses,
-    /// Of all live objects those that are not small.
+    /// All live large objects.
     large: Large,
-    /// The longest of the small objects that there ever were.
+    /// The length of the longest small object ever stored.
     small: u64,
 }
 
@@ -44,7 +44,7 @@ impl Usage {
         }
     }
 
-    /// What is large here.
+    /// The size classes of this log.
     #[inline]
     pub(in crate::store) fn scale(&self) -> SizeClasses {
         self.scale
@@ -62,7 +62,7 @@ impl Usage {
         self.slots[slot.0 as usize] = SlotUsage::default();
     }
 
-    /// An object of `len` bytes stands there from now on.
+    /// Counts an object of `len` bytes in `slot`.
     #[inline]
     pub(in crate::store) fn add_object(&mut self, slot: Slot, len: usize) {
         let (len, usage) = (len as u64, &mut self.slots[slot.0 as usize]);
@@ -76,7 +76,7 @@ impl Usage {
         }
     }
 
-    /// That object does not count any more.
+    /// Stops counting an object of `len` bytes in `slot`.
     #[inline]
     pub(in crate::store) fn remove_object(&mut self, slot: Slot, len: usize) {
         let (len, usage) = (len as u64, &mut self.slots[slot.0 as usize]);
@@ -88,7 +88,7 @@ impl Usage {
         }
     }
 
-    /// A tombstone stands in `slot` of an object in the slot `victim`.
+    /// Counts a tombstone in `slot` for an object in the slot `victim`.
     #[inline]
     pub(in crate::store) fn add_tombstone(&mut self, slot: Slot, victim: Slot, len: usize) {
         if slot != victim {
@@ -98,7 +98,7 @@ impl Usage {
         }
     }
 
-    /// The segment in `victim` leaves the log, and no tombstone of what stood in it counts any more.
+    /// The segment in `victim` leaves the log, so the tombstones for its objects die.
     pub(super) fn left(&mut self, victim: Slot) {
         let count = self.slots.len();
         for (holder, usage) in self.slots.iter_mut().enumerate() {
@@ -107,36 +107,36 @@ impl Usage {
         }
     }
 
-    /// Bytes that count in a slot.
+    /// Bytes of live objects and tombstones in a slot.
     pub(super) fn live(&self, slot: Slot) -> u64 {
         self.slots[slot.0 as usize].objects + self.tombstones(slot)
     }
 
-    /// Of those the ones that count only until what they kill has left the log.
+    /// Bytes of live tombstones in a slot.
     pub(super) fn tombstones(&self, slot: Slot) -> u64 {
         self.slots[slot.0 as usize].tombstones
     }
 
-    /// The same of all slots.
+    /// Bytes of live tombstones in all slots.
     pub(in crate::store) fn all_tombstones(&self) -> u64 {
         self.slots.iter().map(|usage| usage.tombstones).sum()
     }
 
-    /// Of those the ones that kill what stood in the slot `victim`.
+    /// Bytes of tombstones in `slot` for objects in the slot `victim`.
     pub(super) fn tombstones_of(&self, slot: Slot, victim: Slot) -> u64 {
         u64::from(self.tombstones[self.row(slot).start + victim.0 as usize])
     }
 
-    /// Bytes that are likely unused at the end of a segment that takes in what counts in this slot: one object of
-    /// those that are large here, whatever stands elsewhere.
+    /// The likely unused bytes at the end of a survivor for this slot: the mean size of the slot's
+    /// large objects, or the longest small object.
     pub(super) fn waste_of(&self, slot: Slot) -> u64 {
         let usage = &self.slots[slot.0 as usize];
         let usual = usage.large.checked_div(usage.larges);
         usual.unwrap_or_default().max(self.small)
     }
 
-    /// Bytes that may be unused at the ends of so many segments that take in all objects, those that are promised to
-    /// replays, and one more of `next` bytes.
+    /// The most bytes unused at the ends of `segments` segments that hold all live objects, those
+    /// promised to replays, and one more of `next` bytes.
     #[inline]
     pub(in crate::store) fn waste(&self, segments: usize, promised: &Need, next: u64) -> u64 {
         let small = self.small.max(promised.small);

@@ -1,5 +1,5 @@
-//! One batch of a replay: entries are parsed and their memory is asked for before the writer's lock
-//! is taken; under it they are looked up and appended.
+//! One batch of a replay. Entries are parsed and prefetched without the writer's lock, then looked
+//! up and appended under it.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -24,7 +24,7 @@ const BATCH_ENTRIES: usize = 64;
 /// A batch is closed when its entries have this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// An entry that counts here.
+/// An entry to replay.
 #[derive(Clone, Copy, Debug)]
 struct WantedEntry {
     offset: u32,
@@ -43,7 +43,7 @@ pub(super) struct ReplayBatch {
 }
 
 impl ReplayBatch {
-    /// Collects what counts from `offset` on, and has completions noted; returns where to go on.
+    /// Collects entries from `offset` on and notes completions. Returns the next offset.
     fn collect(
         &mut self,
         store: &Store,
@@ -110,7 +110,7 @@ impl ReplayBatch {
 }
 
 impl Replay {
-    /// Collects what counts from `offset` on; returns where to go on.
+    /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
     pub(super) fn collect(
         &mut self,
         store: &Store,
@@ -123,8 +123,8 @@ impl Replay {
         self.batch.collect(store, counts, segment, offset, note)
     }
 
-    /// Applies the batch; false if the log is rolling over. What was applied by then does no harm
-    /// when it is applied again.
+    /// Applies the batch. Returns false if it must wait for backups or the cleaner. Applying a
+    /// batch again is harmless.
     pub(super) fn apply(&mut self, store: &Store, contents: &[u8]) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
@@ -138,15 +138,15 @@ impl Replay {
         let outcome = self.apply_under(&guard, &mut writer, contents);
         let kept = self.tombstones.bytes() + self.calls.len() as u64 * calls::CALL_BYTES;
         let grows = writer.set_kept(self.id, kept);
-        // The cleaner makes room for what is kept: it is applied again then, which does no harm.
+        // Over budget, wait for the cleaner and then apply the batch again.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
-        // What was about to be given back may have been little: as long as it waits, that is asked again.
+        // A sweep may free less than hoped, so check the fit again on every wait.
         let remembers = self.tombstones.bytes() > 0;
         let may_wait = remembers && (waits_for_cleaner || outcome.is_err());
         let fits = !(grows || may_wait) || writer.fits_alive(self.id);
         MutexGuard::unlock_fair(writer);
         match outcome {
-            // Whoever it waits for would wait for what it remembers.
+            // Waiting would deadlock: the cleaner needs the memory that this replay keeps.
             _ if !fits => Err(ReplayError::OutOfMemory),
             Ok(()) => Ok(!waits_for_cleaner),
             Err(refused) => waits(refused).map(|()| false),
@@ -174,7 +174,7 @@ impl Replay {
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
             let takes = account::stays(object.key.len(), entry.len());
-            // What it replaced is not in this log.
+            // The replaced version is not in this log.
             let entry = match object.replaces {
                 None => NewEntry::Verbatim(entry),
                 Some(_) => NewEntry::Object(Object {
@@ -198,7 +198,7 @@ impl Replay {
 }
 
 impl Writer {
-    /// Whether it was appended: nothing wins over it.
+    /// Appends the object unless a known object or tombstone supersedes it. Returns whether it did.
     #[inline]
     fn replay_object(
         &mut self,
@@ -264,7 +264,7 @@ pub(super) fn append_safe_version(
     }
 }
 
-/// Whether a refusal passes by itself.
+/// Returns `Ok` for a temporary refusal, and the replay's error for any other.
 #[cold]
 pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
     match status {

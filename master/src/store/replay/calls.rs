@@ -1,4 +1,4 @@
-//! Completions of the crashed master: into this master's log, and known to its store, at the end.
+//! Collects the crashed master's completions, and adds the live ones to this store at the end.
 
 use ramkeep_wire::entry::{Completion, NewEntry};
 use ramkeep_wire::{KeyHash, LogPosition, TableId};
@@ -12,11 +12,11 @@ use crate::store::writer::Writer;
 
 /// Completions appended under one hold of the writer's lock.
 const APPENDED_AT_ONCE: usize = 256;
-/// What one takes beside the log.
+/// Bytes of memory for one collected completion.
 pub(super) const CALL_BYTES: u64 = 64;
 
-/// Keeps a completion that stands at `at`, if somebody may still ask for it here. What its client
-/// said of other calls counts wherever it stands.
+/// Keeps the completion at `at` if its client may still retry the call here. Its ack id is applied
+/// in any case.
 pub(super) fn note(
     calls: &mut Completions,
     tablets: &Tablets,
@@ -34,8 +34,7 @@ pub(super) fn note(
     }
 }
 
-/// Appends what is left of them; false if the log is rolling over or there is more: it is to be
-/// called again then.
+/// Appends some of the collected completions. Returns false if the caller must call again.
 pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<bool, ReplayError> {
     for _ in 0..APPENDED_AT_ONCE {
         let Some(completion) = calls.pop() else {

@@ -1,10 +1,11 @@
-//! What a replay will take, found out before its first append: for where all of the log may not fit, and
-//! what counts of it may.
+//! Measures a replay before its first append. The live data may fit in memory even if the whole log
+//! does not.
 //!
 //! # Invariants
-//! 1. Once it is admitted only what wins of each key is appended, once: no more than was measured.
-//! 2. Two keys are one only if their keyed hashes of 128 bits are: whoever chooses keys does not know the
-//!    hashes, for they are made under the secret that certifies the crashed master's segments.
+//! 1. After admission only the winning version of each key is appended, once. So the replay uses no
+//!    more than was measured.
+//! 2. Keys are compared by keyed 128-bit hashes. Clients cannot craft collisions, because the hash
+//!    uses the crashed master's secret certificate key.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -22,31 +23,30 @@ use crate::store::Store;
 use crate::store::account::{self, Need};
 use crate::store::log::SizeClasses;
 
-/// One part in so many of a master's memory is not risked for the time that measuring first takes: it stays
-/// for what the master serves.
+/// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
 const KEPT_FREE: u64 = 8;
 
 /// No object's entry is shorter.
 const SHORTEST_OBJECT: u64 = object_len(MIN_KEY, 0) as u64;
 const _: () = assert!(3 * tombstone_len(MIN_KEY) <= 4 * object_len(MIN_KEY, 0));
 
-/// What is known of a key.
+/// The newest entry seen for a key.
 #[derive(Clone, Copy, Debug)]
 struct Winner {
     version: Version,
-    /// Where it stands.
+    /// The position in the crashed master's log.
     at: LogPosition,
-    /// What the object takes of a log for good; none if the removal wins.
+    /// Log bytes charged for the object; `None` for a tombstone.
     takes: Option<NonZeroU32>,
 }
 
-/// What wins of each key.
+/// The newest entry of each key.
 #[derive(Debug)]
 pub(super) struct Winners {
     key: CertificateKey,
     keys: BTreeMap<u128, Winner>,
-    /// Further copies of objects: a survivor and what it was made of may both be in the log. If only one of them can be
-    /// had in the end, it counts.
+    /// Duplicates of objects: a survivor and its source may both be in the log. The replay accepts
+    /// either, since only one may be available later.
     copies: Vec<(u128, Winner)>,
 }
 
@@ -69,7 +69,7 @@ impl Winners {
         }
     }
 
-    /// Where all those objects stand.
+    /// The positions of all winning objects.
     fn chosen(&self) -> Chosen {
         let wins = |(key, copy): &&(u128, Winner)| {
             let known = self.keys.get(key);
@@ -90,7 +90,7 @@ impl Winners {
     }
 
     fn need(&self, calls: u64, scale: SizeClasses) -> Need {
-        // Results go where those of clients do, into what is not filled: who had them has no more room for objects.
+        // Completions go into the log's free margin, as they did on the crashed master.
         let mut need = Need {
             beside: calls * calls::CALL_BYTES,
             ..Need::default()
@@ -110,12 +110,12 @@ impl Winners {
     }
 }
 
-/// Where the objects stand that are to be replayed, by segment and in order.
+/// The sorted offsets of the objects to replay, by segment.
 #[derive(Debug, Default)]
 pub(super) struct Chosen(BTreeMap<SegmentId, Vec<u32>>);
 
 impl Chosen {
-    /// Those in a segment, from an offset on.
+    /// The chosen offsets in a segment, from `offset` on.
     pub(super) fn of(&self, segment: SegmentId, offset: usize) -> ChosenOf<'_> {
         let all = self.0.get(&segment).map_or(&[][..], Vec::as_slice);
         let passed = all.partition_point(|at| (*at as usize) < offset);
@@ -123,12 +123,12 @@ impl Chosen {
     }
 }
 
-/// Those in one segment that have not been come by yet.
+/// The remaining chosen offsets of one segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChosenOf<'a>(&'a [u32]);
 
 impl ChosenOf<'_> {
-    /// Whether the object at this offset is one of them. Offsets only grow from one call to the next.
+    /// Whether the object at `offset` is chosen. Offsets must ascend from call to call.
     #[inline]
     pub(super) fn has(&mut self, offset: usize) -> bool {
         let passed = self.0.iter().take_while(|at| (**at as usize) < offset);
@@ -138,8 +138,8 @@ impl ChosenOf<'_> {
 }
 
 impl Replay {
-    /// Admits the replay of a log of so many bytes, if the most that it can take and more is free: then it
-    /// need not be measured. That is less if the last report of its master is known.
+    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with a
+    /// margin. The crashed master's last report lowers the worst case.
     pub(crate) fn admit_all(
         &mut self,
         store: &Store,
@@ -173,7 +173,7 @@ impl Replay {
         writer.admit(self.id, all)
     }
 
-    /// Takes in what a segment has, for [`Self::admit`]. Any order will do, and more than once.
+    /// Measures a segment for [`Self::admit`]. Segments may come in any order, and more than once.
     pub(crate) fn measure(&mut self, key: &CertificateKey, segment: &VerifiedSegment<'_>) {
         let winners = self.winners.get_or_insert_with(|| Winners::new(*key));
         for (at, entry) in segment.entries() {
@@ -208,11 +208,11 @@ impl Replay {
         }
     }
 
-    /// Admits the replay of what was measured: nothing was appended by then. None if it is to wait for the memory that
-    /// dropped tables give back.
+    /// Admits the measured replay before its first append. Returns `None` if it must wait for the
+    /// memory of dropped tables.
     ///
     /// # Errors
-    /// [`ReplayError::NoRoom`], and if it was ended.
+    /// [`ReplayError::NoRoom`] or [`ReplayError::Ended`].
     pub(crate) fn admit(&mut self, store: &Store) -> Result<Option<Need>, ReplayError> {
         let calls = self.calls.len() as u64;
         let mut writer = store.writer();

@@ -1,22 +1,23 @@
-//! Replay: a crashed master's entries, from segments that were proved, into this master's log.
+//! Replay: copies a crashed master's entries from proved segments into this master's log.
 //!
 //! # Invariants
-//! 1. Of a key the entry with the highest version wins, of an object and a tombstone of one version
-//!    the tombstone: the result does not depend on the order of segments, nor on repeats.
-//! 2. What an earlier attempt or stay left in the index is swept before the first entry is taken in,
-//!    and the log's position is noted then. Whatever stands before it in the log does not count in a
-//!    later recovery (SAFETY 20).
+//! 1. For each key the highest version wins; at equal versions the tombstone wins. So the result
+//!    does not depend on the order of segments, nor on repeats.
+//! 2. Objects from an earlier attempt or ownership are swept before the first entry is replayed.
+//!    The log position at that time is the takeover. A later recovery ignores entries before it
+//!    (SAFETY 20).
 //! 3. Every object of its own that a replay supersedes gets a tombstone that names this log's
 //!    segment (SAFETY 21).
 //! 4. Versions of new keys will be above every version seen removed, and at least every safe version
 //!    of the dead master's log.
-//! 5. What a replay was admitted for is there for it, whatever else is written meanwhile (SAFETY 26).
+//! 5. Memory reserved at admission stays available to the replay, whatever clients write (SAFETY
+//!    26).
 //! 6. The writer's lock is held for one batch, or a few buckets, at a time.
 //!
-//! Nothing of it is seen by clients: its ranges are no tablets of this master's until they are taken.
+//! Clients see nothing of a replay until the master takes its tablets.
 //!
-//! Completions of its ranges are kept beside the log until the end: most turn out to be over, by what
-//! their clients said later. The rest is appended, and known to the store, before it is finished.
+//! Completions stay outside the log until the end, because later ack ids make most of them
+//! obsolete. The rest are appended and saved before the replay finishes.
 
 mod apply;
 mod calls;
@@ -49,16 +50,15 @@ const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= LOST_VERSI
 /// Why a replay can't go on. Its entries are swept once it is abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// There is no memory for what is replayed, with room for the removal of all of it: something was
-    /// appended before that was found out.
+    /// Memory ran out during the replay.
     #[error("there is no memory left for it")]
     OutOfMemory,
-    /// The same, found out before anything was appended.
+    /// Admission found too little memory. Nothing was appended.
     #[error("it needs {needs} bytes of memory, and {room} are to be had")]
     NoRoom {
-        /// Bytes that it takes.
+        /// Bytes needed.
         needs: u64,
-        /// Bytes that could be promised.
+        /// Bytes available.
         room: u64,
     },
     /// An object does not fit in a segment of this master.
@@ -70,7 +70,7 @@ pub enum ReplayError {
     /// A range is empty, or overlaps another.
     #[error("the tablets to recover overlap or are empty")]
     Ranges,
-    /// Memory has rotted where its ranges were before.
+    /// Corrupt memory may hold older objects of the ranges.
     #[error(
         "memory is damaged that may hold older objects of these tablets, and is not mended yet"
     )]
@@ -96,7 +96,7 @@ pub enum ReplayStep {
 pub struct Finished {
     /// Where the log stood when the replay began: the takeover of all its tablets.
     pub takeover: LogPosition,
-    /// What must be durable before it may be said that the tablets are recovered.
+    /// The log must be durable up to here before the tablets count as recovered.
     pub end: LogPosition,
 }
 
@@ -109,20 +109,20 @@ pub struct Replay {
     tombstones: Tombstones,
     /// Versions of new keys must be at least this.
     safe: Version,
-    /// And so much more, for those that are lost.
+    /// Added to `safe` to skip the versions in lost segments.
     skipped: u64,
     batch: ReplayBatch,
-    /// What clients may still ask for again.
+    /// Results of calls that clients may still retry.
     calls: Completions,
-    /// What wins of each key, while that is found out before anything is replayed.
+    /// The newest entry of each key, while the log is measured.
     winners: Option<Winners>,
-    /// What was chosen by that: no other object is replayed then.
+    /// After measuring: the only objects to replay.
     chosen: Option<Chosen>,
 }
 
 impl Store {
-    /// Begins a replay of these tablets. One under way over any of them is given up. Nothing is
-    /// replayed before [`Replay::purge`] is done.
+    /// Begins a replay of these tablets and ends any overlapping replay. Run [`Replay::purge`] to
+    /// completion before replaying segments.
     ///
     /// # Errors
     /// If a tablet overlaps one that is served here, or another of the tablets.
@@ -161,7 +161,7 @@ impl Store {
 }
 
 impl Replay {
-    /// Its name.
+    /// The replay's id.
     #[must_use]
     pub fn id(&self) -> ReplayId {
         self.id
@@ -172,11 +172,10 @@ impl Replay {
         self.skipped = LOST_VERSIONS;
     }
 
-    /// Sweeps some of what the index holds of its ranges; true if there is more to do. After that
-    /// segments may come.
+    /// Sweeps some old objects of the replay's ranges from the index. Returns true if work remains.
     ///
     /// # Errors
-    /// If it was ended, or has to wait for memory to be mended: others need not.
+    /// If the replay was ended, or corrupt memory blocks the sweep. Another master can then try.
     pub fn purge(&mut self, store: &Store) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
@@ -200,7 +199,7 @@ impl Replay {
     /// on. Segments may come in any order, and more than once.
     ///
     /// # Errors
-    /// See [`ReplayError`]; it is to be abandoned then.
+    /// See [`ReplayError`]. The caller must then end the replay.
     pub fn step(
         &mut self,
         store: &Store,
@@ -220,8 +219,8 @@ impl Replay {
         })
     }
 
-    /// All segments were replayed: appends the safe version. `None` if the log is rolling over; it
-    /// is to be called again then.
+    /// Appends the completions and the safe version after the last segment. Returns `None` if the
+    /// caller must call again.
     ///
     /// # Errors
     /// See [`ReplayError`].
@@ -231,7 +230,7 @@ impl Replay {
             ReplayPhase::Purging => return Err(ReplayError::Ended),
             ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => takeover,
         };
-        // No object comes any more that they could kill; what is still to be appended may need their memory.
+        // No more objects come, so free the tombstones. The remaining appends may need the memory.
         self.tombstones = Tombstones::default();
         writer.set_kept(self.id, self.calls.len() as u64 * calls::CALL_BYTES);
         if !calls::append(&mut writer, &mut self.calls)? {

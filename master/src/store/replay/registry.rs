@@ -23,11 +23,11 @@ pub struct ReplayId(u64);
 /// How far a replay is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplayPhase {
-    /// What the index holds of its ranges is being swept.
+    /// Old objects of the ranges are being swept.
     Purging,
-    /// Entries are taken in; the log stood here when that began.
+    /// Entries are being replayed. Holds the takeover position.
     Replaying(LogPosition),
-    /// All is in the log, and the log stood there when it began.
+    /// All entries are in the log. Holds the takeover position.
     Finished(LogPosition),
 }
 
@@ -35,14 +35,14 @@ pub(super) enum ReplayPhase {
 struct RegisteredReplay {
     id: ReplayId,
     ranges: Vec<TabletGrant>,
-    /// Tables that were dropped since it began: what it has of them is swept when it is finished.
+    /// Tables dropped during the replay. Their objects are swept when it finishes.
     dropped: BTreeSet<TableId>,
     phase: ReplayPhase,
-    /// It may have put something into the index.
+    /// Whether the replay may have added to the index.
     has_placed: bool,
-    /// Bytes that it keeps beside the log.
+    /// Bytes that the replay keeps outside the log.
     kept: u64,
-    /// What it may still append, once it is admitted.
+    /// The memory still reserved for the replay.
     promised: Need,
 }
 
@@ -54,8 +54,7 @@ pub struct Replays {
 }
 
 impl Replays {
-    /// Where the log stood when the replay of just this range began; none if it is not under
-    /// recovery.
+    /// The takeover of the finished replay of exactly this range; `None` if no replay overlaps it.
     pub(in crate::store) fn takeover(
         &self,
         grant: &TabletGrant,
@@ -102,7 +101,8 @@ impl Writer {
             .map(|k| k.id)
             .collect();
         ended.into_iter().for_each(|id| self.end_replay(id));
-        // What an earlier attempt or stay left stands in the log before the takeover.
+        // Completions from an earlier attempt or ownership precede the takeover and no longer
+        // count.
         self.completions.forget_where(ranges);
         self.replays.last += 1;
         let id = ReplayId(self.replays.last);
@@ -118,7 +118,7 @@ impl Writer {
         Ok(id)
     }
 
-    /// Where the log stood when the replay began that takes in this hash, if one does.
+    /// The takeover of the replay that covers this hash, if any.
     pub(in crate::store) fn replayed_since(
         &self,
         table: TableId,
@@ -133,13 +133,13 @@ impl Writer {
         }
     }
 
-    /// How far a replay is that was not ended.
+    /// A replay's phase, or an error if it was ended.
     pub(super) fn replay_phase(&self, id: ReplayId) -> Result<ReplayPhase, ReplayError> {
         let known = self.replays.known.iter().find(|known| known.id == id);
         known.map(|known| known.phase).ok_or(ReplayError::Ended)
     }
 
-    /// Goes over to the replay proper if nothing of its ranges is left to be swept.
+    /// Starts the replaying phase if the ranges are swept. Returns the takeover.
     pub(super) fn begin_replaying(&mut self, id: ReplayId) -> Option<LogPosition> {
         let now = self.log.appended_position();
         let known = self.replays.known_mut(id)?;
@@ -154,7 +154,7 @@ impl Writer {
         Some(now)
     }
 
-    /// The replay has appended all.
+    /// Marks a replay as finished and releases its reservation.
     pub(super) fn finish_replaying(&mut self, id: ReplayId) {
         if let Some(known) = self.replays.known_mut(id)
             && let ReplayPhase::Replaying(takeover) = known.phase
@@ -166,10 +166,10 @@ impl Writer {
         }
     }
 
-    /// Admits a replay that will append no more than this, all of which is kept free for it from now on.
+    /// Reserves `need` for a replay, or fails if it does not fit.
     pub(super) fn admit(&mut self, id: ReplayId, need: Need) -> Result<(), ReplayError> {
         self.replay_phase(id)?;
-        // What is left when the shape of it is known, and what it takes beside the log.
+        // First reserve only the overhead (object sizes, index), to see how much log space remains.
         let beside = Need {
             bytes: 0,
             ends: 0,
@@ -197,14 +197,15 @@ impl Writer {
         self.account.promised = self.promised_but(None);
     }
 
-    /// What is promised to all replays but this one.
+    /// The reservations of all replays except `id`.
     pub(in crate::store) fn promised_but(&self, id: Option<ReplayId>) -> Need {
         let others = self.replays.known.iter();
         let others = others.filter(|known| Some(known.id) != id);
         others.fold(Need::default(), |sum, known| sum.and(&known.promised))
     }
 
-    /// Does something for a replay that takes so much of what is promised to it, if it takes it.
+    /// Runs `place` with `bytes` from the replay's reservation. Refunds them unless `place` returns
+    /// true.
     pub(super) fn spend<E>(
         &mut self,
         id: ReplayId,
@@ -230,7 +231,7 @@ impl Writer {
         let grown = self.index.index().bytes() - index;
         let ends = unused.map_or(0, |before| self.unused_ends().saturating_sub(before));
         if let Some(known) = self.replays.known_mut(id) {
-            // What the index grew by is taken from what was promised for it.
+            // Charge the index's growth to the reservation.
             let grown = known.promised.beside.min(grown);
             known.promised.beside -= grown;
             self.account.promised.beside -= grown;
@@ -249,7 +250,7 @@ impl Writer {
         placed.map(drop)
     }
 
-    /// The replay keeps this many bytes beside the log. Whether these are more than before.
+    /// Sets the bytes that a replay keeps outside the log. Returns whether they grew.
     pub(super) fn set_kept(&mut self, id: ReplayId, bytes: u64) -> bool {
         let Some(known) = self.replays.known_mut(id) else {
             return false;
@@ -275,7 +276,7 @@ impl Writer {
         ranges.for_each(|range| self.sweep.add(range));
     }
 
-    /// A range is a tablet from now on, if its replay is finished.
+    /// Removes a range from its finished replay, because the master now serves it.
     pub(in crate::store) fn replay_taken(&mut self, range: &TabletGrant) {
         let finished =
             |known: &&mut RegisteredReplay| matches!(known.phase, ReplayPhase::Finished(_));
@@ -285,7 +286,7 @@ impl Writer {
         self.replays.known.retain(|known| !known.ranges.is_empty());
     }
 
-    /// A table is dropped. Replays keep what they have of other tables, and go on with them.
+    /// Handles a dropped table. Replays continue with their other tables.
     pub(in crate::store) fn drop_replays(&mut self, table: TableId) {
         let of_table =
             |known: &&mut RegisteredReplay| known.ranges.iter().any(|range| range.table == table);
@@ -306,7 +307,7 @@ impl Writer {
         }
     }
 
-    /// A finished replay does without the tables that were dropped.
+    /// Removes the dropped tables from a finished replay and schedules their sweep.
     fn sweep_dropped(&mut self, id: ReplayId) {
         let Some(RegisteredReplay {
             ranges, dropped, ..

@@ -1,5 +1,4 @@
-//! Removals that a replay has met and whose key it has not seen with a higher version: an object
-//! that they kill may still come.
+//! Tombstones that a replay remembers, because the removed object may come in a later segment.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,10 +7,10 @@ use ramkeep_wire::{KeyHash, TableId, Version};
 
 use crate::store::tablets::Owned;
 
-/// What one takes beside its key: its place in the map, and what an allocator adds.
+/// Bytes per tombstone in addition to its key: the map entry and allocator overhead.
 const DEAD_BYTES: u64 = 128;
 
-/// A key with its place. Any number of keys may share a hash: a log has all that were removed.
+/// A key with its hash and table. Any number of removed keys in a log may share a hash.
 type Key<'k> = (KeyHash, TableId, Cow<'k, [u8]>);
 
 fn key(owned: Owned<'_>) -> Key<'_> {
@@ -35,7 +34,7 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    /// Bytes that they take.
+    /// Bytes of memory in use.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -58,7 +57,7 @@ impl Tombstones {
         *known = version.max(*known);
     }
 
-    /// The key was seen with a higher version, which says as much.
+    /// Forgets a tombstone that a newer object supersedes.
     pub(super) fn forget(&mut self, owned: Owned<'_>) {
         if self.dead.remove(&kept(owned)).is_some() {
             self.bytes -= bytes(owned);
