@@ -39,7 +39,6 @@ use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
 use scrub::Scrub;
-use slots::SlotLog;
 
 /// Index buckets that one tick sweeps for objects of dropped tables.
 const SWEEP_BUCKETS: usize = 4_096;
@@ -235,17 +234,16 @@ impl Master {
         let mut writer = self.store.writer();
         let (outputs, requests) = (&mut control.outputs, &mut control.requests);
         let log = writer.log_mut();
-        let mut slots = SlotLog::new(log);
         let without_backups = self.config.settings.replicas == 0;
         let moved = {
             let mut collect = |output| outputs.push((output, Slot(0)));
-            control.replication.pump(now, &mut slots, &mut collect)
+            control.replication.pump(now, log, &mut collect)
         };
         for (output, slot) in outputs.iter_mut() {
             if let ReplicationOutput::Replicate { message, .. } = output
-                && let Some(found) = slots.slot(message.segment)
+                && let Some(found) = log.info(message.segment)
             {
-                *slot = found;
+                *slot = found.slot;
             }
         }
         // Pin before unlocking the writer, so that the slots found above cannot be freed.
@@ -400,12 +398,6 @@ impl Master {
     #[must_use]
     pub fn list_version(&self) -> ListVersion {
         ListVersion(self.list_version.load(Ordering::Acquire))
-    }
-
-    /// The seed for random choices outside replication.
-    #[must_use]
-    pub fn seed(&self) -> u64 {
-        self.config.seed
     }
 
     /// The living backups and their addresses. The shell keeps a connection to each.

@@ -69,6 +69,12 @@ const FIRST_LEVEL: u32 = if cfg!(loom) {
     10
 };
 
+/// The state of an empty index.
+const FIRST_GROWTH: Growth = Growth {
+    level: FIRST_LEVEL,
+    split: 0,
+};
+
 /// The readers' view of the index. Created together with its only [`IndexWriter`].
 #[derive(Debug)]
 pub struct Index {
@@ -96,13 +102,7 @@ impl Index {
         let mut levels = [const { OnceLock::new() }; MAX_LEVEL as usize + 1];
         levels[FIRST_LEVEL as usize] = first;
         let index = Arc::new(Self {
-            growth: AtomicWord::new(
-                Growth {
-                    level: FIRST_LEVEL,
-                    split: 0,
-                }
-                .word(),
-            ),
+            growth: AtomicWord::new(FIRST_GROWTH.word()),
             levels,
             overflow: OverflowBuckets::new(max_buckets)?,
             max_level: max_buckets.next_power_of_two().ilog2(),

@@ -16,7 +16,7 @@ use super::overflow::{FreeOverflow, Overflow};
 use super::place::{BucketId, Growth};
 use super::reference::{REFERENCE_BITS, Reference};
 use super::sync::{AtomicWord, Ordering};
-use super::{BUCKET_BYTES, ENTRIES, FIRST_LEVEL, Index, META};
+use super::{BUCKET_BYTES, ENTRIES, FIRST_GROWTH, Index, META};
 
 /// The room the index may take, in tenths of a byte per entry: buckets split as long as that leaves
 /// it below. Enough for chains of 1.2 buckets in the mean when a level is half split.
@@ -96,12 +96,6 @@ impl ChainScratch {
         self.words.clear();
         self.overflow.clear();
     }
-}
-
-/// A word and the first bucket of its chain.
-struct ChainPosition<'a> {
-    first: &'a CacheLine,
-    word: &'a AtomicWord,
 }
 
 impl IndexWriter {
@@ -199,7 +193,7 @@ impl IndexWriter {
         let Some(found) = self.find(place, hash, old) else {
             return false;
         };
-        found.word.store(
+        found.store(
             place.tag(hash) << REFERENCE_BITS | new.bits(),
             Ordering::Release,
         );
@@ -213,18 +207,19 @@ impl IndexWriter {
         let Some(found) = self.find(place, hash, reference) else {
             return false;
         };
-        let (before_last, last) = self.last_two(found.first);
-        let last_word = last.map_or(found.first, |last| self.index.overflow.line(last))[..ENTRIES]
+        let first = self.first_line(place);
+        let (before_last, last) = self.last_two(first);
+        let last_word = last.map_or(first, |last| self.index.overflow.line(last))[..ENTRIES]
             .iter()
             .rfind(|word| word.load(Ordering::Relaxed) != 0)
             .expect("the last bucket of a chain that holds an entry is not empty");
         // The last word fills the gap, so that gaps stay in the last bucket. It is in both words
         // until the version says that it moved.
         let moved = last_word.load(Ordering::Relaxed);
-        if !std::ptr::eq(found.word, last_word) {
-            found.word.store(moved, Ordering::Release);
+        if !std::ptr::eq(found, last_word) {
+            found.store(moved, Ordering::Release);
         }
-        let meta = &found.first[META];
+        let meta = &first[META];
         let link = meta.load(Ordering::Relaxed) & LINK_MASK;
         meta.store(version | link, Ordering::Release);
         last_word.store(0, Ordering::Release);
@@ -259,19 +254,13 @@ impl IndexWriter {
         self.index.level(place.level).line(place.bucket as usize)
     }
 
-    fn find(
-        &self,
-        place: BucketId,
-        hash: KeyHash,
-        reference: Reference,
-    ) -> Option<ChainPosition<'_>> {
+    fn find(&self, place: BucketId, hash: KeyHash, reference: Reference) -> Option<&AtomicWord> {
         let sought = place.tag(hash) << REFERENCE_BITS | reference.bits();
-        let first = self.first_line(place);
-        let mut line = first;
+        let mut line = self.first_line(place);
         loop {
             let is_sought = |word: &&AtomicWord| word.load(Ordering::Relaxed) == sought;
             if let Some(word) = line[..ENTRIES].iter().find(is_sought) {
-                return Some(ChainPosition { first, word });
+                return Some(word);
             }
             line = self.index.overflow.line(linked(line)?);
         }
@@ -313,11 +302,7 @@ impl IndexWriter {
 
     /// Whether the index could give memory back by shrinking.
     pub fn is_sparse(&self) -> bool {
-        let first = Growth {
-            level: FIRST_LEVEL,
-            split: 0,
-        };
-        self.growth != first && self.index.takes_more_than(4)
+        self.growth != FIRST_GROWTH && self.index.takes_more_than(4)
     }
 
     /// Replaces the two buckets that were split last by the one that they came from. False if that can't be done now.
@@ -380,15 +365,12 @@ impl IndexWriter {
 
     /// Adds the words of a chain, and its overflow buckets.
     fn gather(&self, place: BucketId, scratch: &mut ChainScratch) {
-        let mut line = self.first_line(place);
-        loop {
+        for line in self.chain(place) {
             let words = line[..ENTRIES]
                 .iter()
                 .map(|word| word.load(Ordering::Relaxed));
             scratch.words.extend(words.filter(|&word| word != 0));
-            let Some(overflow) = linked(line) else { break };
-            scratch.overflow.push(overflow);
-            line = self.index.overflow.line(overflow);
+            scratch.overflow.extend(linked(line));
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::backup::ReplicaInfo;
-use ramkeep_wire::coordinator::{ServerList, ServerState};
+use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_SEGMENTS_PER_LOG};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
@@ -86,24 +86,15 @@ pub(super) struct Inventory {
 
 impl Inventory {
     pub(super) fn take_list(&mut self, list: &ServerList, master: ServerId) {
-        let is_there = |server: &ServerId| {
-            let mut entries = list.servers.iter();
-            entries.any(|entry| {
-                entry.server == *server
-                    && entry.roles.backup
-                    && entry.state != ServerState::Crashed
-                    && entry.server != master
-            })
+        let is_source = |entry: &&ServerEntry| {
+            entry.roles.backup && entry.state != ServerState::Crashed && entry.server != master
         };
-        self.backups.retain(|server, _| is_there(server));
+        let sources = list.servers.iter().filter(is_source);
+        let living: BTreeSet<ServerId> = sources.map(|entry| entry.server).collect();
+        self.backups.retain(|server, _| living.contains(server));
         for holders in self.holders.values_mut() {
-            holders.retain(|(server, _)| is_there(server));
+            holders.retain(|(server, _)| living.contains(server));
         }
-        let living = list
-            .servers
-            .iter()
-            .map(|entry| entry.server)
-            .filter(is_there);
         for server in living {
             self.backups.entry(server).or_insert(SourceBackup {
                 is_new: self.has_list,

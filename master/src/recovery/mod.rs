@@ -37,9 +37,10 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
+use crate::store::tablets::overlap;
 use crate::store::{Finished, ReplayId, Store};
+use gather::Gather;
 pub use gather::{AskId, ReplayJob};
-use gather::{Gather, GatherFailure};
 pub use replayer::{Driven, Replayer, ReplayerOutcome};
 
 /// Recoveries that one master works on at a time.
@@ -79,8 +80,8 @@ enum TryState {
     Running,
     /// All entries are in the log.
     Finished(Finished),
-    /// The try failed and leaves only dead log entries behind.
-    Failed(GatherFailure),
+    /// The try failed and leaves only dead log entries behind. Holds the reply that says why.
+    Failed(OrderReply),
 }
 
 #[derive(Debug)]
@@ -219,7 +220,7 @@ impl RecoveryMaster {
                     return Some(FetchRequest { to, id, request });
                 }
                 Ok(None) => {}
-                Err(reason) => active.come_to(TryState::Failed(reason)),
+                Err(reason) => active.fail(reason),
             }
         }
         None
@@ -263,45 +264,28 @@ impl RecoveryMaster {
         let Some(active) = self.active.iter_mut().find(|active| active.id == id) else {
             return;
         };
-        let result = match outcome {
-            ReplayerOutcome::Begun(replay) => {
-                active.replay = Some(replay);
-                Ok(())
-            }
+        let gather = &mut active.gather;
+        match outcome {
+            ReplayerOutcome::Begun(replay) => active.replay = Some(replay),
             ReplayerOutcome::Digest { items, admitted } => {
                 tracing::info!(segments = items.len(), admitted, "the end is proved");
-                active.gather.handle_digest(items, admitted)
+                if let Err(why) = gather.handle_digest(items, admitted) {
+                    active.fail(OrderReply::CannotRecover(why));
+                }
             }
-            ReplayerOutcome::Admitted => {
-                active.gather.handle_admitted();
-                Ok(())
-            }
+            ReplayerOutcome::Admitted => gather.handle_admitted(),
             ReplayerOutcome::NoRoom { needs, room } => {
-                active.come_to(TryState::Failed(GatherFailure::no_room(needs, room)));
-                Ok(())
+                active.fail(OrderReply::NoRoom { needs, room })
             }
-            ReplayerOutcome::Proved { segment, memory } => {
-                active.gather.handle_proved(segment, memory);
-                Ok(())
-            }
+            ReplayerOutcome::Proved { segment, memory } => gather.handle_proved(segment, memory),
             ReplayerOutcome::Replayed { segment, memory } => {
-                active.gather.handle_replayed(segment, memory);
-                Ok(())
+                gather.handle_replayed(segment, memory)
             }
-            ReplayerOutcome::Bad { segment, from } => {
-                active.gather.handle_bad(segment, from);
-                Ok(())
-            }
-            ReplayerOutcome::Finished(finished) => {
-                active.come_to(TryState::Finished(finished));
-                Ok(())
-            }
-            ReplayerOutcome::Failed(reason) => Err(reason),
-        };
-        note_bad(&mut self.bad, &mut active.gather);
-        if let Err(reason) = result {
-            active.come_to(TryState::Failed(reason.into()));
+            ReplayerOutcome::Bad { segment, from } => gather.handle_bad(segment, from),
+            ReplayerOutcome::Finished(finished) => active.come_to(TryState::Finished(finished)),
+            ReplayerOutcome::Failed(why) => active.fail(OrderReply::CannotRecover(why)),
         }
+        note_bad(&mut self.bad, &mut active.gather);
     }
 
     /// The tries that are here, for reports.
@@ -344,6 +328,10 @@ impl Active {
     fn come_to(&mut self, progress: TryState) {
         self.progress = progress;
         self.gather.rest();
+    }
+
+    fn fail(&mut self, reply: OrderReply) {
+        self.come_to(TryState::Failed(reply));
     }
 
     fn held(&self) -> HeldTry {
@@ -390,7 +378,7 @@ impl Active {
                     bytes,
                 }
             }
-            TryState::Failed(failure) => failure.reply(),
+            TryState::Failed(failure) => failure.clone(),
         }
     }
 }
@@ -439,10 +427,7 @@ fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
 }
 
 fn overlaps(one: &RecoveryOrder, other: &RecoveryOrder) -> bool {
-    let meets = |a: &TabletGrant, b: &TabletGrant| {
-        a.table == b.table && a.first <= b.last && b.first <= a.last
-    };
-    let of_other = |a: &TabletGrant| other.tablets.iter().any(|b| meets(a, &b.range));
+    let of_other = |a: &TabletGrant| other.tablets.iter().any(|b| overlap(a, &b.range));
     one.master == other.master && one.tablets.iter().any(|a| of_other(&a.range))
 }
 

@@ -11,13 +11,11 @@
 
 use std::ops::DerefMut;
 
-use ramkeep_wire::LogPosition;
-use ramkeep_wire::SegmentId;
-use ramkeep_wire::ServerId;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::order::{LastReport, LostTablet, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
+use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
 use super::gather::{Fetched, ReplayJob};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
@@ -110,23 +108,9 @@ enum ReplayerState {
     Begin,
     Purge,
     Idle,
-    Prove { fetched: Fetched, then: Then },
-    Admit,
-    ReplayEnd,
+    Job(ReplayJob),
     Replay { proved: ProvedSegment, at: usize },
-    Finish,
     Over,
-}
-
-/// What is done with a segment that is proved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
-    /// Its digest is told, and it is kept.
-    TellDigest,
-    /// It is replayed.
-    Replay,
-    /// What counts of it is noted, as long as the replay is not admitted.
-    Measure,
 }
 
 /// Proves and replays the fetched segments of one recovery.
@@ -210,23 +194,7 @@ impl Replayer {
     /// Hands over the next job; the last one must be done.
     fn give(&mut self, job: ReplayJob) {
         assert!(matches!(self.work, ReplayerState::Idle), "a job at a time");
-        self.work = match job {
-            ReplayJob::End(fetched) => ReplayerState::Prove {
-                fetched,
-                then: Then::TellDigest,
-            },
-            ReplayJob::Admit => ReplayerState::Admit,
-            ReplayJob::ReplayEnd => ReplayerState::ReplayEnd,
-            ReplayJob::Proof(fetched) => ReplayerState::Prove {
-                fetched,
-                then: Then::Measure,
-            },
-            ReplayJob::Segment(fetched) => ReplayerState::Prove {
-                fetched,
-                then: Then::Replay,
-            },
-            ReplayJob::Finish => ReplayerState::Finish,
-        };
+        self.work = ReplayerState::Job(job);
     }
 
     fn step(&mut self, store: &Store) -> Stepped {
@@ -289,10 +257,30 @@ impl Replayer {
                 self.work = ReplayerState::Idle;
                 Ok(Stepped::Idle)
             }
-            ReplayerState::Prove { fetched, then } => self.prove(store, fetched, then),
-            ReplayerState::Admit => {
+            ReplayerState::Job(job) => self.run_job(store, job),
+            ReplayerState::Replay { proved, at } => self.go_on(store, proved, at),
+            ReplayerState::Over => Err(ReplayError::Ended),
+        }
+    }
+
+    fn run_job(&mut self, store: &Store, job: ReplayJob) -> Result<Stepped, ReplayError> {
+        match job {
+            ReplayJob::End(fetched) => {
+                self.prove(fetched, |this, end| this.tell_digest(store, end))
+            }
+            ReplayJob::Proof(fetched) => self.prove(fetched, |this, proved| {
+                this.measure(&proved)?;
+                let segment = proved.segment().claim().segment;
+                let memory = proved.into_contents();
+                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
+            }),
+            ReplayJob::Segment(fetched) => self.prove(fetched, |this, proved| {
+                this.work = ReplayerState::Replay { proved, at: 0 };
+                Ok(Stepped::Worked)
+            }),
+            ReplayJob::Admit => {
                 let Some(need) = self.replay()?.admit(store)? else {
-                    self.work = ReplayerState::Admit;
+                    self.work = ReplayerState::Job(ReplayJob::Admit);
                     return Ok(Stepped::Wait);
                 };
                 tracing::info!(bytes = need.total(), "there is memory for what counts");
@@ -300,19 +288,17 @@ impl Replayer {
                 self.work = ReplayerState::Idle;
                 Ok(Stepped::Said(ReplayerOutcome::Admitted))
             }
-            ReplayerState::ReplayEnd => {
+            ReplayJob::ReplayEnd => {
                 let proved = self.end.take().ok_or(ReplayError::Ended)?;
                 self.go_on(store, proved, 0)
             }
-            ReplayerState::Replay { proved, at } => self.go_on(store, proved, at),
-            ReplayerState::Finish => {
+            ReplayJob::Finish => {
                 let Some(finished) = self.replay()?.finish(store)? else {
-                    self.work = ReplayerState::Finish;
+                    self.work = ReplayerState::Job(ReplayJob::Finish);
                     return Ok(Stepped::Wait);
                 };
                 Ok(Stepped::Said(ReplayerOutcome::Finished(finished)))
             }
-            ReplayerState::Over => Err(ReplayError::Ended),
         }
     }
 
@@ -320,34 +306,18 @@ impl Replayer {
         self.replay.as_mut().ok_or(ReplayError::Ended)
     }
 
+    /// Proves a segment and passes it to `then`, or reports the replica as bad.
     fn prove(
         &mut self,
-        store: &Store,
         fetched: Fetched,
-        then: Then,
+        then: impl FnOnce(&mut Self, ProvedSegment) -> Result<Stepped, ReplayError>,
     ) -> Result<Stepped, ReplayError> {
-        let Fetched {
-            from,
-            claim,
-            certificate,
-            contents,
-        } = fetched;
+        let (claim, from) = (fetched.claim, fetched.from);
         let segment = claim.segment;
         self.work = ReplayerState::Idle;
-        let Ok(proved) = ProvedSegment::prove(claim, certificate, contents, &self.key) else {
-            return Ok(Stepped::Said(ReplayerOutcome::Bad { segment, from }));
-        };
-        match then {
-            Then::Measure => {
-                self.measure(&proved)?;
-                let memory = proved.into_contents();
-                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
-            }
-            Then::Replay => {
-                self.work = ReplayerState::Replay { proved, at: 0 };
-                Ok(Stepped::Worked)
-            }
-            Then::TellDigest => self.tell_digest(store, proved),
+        match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.key) {
+            Ok(proved) => then(self, proved),
+            Err(_) => Ok(Stepped::Said(ReplayerOutcome::Bad { segment, from })),
         }
     }
 

@@ -496,12 +496,4 @@ impl Replication {
             .map(Replicated::backups)
             .unwrap_or_default()
     }
-
-    /// The changes of heads' backups under way, for tests and status.
-    #[must_use]
-    pub fn changes(&self) -> usize {
-        self.heads()
-            .filter(|(_, head)| head.change.is_some())
-            .count()
-    }
 }

@@ -134,14 +134,6 @@ impl Backups {
         self.health.get(&server).copied().unwrap_or(Health::Crashed)
     }
 
-    /// The backups not decided dead.
-    pub fn living(&self) -> impl Iterator<Item = ServerId> + '_ {
-        self.health
-            .iter()
-            .filter(|(_, health)| **health != Health::Crashed)
-            .map(|(id, _)| *id)
-    }
-
     /// A backup for one more replica of a segment, other than those that have it already.
     pub fn choose(
         &mut self,

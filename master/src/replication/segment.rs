@@ -16,7 +16,7 @@ pub(super) struct Change {
 }
 
 /// One segment's replication.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Replicated {
     /// Recorded at the coordinator, or the first, which needs no record.
     pub(super) epoch: ReplicationEpoch,
@@ -47,14 +47,7 @@ impl Replicated {
         Self {
             epoch: FIRST_EPOCH,
             tried: FIRST_EPOCH,
-            change: None,
-            replicas: Vec::new(),
-            closed_everywhere: false,
-            young: false,
-            durable: 0,
-            told: 0,
-            ever_in: Vec::new(),
-            witnesses: Vec::new(),
+            ..Self::default()
         }
     }
 

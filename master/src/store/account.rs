@@ -67,7 +67,7 @@ pub(super) fn stays(key: usize, entry: usize) -> u64 {
 }
 
 /// Figures of one master's memory. Bytes, unless said otherwise.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Account {
     budget: u64,
     /// What tombstones may take beyond the entries of the objects that they kill.
@@ -92,14 +92,7 @@ impl Account {
     pub(super) fn new(budget: u64) -> Self {
         Self {
             budget,
-            reserved: 0,
-            live: 0,
-            objects: 0,
-            payload: 0,
-            kept: 0,
-            promised: Need::default(),
-            cleaning: CleaningStats::default(),
-            helped: CleaningStats::default(),
+            ..Self::default()
         }
     }
 

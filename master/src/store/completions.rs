@@ -366,40 +366,28 @@ impl Completions {
         until: LogPosition,
         slot: Option<Slot>,
     ) {
-        let Completion {
-            client,
-            rpc,
-            table,
-            hash,
-            version,
-            counter,
-            ..
-        } = *completion;
-        self.put(
-            client,
-            SavedResult {
-                rpc,
-                version,
-                counter: counter.unwrap_or(0),
-                until,
-                hash,
-                table,
-                slot,
-                status: Status::Ok,
-                has_counter: counter.is_some(),
-            },
-        );
+        let saved = SavedResult {
+            rpc: completion.rpc,
+            version: completion.version,
+            counter: completion.counter.unwrap_or(0),
+            until,
+            hash: completion.hash,
+            table: completion.table,
+            slot,
+            status: Status::Ok,
+            has_counter: completion.counter.is_some(),
+        };
+        self.put(completion.client, saved);
     }
 
-    /// Applies an ack id from a replayed completion. Returns whether the client may still retry
-    /// `rpc`.
-    pub(super) fn heard(&mut self, client: ClientId, ack: RpcId, rpc: RpcId) -> bool {
-        let Ok(place) = self.enter(client, usize::MAX) else {
+    /// Applies a replayed completion's ack id. Returns whether the client may still retry the call.
+    pub(super) fn heard(&mut self, completion: &Completion) -> bool {
+        let Ok(place) = self.enter(completion.client, usize::MAX) else {
             return false;
         };
         let calls = &mut self.calls[place];
-        calls.acknowledge(ack, &mut self.kept);
-        rpc > calls.ack
+        calls.acknowledge(completion.ack, &mut self.kept);
+        completion.rpc > calls.ack
     }
 
     /// Whether the result of a call is saved: its client may still ask for it.

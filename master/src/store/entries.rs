@@ -14,9 +14,9 @@ const LINE: usize = 64;
 /// Segment memory with a guard under which it may be read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entries<'g> {
-    pub(super) hasher: &'g KeyHasher,
-    pub(super) memory: &'g SegmentMemory,
-    pub(super) guard: &'g Guard,
+    hasher: &'g KeyHasher,
+    memory: &'g SegmentMemory,
+    guard: &'g Guard,
 }
 
 /// An object with its place.
@@ -36,6 +36,15 @@ impl LocatedObject<'_> {
 }
 
 impl<'g> Entries<'g> {
+    #[inline]
+    pub(super) fn new(hasher: &'g KeyHasher, memory: &'g SegmentMemory, guard: &'g Guard) -> Self {
+        Self {
+            hasher,
+            memory,
+            guard,
+        }
+    }
+
     /// The object at `reference`; none if another entry stands there or the guard came too late.
     #[inline]
     pub(super) fn object(self, reference: Reference) -> Option<Object<'g>> {

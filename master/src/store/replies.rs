@@ -76,12 +76,7 @@ impl<'o> Replies<'o> {
         };
         let mut reader = Reader(bytes);
         while let Ok(Some(item)) = ResponseItem::read(&mut reader) {
-            let refused = ResponseItem {
-                status: Status::WrongServer,
-                version: Version(0),
-                value: &[],
-                ..item
-            };
+            let refused = response(item.id, Status::WrongServer, &[]);
             self.push(Durable::of_nothing(), header, &refused);
         }
     }
@@ -257,9 +252,14 @@ impl<'s> ReplySink<'s> {
             room,
         }
     }
-}
 
-impl ReplySink<'_> {
+    /// Refuses the item `id`. A refusal reveals no object, so it does not wait for backups.
+    #[cold]
+    pub(super) fn refuse(&mut self, header: &Header, id: u32, status: Status) {
+        let item = response(id, status, &[]);
+        self.replies.push(Durable::of_nothing(), header, &item);
+    }
+
     /// Sends an item or holds it.
     #[inline]
     pub(super) fn put(
@@ -297,5 +297,15 @@ impl ReplySink<'_> {
     #[inline]
     pub(super) fn is_over(&self) -> bool {
         self.replies.len() > self.room || self.held.is_full(self.room)
+    }
+}
+
+/// A response without a version.
+pub(super) fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_> {
+    ResponseItem {
+        id,
+        status,
+        version: Version(0),
+        value,
     }
 }

@@ -13,19 +13,16 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{
-    Item, Op, RESPONSE_ITEM_LEN, ResponseItem, ScanCursor, ScanObject, Status,
-};
+use ramkeep_wire::data::{Item, Op, RESPONSE_ITEM_LEN, ScanCursor, ScanObject, Status};
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
-use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId, Version};
+use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
 use super::Store;
 use super::asker::DataPeer;
-use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
-use super::replies::ReplySink;
+use super::replies::{ReplySink, response};
 use crate::index::{EntryHashes, Reference};
 
 /// Scans that one connection may have under way.
@@ -116,8 +113,7 @@ impl Scans {
     /// Answers all scans with `WrongServer`.
     pub(super) fn refuse(&mut self, output: &mut ReplySink<'_>) {
         for scan in self.queue.drain(..) {
-            let item = response(scan.id, Status::WrongServer, &[]);
-            output.put(Ok(Durable::of_nothing()), false, &scan.header, &item);
+            output.refuse(&scan.header, scan.id, Status::WrongServer);
         }
     }
 
@@ -141,8 +137,7 @@ impl Scans {
             None
         };
         if let Some(status) = refusal {
-            let item = response(scan.id, status, &[]);
-            output.put(Ok(Durable::of_nothing()), false, &scan.header, &item);
+            output.refuse(&scan.header, scan.id, status);
             self.queue.pop_front();
             return;
         }
@@ -157,8 +152,7 @@ impl Scans {
             PageProgress::Building => return,
             PageProgress::Until(spot) => spot,
             PageProgress::Rotten => {
-                let item = response(scan.id, Status::RetryLater, &[]);
-                output.put(Ok(Durable::of_nothing()), false, &scan.header, &item);
+                output.refuse(&scan.header, scan.id, Status::RetryLater);
                 self.queue.pop_front();
                 return;
             }
@@ -177,15 +171,6 @@ impl Scans {
             &response(scan.id, Status::Ok, &scan.page),
         );
         self.queue.pop_front();
-    }
-}
-
-fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_> {
-    ResponseItem {
-        id,
-        status,
-        version: Version(0),
-        value,
     }
 }
 

@@ -17,10 +17,9 @@ use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClientLease, KeyHash, Version};
 
 use super::Store;
-use super::answer::{MutationAnswer, Shown};
+use super::answer::MutationAnswer;
 use super::asker::DataPeer;
 use super::calls::CallingClient;
-use super::durability::Durable;
 use super::replies::{HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::tablets::Tablets;
@@ -266,11 +265,11 @@ impl OperationBatch<'_> {
     #[inline]
     fn item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         if self.output.is_over() {
-            return self.refuse(reply, item.id, Status::RetryLater);
+            return self.output.refuse(reply, item.id, Status::RetryLater);
         }
         match item.op {
             Op::Read if !self.asker.may(Op::Read, item.table) => {
-                self.refuse(reply, item.id, Status::Denied);
+                self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
             Op::Write | Op::Remove | Op::Increment => {
@@ -279,7 +278,7 @@ impl OperationBatch<'_> {
             }
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
-                    self.refuse(reply, item.id, status);
+                    self.output.refuse(reply, item.id, status);
                 }
             }
         }
@@ -288,7 +287,7 @@ impl OperationBatch<'_> {
     #[inline]
     fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
-            return self.refuse(reply, item.id, Status::WrongServer);
+            return self.output.refuse(reply, item.id, Status::WrongServer);
         };
         let read = self.store.read(&self.guard, owned);
         let (status, version, value) = match read.object {
@@ -334,22 +333,6 @@ impl OperationBatch<'_> {
             value,
         };
         self.output.put(answer.shown, answer.appended, reply, &item);
-    }
-
-    #[cold]
-    fn refuse(&mut self, reply: &Header, id: u32, status: Status) {
-        let shown: Shown = Ok(Durable::of_nothing());
-        self.output.put(
-            shown,
-            false,
-            reply,
-            &ResponseItem {
-                id,
-                status,
-                version: Version(0),
-                value: &[],
-            },
-        );
     }
 }
 

@@ -137,7 +137,7 @@ impl Store {
             segment_size: config.segment_size,
             max_segments: slots as usize,
         };
-        let log = Log::starting_at(log_config, memory.clone(), config.first_segment)?;
+        let log = Log::new(log_config, memory.clone(), config.first_segment)?;
         let account = Account::new(config.memory);
         let hasher = KeyHasher::new(config.secrets.hash_seed);
         Ok(Self {
@@ -360,11 +360,7 @@ impl Store {
 
     #[inline]
     pub(super) fn entries<'g>(&'g self, guard: &'g Guard) -> Entries<'g> {
-        Entries {
-            hasher: &self.hasher,
-            memory: &self.memory,
-            guard,
-        }
+        Entries::new(&self.hasher, &self.memory, guard)
     }
 
     /// How keys are hashed.

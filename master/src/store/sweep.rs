@@ -101,11 +101,7 @@ impl Writer {
     }
 
     fn shrink_index(&mut self, guard: &Guard) -> bool {
-        let entries = Entries {
-            hasher: &self.hasher,
-            memory: self.log.memory(),
-            guard,
-        };
+        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
         let more = self.index.shrink(MERGES, &entries);
         self.heed_rot();
         // After merges, only spot 0 is sure to be the start of a bucket.
@@ -143,11 +139,7 @@ impl Writer {
         let spots = self.index.index().bucket_at(at, &mut bucket);
         let memory = self.log.memory().clone();
         let hasher = self.hasher;
-        let entries = Entries {
-            hasher: &hasher,
-            memory: &memory,
-            guard,
-        };
+        let entries = Entries::new(&hasher, &memory, guard);
         bucket
             .iter()
             .for_each(|reference| entries.prefetch(*reference));

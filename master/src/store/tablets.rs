@@ -185,7 +185,7 @@ impl Tablets {
 }
 
 /// Whether two ranges have a hash in common.
-pub(super) fn overlap(one: &TabletGrant, other: &TabletGrant) -> bool {
+pub(crate) fn overlap(one: &TabletGrant, other: &TabletGrant) -> bool {
     one.table == other.table && one.first <= other.last && other.first <= one.last
 }
 

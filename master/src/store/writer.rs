@@ -223,11 +223,7 @@ impl Writer {
 
     #[inline]
     pub(super) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<CurrentObject> {
-        let entries = Entries {
-            hasher: &self.hasher,
-            memory: self.log.memory(),
-            guard,
-        };
+        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
         entries
             .find(self.index.index(), owned)
             .map(|found| CurrentObject::of(&found))
@@ -323,13 +319,9 @@ impl Writer {
         }
         let appended = self.append(&group[first..], account::stays(key.len(), len), frees)?;
         // So the whole group is durable when the object is.
-        let reference = appended.last();
+        let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
-        let entries = Entries {
-            hasher: &self.hasher,
-            memory: self.log.memory(),
-            guard,
-        };
+        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
         match current {
             None => {
                 let inserted = self.index.insert(owned.hash(), reference, &entries);
@@ -374,7 +366,7 @@ impl Writer {
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
         self.log.durability().removed(appended.end);
-        self.take_out(owned, old, appended.last());
+        self.take_out(owned, old, appended.last);
         Ok(self.appended(appended.end))
     }
 

@@ -28,7 +28,8 @@ fn log(replicated: bool, segments: u32) -> Log {
         segment_size: SIZE,
         max_segments: segments as usize,
     };
-    Log::new(config, SegmentMemory::new(segments, SIZE as usize).unwrap()).unwrap()
+    let memory = SegmentMemory::new(segments, SIZE as usize).unwrap();
+    Log::new(config, memory, SegmentId(1)).unwrap()
 }
 
 fn object(value: &[u8]) -> NewEntry<'_> {

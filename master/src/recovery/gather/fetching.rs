@@ -9,7 +9,7 @@ use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Certificate, Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{Aim, AskId, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES, Needed};
+use super::{Aim, AskId, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES};
 
 /// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
 /// other requests in between.
@@ -20,10 +20,8 @@ const _: () = assert!(FETCH_BYTES as usize <= MAX_REPLICATE_BYTES);
 /// A segment being fetched.
 #[derive(Debug)]
 pub(super) struct Fetch {
-    pub(super) segment: SegmentId,
     pub(super) from: ServerId,
-    kind: SegmentKind,
-    length: u32,
+    pub(super) claim: Claim,
     certificate: Certificate,
     contents: Vec<u8>,
     asked: bool,
@@ -41,11 +39,11 @@ impl Gather {
         let offset = fetch.contents.len() as u32;
         let request = BackupRequest::Fetch {
             master: self.master,
-            segment: fetch.segment,
+            segment: fetch.claim.segment,
             offset,
-            length: (fetch.length - offset).min(FETCH_BYTES),
+            length: (fetch.claim.length - offset).min(FETCH_BYTES),
         };
-        let (from, segment) = (fetch.from, fetch.segment);
+        let (from, segment) = (fetch.from, fetch.claim.segment);
         Some(self.ask(from, FetchTarget::Bytes(segment, offset), request))
     }
 
@@ -77,39 +75,24 @@ impl Gather {
         let Some((segment, needed, from, kind)) = chosen else {
             return false;
         };
-        let Needed {
-            length,
-            certificate,
-            ..
-        } = needed;
-        self.set_taken(segment, true);
+        let length = needed.length;
+        self.needed
+            .entry(segment)
+            .and_modify(|one| one.taken = true);
         self.bytes += length as usize;
         if let Some(backup) = self.inventory.backups.get_mut(&from) {
             backup.fetches += 1;
         }
-        let contents = self.memory(length as usize);
+        let mut contents = self.spare.pop().unwrap_or_default();
+        contents.reserve_exact(length as usize);
         self.fetches.push(Fetch {
-            segment,
             from,
-            kind,
-            length,
-            certificate,
+            claim: self.claim(segment, kind, length),
+            certificate: needed.certificate,
             contents,
             asked: false,
         });
         true
-    }
-
-    fn memory(&mut self, length: usize) -> Vec<u8> {
-        let mut memory = self.spare.pop().unwrap_or_default();
-        memory.reserve_exact(length);
-        memory
-    }
-
-    fn set_taken(&mut self, segment: SegmentId, taken: bool) {
-        if let Some(needed) = self.needed.get_mut(&segment) {
-            needed.taken = taken;
-        }
     }
 
     pub(super) fn ask_again(&mut self, asked: FetchTarget) {
@@ -117,7 +100,7 @@ impl Gather {
             && let Some(fetch) = self
                 .fetches
                 .iter_mut()
-                .find(|fetch| fetch.segment == segment)
+                .find(|fetch| fetch.claim.segment == segment)
         {
             fetch.asked = false;
         }
@@ -132,7 +115,7 @@ impl Gather {
     ) {
         // Ignore late answers to an abandoned fetch of the same segment.
         let of_this = |fetch: &Fetch| {
-            fetch.segment == segment
+            fetch.claim.segment == segment
                 && fetch.from == from
                 && fetch.contents.len() == offset as usize
         };
@@ -143,7 +126,7 @@ impl Gather {
             return;
         };
         let fetch = &self.fetches[at];
-        let left = fetch.length as usize - fetch.contents.len();
+        let left = fetch.claim.length as usize - fetch.contents.len();
         let right = replica.segment == segment && self.fits(segment, &needed, replica);
         if !right || bytes.len() > left || (bytes.is_empty() && left > 0) {
             self.handle_bad(segment, from);
@@ -152,27 +135,22 @@ impl Gather {
         let fetch = &mut self.fetches[at];
         fetch.contents.extend_from_slice(bytes);
         fetch.asked = false;
-        if fetch.contents.len() == fetch.length as usize {
+        if fetch.contents.len() == fetch.claim.length as usize {
             let fetch = self.fetches.swap_remove(at);
-            let fetched = self.claimed(fetch);
-            self.fetched.push_back(fetched);
+            self.fetched.push_back(Fetched {
+                from,
+                claim: fetch.claim,
+                certificate: fetch.certificate,
+                contents: fetch.contents,
+            });
         }
     }
 
-    /// Pairs a complete segment with the claim that its certificate must prove.
-    fn claimed(&self, fetch: Fetch) -> Fetched {
-        let Fetch {
-            segment,
-            from,
-            kind,
-            length,
-            certificate,
-            contents,
-            ..
-        } = fetch;
+    /// The claim that a segment's certificate must prove.
+    fn claim(&self, segment: SegmentId, kind: SegmentKind, length: u32) -> Claim {
         let closed = Claim::closed(self.cluster, self.master, segment, kind, length);
         let is_end = segment == self.end.segment;
-        let claim = if is_end && !self.end.is_closed() {
+        if is_end && !self.end.is_closed() {
             Claim {
                 kind: SegmentKind::Head,
                 epoch: self.end.epoch,
@@ -181,12 +159,6 @@ impl Gather {
             }
         } else {
             closed
-        };
-        Fetched {
-            from,
-            claim,
-            certificate,
-            contents,
         }
     }
 
@@ -194,26 +166,20 @@ impl Gather {
         if let Some(at) = self
             .fetches
             .iter()
-            .position(|fetch| fetch.segment == segment)
+            .position(|fetch| fetch.claim.segment == segment)
         {
             self.fetches.swap_remove(at);
             self.release(segment);
         }
     }
 
-    pub(super) fn give_up_fetches(&mut self, server: ServerId) {
-        self.give_up_where(|_, fetch| fetch.from == server);
-    }
-
-    pub(super) fn leave_lost(&mut self) {
-        self.give_up_where(|inventory, fetch| inventory.is_lost(fetch.from));
-    }
-
-    fn give_up_where(&mut self, given_up: impl Fn(&Inventory, &Fetch) -> bool) {
+    pub(super) fn give_up_where(&mut self, given_up: impl Fn(&Inventory, &Fetch) -> bool) {
         let inventory = &self.inventory;
         let is_given_up = |fetch: &mut Fetch| given_up(inventory, fetch);
         let fetches: Vec<_> = self.fetches.extract_if(.., is_given_up).collect();
-        fetches.iter().for_each(|fetch| self.release(fetch.segment));
+        fetches
+            .iter()
+            .for_each(|fetch| self.release(fetch.claim.segment));
     }
 
     /// A segment is neither being fetched nor with the replayer any more.

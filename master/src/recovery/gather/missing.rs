@@ -1,9 +1,10 @@
 //! Detects and reports segments that no backup can supply.
 
 use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
+use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, SegmentId};
 
-use super::{Aim, Gather, GatherFailure, Needed};
+use super::{Aim, Gather, Needed};
 use crate::mutants;
 
 impl Gather {
@@ -47,9 +48,10 @@ impl Gather {
     }
 
     /// Ends the proving phase once all available segments are proved. Fails if a segment is lost.
-    pub(super) fn judge(&mut self, now: Micros) -> Result<(), GatherFailure> {
+    pub(super) fn judge(&mut self, now: Micros) -> Result<(), OrderReply> {
         if self.end.length as usize > SEGMENT_SIZE {
-            return Err(format!("an end of {} bytes can't be", self.end.length).into());
+            let why = format!("an end of {} bytes can't be", self.end.length);
+            return Err(OrderReply::CannotRecover(why));
         }
         if self.aim != Aim::Prove {
             return Ok(());
@@ -73,7 +75,7 @@ impl Gather {
         Ok(())
     }
 
-    fn failure(&self) -> GatherFailure {
+    fn failure(&self) -> OrderReply {
         let mut lost = self.lost.keys().copied();
         let mut why = lost
             .next()
@@ -82,10 +84,9 @@ impl Gather {
             0 => {}
             more => why += &format!("; nor {more} more segments"),
         }
-        GatherFailure {
+        OrderReply::CannotProve {
             why,
-            unproved: self.lost.keys().copied().take(MAX_GIVEN_UP).collect(),
-            no_room: None,
+            segments: self.lost.keys().copied().take(MAX_GIVEN_UP).collect(),
         }
     }
 

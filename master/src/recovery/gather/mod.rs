@@ -78,48 +78,6 @@ enum Aim {
     Replay,
 }
 
-/// Why a recovery failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct GatherFailure {
-    /// For people.
-    pub(super) why: String,
-    /// The segments of which no copy proves itself, in order, if it is for those.
-    pub(super) unproved: Vec<SegmentId>,
-    /// The bytes of memory that it takes and those that are to be had, if it is for those.
-    pub(super) no_room: Option<(u64, u64)>,
-}
-
-impl GatherFailure {
-    pub(super) fn no_room(needs: u64, room: u64) -> Self {
-        Self {
-            no_room: Some((needs, room)),
-            ..format!("it needs {needs} bytes of memory, and {room} are to be had").into()
-        }
-    }
-
-    pub(super) fn reply(&self) -> OrderReply {
-        let why = self.why.clone();
-        if let Some((needs, room)) = self.no_room {
-            OrderReply::NoRoom { needs, room }
-        } else if self.unproved.is_empty() {
-            OrderReply::CannotRecover(why)
-        } else {
-            let segments = self.unproved.clone();
-            OrderReply::CannotProve { segments, why }
-        }
-    }
-}
-
-impl From<String> for GatherFailure {
-    fn from(why: String) -> Self {
-        Self {
-            why,
-            unproved: Vec::new(),
-            no_room: None,
-        }
-    }
-}
-
 /// A segment that is needed.
 #[derive(Clone, Copy, Debug)]
 struct Needed {
@@ -225,11 +183,7 @@ impl Gather {
 
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.inventory.take_list(list, self.master);
-        let gone: Vec<_> = self.fetches.iter().map(|fetch| fetch.from).collect();
-        let is_gone = |server: &ServerId| !self.inventory.backups.contains_key(server);
-        let gone: Vec<_> = gone.into_iter().filter(is_gone).collect();
-        gone.into_iter()
-            .for_each(|server| self.give_up_fetches(server));
+        self.give_up_where(|inventory, fetch| !inventory.backups.contains_key(&fetch.from));
         let backups = &self.inventory.backups;
         self.asks
             .retain(|_, (server, _)| backups.contains_key(server));
@@ -263,12 +217,12 @@ impl Gather {
         })
     }
 
-    /// The next request to send; an error if the recovery can't succeed.
+    /// The next request to send; if the recovery has failed, the reply that says why.
     pub(super) fn poll_ask(
         &mut self,
         now: Micros,
-    ) -> Result<Option<(ServerId, AskId, BackupRequest)>, GatherFailure> {
-        self.leave_lost();
+    ) -> Result<Option<(ServerId, AskId, BackupRequest)>, OrderReply> {
+        self.give_up_where(|inventory, fetch| inventory.is_lost(fetch.from));
         self.note_missing(now);
         self.judge(now)?;
         if self.asks.len() >= MAX_ASKS {
@@ -472,7 +426,7 @@ impl Gather {
             master: self.master,
             segment,
         });
-        self.fetches.retain(|fetch| fetch.segment != segment);
+        self.fetches.retain(|fetch| fetch.claim.segment != segment);
         self.release(segment);
     }
 }

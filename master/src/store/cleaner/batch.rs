@@ -224,9 +224,9 @@ impl Writer {
         entry: &NewEntry<'_>,
         survivor: &mut OpenSegment,
     ) {
-        let (mut place, len) = (0, entry.encoded_len());
+        let len = entry.encoded_len();
         self.account.cleaning.relocated += len as u64;
-        survivor.append(&[*entry], len, |_, at| place = at);
+        let place = survivor.append(&[*entry], len);
         self.log.took(survivor.id);
         let slot = survivor.slot();
         // Bytes that act as a tombstone stay live while the dead object is in the log.

@@ -49,7 +49,7 @@ pub struct CleanerSteps {
 }
 
 /// What the cleaner has under way in the log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Leaving {
     /// The survivor that is being filled.
     filling: Option<(SegmentId, Slot)>,
@@ -91,15 +91,8 @@ impl CleanableSegment {
 impl Leaving {
     pub(super) fn new(head: SegmentId) -> Self {
         Self {
-            filling: None,
             last: head,
-            unsafe_yet: BTreeSet::new(),
-            sources: VecDeque::new(),
-            left_out: None,
-            rotten: BTreeSet::new(),
-            new: Vec::new(),
-            gone: Vec::new(),
-            steps: CleanerSteps::default(),
+            ..Self::default()
         }
     }
 
@@ -154,7 +147,7 @@ impl Log {
         let mut survivor = OpenSegment::new(id, SegmentKind::Survivor, appender, key);
         self.opened(slot, id);
         let header = self.header(id, SegmentKind::Survivor);
-        survivor.append(&[header], header.encoded_len(), |_, _| ());
+        survivor.append(&[header], header.encoded_len());
         self.leaving.last = id;
         self.leaving.filling = Some((id, slot));
         Some(survivor)

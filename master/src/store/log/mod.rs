@@ -69,31 +69,12 @@ pub struct LogConfig {
 /// Where a group was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The reference of each entry.
-    references: [Option<Reference>; MAX_GROUP_ENTRIES],
+    /// Where the group's last entry is.
+    pub(super) last: Reference,
     /// The segment it is in.
     pub segment: SegmentId,
     /// Where it ends. Durable when the durable position has come this far.
     pub end: LogPosition,
-}
-
-impl Appended {
-    /// Where the entry `number` of the group is.
-    ///
-    /// # Panics
-    /// If the group has no such entry.
-    #[must_use]
-    #[inline]
-    pub fn reference(&self, number: usize) -> Reference {
-        self.references[number].expect("asked for an entry that the group has")
-    }
-
-    /// Where the last entry of the group is.
-    #[inline]
-    pub(super) fn last(&self) -> Reference {
-        let last = self.references.iter().rev().find_map(|one| *one);
-        last.expect("a group has an entry")
-    }
 }
 
 /// Why a group was not appended. The log is as before.
@@ -151,19 +132,11 @@ pub(super) fn most_segments(size: usize) -> usize {
 }
 
 impl Log {
-    /// A log whose first segment has id 1.
-    ///
-    /// # Errors
-    /// If the segment size is invalid, or there is no memory for the first segment.
-    pub fn new(config: LogConfig, memory: SegmentMemory) -> Result<Self, LogError> {
-        Self::starting_at(config, memory, SegmentId(1))
-    }
-
     /// A log whose first segment has id `first`.
     ///
     /// # Errors
     /// If the segment size is invalid, or there is no memory for the first segment.
-    pub fn starting_at(
+    pub fn new(
         config: LogConfig,
         memory: SegmentMemory,
         first: SegmentId,
@@ -207,26 +180,27 @@ impl Log {
     ///
     /// # Errors
     /// See [`AppendError`].
+    ///
+    /// # Panics
+    /// If the group is empty or has too many entries.
     #[inline]
     pub fn append(
         &mut self,
         group: &[NewEntry<'_>],
         budget: usize,
     ) -> Result<Appended, AppendError> {
+        assert!((1..=MAX_GROUP_ENTRIES).contains(&group.len()));
         let len: usize = group.iter().map(NewEntry::encoded_len).sum();
         if len > self.room() {
             self.roll(len, budget)?;
         }
         let slot = self.head.slot();
-        let mut references = [None; MAX_GROUP_ENTRIES];
-        self.head.append(group, len, |number, at| {
-            references[number] = Some(Reference::new(slot, at as usize));
-        });
+        let last = self.head.append(group, len);
         if !self.is_replicated() {
             self.durability.head_is_durable(slot, self.head.length());
         }
         Ok(Appended {
-            references,
+            last: Reference::new(slot, last as usize),
             segment: self.head.id,
             end: self.appended_position(),
         })
@@ -560,7 +534,7 @@ impl Log {
     /// Appends the log's own metadata, for which there is always room.
     fn append_own(&mut self, entries: &[NewEntry<'_>]) {
         let len = entries.iter().map(NewEntry::encoded_len).sum();
-        self.head.append(entries, len, |_, _| ());
+        self.head.append(entries, len);
         if !self.is_replicated() {
             self.durability
                 .head_is_durable(self.head.slot(), self.head.length());

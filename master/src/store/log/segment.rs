@@ -89,28 +89,23 @@ impl OpenSegment {
         }
     }
 
-    /// Appends `entries`, whose encoded lengths add up to `len`, as one; calls `placed` with the
-    /// offset of each. The caller has made sure of the room.
+    /// Appends `entries`, whose encoded lengths add up to `len`, as one group. Returns the offset
+    /// of the last entry. The caller has checked that they fit.
     #[inline]
-    pub(in crate::store) fn append(
-        &mut self,
-        entries: &[NewEntry<'_>],
-        len: usize,
-        mut placed: impl FnMut(usize, u32),
-    ) {
+    pub(in crate::store) fn append(&mut self, entries: &[NewEntry<'_>], len: usize) -> u32 {
         assert!(self.sealed.is_none(), "a sealed segment takes nothing more");
-        let mut at = self.length();
+        let mut last_len = 0;
         self.appender
             .append_with(len, |mut buffer| {
-                for (number, entry) in entries.iter().enumerate() {
+                for entry in entries {
                     let (place, rest) = buffer.split_at_mut(entry.encoded_len());
                     entry.write(place);
-                    placed(number, at);
-                    at += place.len() as u32;
+                    last_len = place.len() as u32;
                     buffer = rest;
                 }
             })
             .expect("the log asked for the room before");
+        self.length() - last_len
     }
 
     /// Hashes what was appended since the last time: a certificate has less to hash then.

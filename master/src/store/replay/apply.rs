@@ -4,19 +4,18 @@
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{self, Completion, Entry, NewEntry, Object, object_in_memory};
+use ramkeep_wire::entry::{self, Entry, NewEntry, Object, object_in_memory};
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
 use super::calls;
-use super::measure::Chosen;
 use super::registry::ReplayPhase;
 use super::{Replay, ReplayError, Tombstones};
 use crate::mutants;
 use crate::store::Store;
 use crate::store::account;
 use crate::store::answer::RefusedOp;
-use crate::store::tablets::{Owned, Tablets};
+use crate::store::tablets::Owned;
 use crate::store::writer::Writer;
 
 /// Entries applied under one hold of the writer's lock.
@@ -26,38 +25,28 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// An entry to replay.
 #[derive(Clone, Copy, Debug)]
-struct WantedEntry {
+pub(super) struct WantedEntry {
     offset: u32,
     len: u32,
     hash: KeyHash,
     is_object: bool,
 }
 
-/// Entries taken from a segment. Objects are applied first, so that the tombstone of an object that
-/// was overwritten finds the newer one and need not be remembered.
-#[derive(Debug, Default)]
-pub(super) struct ReplayBatch {
-    wanted: Vec<WantedEntry>,
-    /// Versions of new keys must be at least this, after what was collected.
-    safe: Version,
-}
-
-impl ReplayBatch {
-    /// Collects entries from `offset` on and notes completions. Returns the next offset.
-    fn collect(
+impl Replay {
+    /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
+    pub(super) fn collect(
         &mut self,
         store: &Store,
-        (tablets, chosen): (&Tablets, Option<&Chosen>),
         segment: &VerifiedSegment<'_>,
         offset: usize,
-        mut note: impl FnMut(&Completion, LogPosition),
     ) -> usize {
+        let (tablets, chosen) = (&self.tablets, self.chosen.as_ref());
         let (id, contents) = (segment.claim().segment, segment.contents());
-        self.wanted.clear();
+        self.batch.clear();
         let mut chosen = chosen.map(|chosen| chosen.of(id, offset));
         let mut bytes = 0;
         for (at, entry) in segment.entries_from(offset) {
-            if self.wanted.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
+            if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
                 return at;
             }
             if let Entry::SafeVersion(version) = entry {
@@ -65,7 +54,8 @@ impl ReplayBatch {
             }
             if let Entry::Completion(completion) = &entry {
                 // A segment is shorter than 16 MiB.
-                note(completion, LogPosition::new(id, at as u32));
+                let position = LogPosition::new(id, at as u32);
+                calls::note(&mut self.calls, tablets, completion, position);
             }
             if !matches!(entry, Entry::Object(_) | Entry::Tombstone(_)) {
                 continue;
@@ -90,7 +80,7 @@ impl ReplayBatch {
             store.index().prefetch(hash);
             let len = entry::entry_len(&contents[at..]).unwrap_or(0);
             bytes += len;
-            self.wanted.push(WantedEntry {
+            self.batch.push(WantedEntry {
                 offset: at as u32,
                 len: len as u32,
                 hash,
@@ -98,29 +88,6 @@ impl ReplayBatch {
             });
         }
         contents.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.wanted.is_empty()
-    }
-
-    pub(super) fn safe(&self) -> Version {
-        self.safe
-    }
-}
-
-impl Replay {
-    /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
-    pub(super) fn collect(
-        &mut self,
-        store: &Store,
-        segment: &VerifiedSegment<'_>,
-        offset: usize,
-    ) -> usize {
-        let (tablets, calls) = (&self.tablets, &mut self.calls);
-        let note = |completion: &_, at| calls::note(calls, tablets, completion, at);
-        let counts = (tablets, self.chosen.as_ref());
-        self.batch.collect(store, counts, segment, offset, note)
     }
 
     /// Applies the batch. Returns false if it must wait for backups or the cleaner. Applying a
@@ -132,7 +99,7 @@ impl Replay {
             return Err(ReplayError::Ended);
         }
         let entries = store.entries(&guard);
-        for wanted in &self.batch.wanted {
+        for wanted in &self.batch {
             entries.prefetch_likely(store.index(), wanted.hash);
         }
         let outcome = self.apply_under(&guard, &mut writer, contents);
@@ -153,6 +120,8 @@ impl Replay {
         }
     }
 
+    /// Applies objects before tombstones. The tombstone of an overwritten object then finds the
+    /// newer version and need not be remembered.
     fn apply_under(
         &mut self,
         guard: &Guard,
@@ -169,7 +138,7 @@ impl Replay {
                 .owned_at(table, key, hash)
                 .expect("only entries of the tablets were collected")
         };
-        for wanted in self.batch.wanted.iter().filter(|wanted| wanted.is_object) {
+        for wanted in self.batch.iter().filter(|wanted| wanted.is_object) {
             let entry = bytes(wanted);
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
@@ -186,7 +155,7 @@ impl Replay {
                 writer.replay_object(guard, owned, entry, &object, tombstones)
             })?;
         }
-        for wanted in self.batch.wanted.iter().filter(|wanted| !wanted.is_object) {
+        for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
             let Ok((Entry::Tombstone(dead), _)) = entry::read_again(bytes(wanted)) else {
                 continue;
             };
@@ -241,26 +210,13 @@ impl Writer {
                     self.forget(owned.hash(), owned.key().len(), &dead);
                 } else {
                     let appended = self.append_tombstone(None, owned, &dead)?;
-                    self.take_out(owned, &dead, appended.last());
+                    self.take_out(owned, &dead, appended.last);
                 }
             }
             None => {}
         }
         tombstones.remember(owned, version);
         Ok(())
-    }
-}
-
-/// Makes the safe version at least `safe` and appends it; `None` if the log is rolling over.
-pub(super) fn append_safe_version(
-    writer: &mut Writer,
-    safe: Version,
-) -> Result<Option<LogPosition>, ReplayError> {
-    writer.log.raise_safe_version(safe);
-    let entry = NewEntry::SafeVersion(writer.log.safe_version());
-    match writer.append(&[entry], 0, 0) {
-        Ok(appended) => Ok(Some(appended.end)),
-        Err(refused) => waits(refused).map(|()| None),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Collects the crashed master's completions, and adds the live ones to this store at the end.
 
+use ramkeep_wire::LogPosition;
 use ramkeep_wire::entry::{Completion, NewEntry};
-use ramkeep_wire::{KeyHash, LogPosition, TableId};
 
 use super::ReplayError;
 use super::apply::waits;
@@ -23,12 +23,8 @@ pub(super) fn note(
     completion: &Completion,
     at: LogPosition,
 ) {
-    let Completion {
-        client, ack, rpc, ..
-    } = *completion;
-    let wanted = calls.heard(client, ack, rpc);
-    let (table, hash): (TableId, KeyHash) = (completion.table, completion.hash);
-    let tablet = tablets.tablet_of(table, hash);
+    let wanted = calls.heard(completion);
+    let tablet = tablets.tablet_of(completion.table, completion.hash);
     if wanted && tablet.is_some_and(|tablet| at >= tablet.takeover) {
         calls.replayed(completion, LogPosition::ZERO, None);
     }
@@ -40,11 +36,7 @@ pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<boo
         let Some(completion) = calls.pop() else {
             return Ok(true);
         };
-        let Completion {
-            client, ack, rpc, ..
-        } = completion;
-        if mutants::COMPLETIONS_NOT_REPLAYED.is_planted()
-            || !writer.completions.heard(client, ack, rpc)
+        if mutants::COMPLETIONS_NOT_REPLAYED.is_planted() || !writer.completions.heard(&completion)
         {
             continue;
         }

@@ -25,6 +25,7 @@ mod measure;
 mod registry;
 mod tombstones;
 
+use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::segment::VerifiedSegment;
@@ -34,7 +35,7 @@ use super::Store;
 use super::completions::Completions;
 use super::tablets::Tablets;
 use crate::mutants;
-use apply::ReplayBatch;
+use apply::{WantedEntry, waits};
 use measure::{Chosen, Winners};
 use registry::ReplayPhase;
 pub use registry::{ReplayId, Replays};
@@ -111,7 +112,7 @@ pub struct Replay {
     safe: Version,
     /// Added to `safe` to skip the versions in lost segments.
     skipped: u64,
-    batch: ReplayBatch,
+    batch: Vec<WantedEntry>,
     /// Results of calls that clients may still retry.
     calls: Completions,
     /// The newest entry of each key, while the log is measured.
@@ -146,7 +147,7 @@ impl Store {
             tombstones: Tombstones::default(),
             safe: Version(1),
             skipped: 0,
-            batch: ReplayBatch::default(),
+            batch: Vec::new(),
             calls,
             winners: None,
             chosen: None,
@@ -208,7 +209,6 @@ impl Replay {
     ) -> Result<ReplayStep, ReplayError> {
         let contents = segment.contents();
         let next = self.collect(store, segment, offset);
-        self.safe = self.safe.max(self.batch.safe());
         if !self.batch.is_empty() && !self.apply(store, contents)? {
             return Ok(ReplayStep::Wait(offset));
         }
@@ -240,8 +240,11 @@ impl Replay {
             true => Version(1),
             false => Version(self.safe.0.saturating_add(self.skipped)),
         };
-        let Some(end) = apply::append_safe_version(&mut writer, safe)? else {
-            return Ok(None);
+        writer.log.raise_safe_version(safe);
+        let entry = NewEntry::SafeVersion(writer.log.safe_version());
+        let end = match writer.append(&[entry], 0, 0) {
+            Ok(appended) => appended.end,
+            Err(refused) => return waits(refused).map(|()| None),
         };
         writer.set_kept(self.id, 0);
         writer.finish_replaying(self.id);
