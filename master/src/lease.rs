@@ -13,7 +13,17 @@ use crossbeam_utils::CachePadded;
 use ramkeep_wire::Micros;
 
 use crate::mutants;
-use crate::store::MasterLease;
+
+/// Whether this master may answer reads (SAFETY 1). Checked between the lookup and the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MasterLease {
+    /// All necessary grants are valid.
+    Held,
+    /// The lease has expired; replies wait for a renewal.
+    Lost,
+    /// The lease expired too long ago; clients are told to ask another server.
+    Gone,
+}
 
 /// The end of the lease, shared with readers. Written under the control lock.
 #[derive(Debug, Default)]

@@ -9,27 +9,29 @@
 //!
 //! The core does no IO: the shell passes in the time, sends the output, and delivers the answers.
 
+mod config;
 mod copies;
 mod orders;
+mod replicated_log;
 mod reports;
 mod scrub;
-mod slots;
+mod scrub_state;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_memory::Slot;
-use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState, Settings};
+use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
-    Ballot, ClusterId, EndedRound, ListVersion, Micros, ReplicationEpoch, Secrets, SegmentId,
-    ServerId,
+    Ballot, EndedRound, ListVersion, Micros, ReplicationEpoch, SegmentId, ServerId,
 };
 
-pub use scrub::{CHUNK, ScrubAsk};
+pub use config::MasterConfig;
+pub use scrub::ScrubAsk;
+pub use scrub_state::CHUNK;
 
 use crate::lease::LeaseEnd;
 use crate::mutants;
@@ -38,7 +40,7 @@ use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
-use scrub::Scrub;
+use scrub_state::Scrub;
 
 /// Index buckets that one tick sweeps for objects of dropped tables.
 const SWEEP_BUCKETS: usize = 4_096;
@@ -52,25 +54,6 @@ const FRESH_HEARTBEATS: u64 = 2;
 
 /// Heartbeats per lease length of a master without backups.
 const COORDINATOR_RENEWALS: u64 = 4;
-
-/// The master's identity and resources.
-#[derive(Clone, Debug)]
-pub struct MasterConfig {
-    /// Issued at enlistment.
-    pub me: ServerId,
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The cluster's random secrets.
-    pub secrets: Secrets,
-    /// Certifies this master's replicas.
-    pub key: CertificateKey,
-    /// The cluster's constants.
-    pub settings: Settings,
-    /// Bytes for log and index.
-    pub memory: u64,
-    /// Seeds the placement of replicas.
-    pub seed: u64,
-}
 
 /// Takes what the master sends to backups.
 pub trait Sink {

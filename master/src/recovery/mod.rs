@@ -275,11 +275,11 @@ impl RecoveryMaster {
             }
             ReplayerOutcome::Admitted => gather.handle_admitted(),
             ReplayerOutcome::NoRoom { needs, room } => {
-                active.fail(OrderReply::NoRoom { needs, room })
+                active.fail(OrderReply::NoRoom { needs, room });
             }
             ReplayerOutcome::Proved { segment, memory } => gather.handle_proved(segment, memory),
             ReplayerOutcome::Replayed { segment, memory } => {
-                gather.handle_replayed(segment, memory)
+                gather.handle_replayed(segment, memory);
             }
             ReplayerOutcome::Bad { segment, from } => gather.handle_bad(segment, from),
             ReplayerOutcome::Finished(finished) => active.come_to(TryState::Finished(finished)),

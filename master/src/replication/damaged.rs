@@ -5,11 +5,13 @@
 //! 2. The request to free it may get lost, so each new connection repeats it, unless the backup has
 //!    a new replica of the segment by then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{Replication, ReplicationOutput};
+use super::output::ReplicationOutput;
+use super::placement::Backups;
+use super::segment::Replicated;
 
 /// Damaged replicas.
 #[derive(Debug, Default)]
@@ -20,6 +22,12 @@ pub(super) struct DamagedReplicas {
 }
 
 impl DamagedReplicas {
+    /// Notes a damaged replica, which its backup must free.
+    pub(super) fn add(&mut self, server: ServerId, id: SegmentId) {
+        self.all.insert((server, id));
+        self.due.insert((server, id));
+    }
+
     /// Whether a replica of the segment on that backup was damaged.
     pub(super) fn was_on(&self, server: ServerId, id: SegmentId) -> bool {
         self.all.contains(&(server, id))
@@ -45,23 +53,15 @@ impl DamagedReplicas {
         self.all.retain(&kept);
         self.due.retain(&kept);
     }
-}
-
-impl Replication {
-    /// Replaces a damaged closed replica.
-    pub fn replica_damaged(&mut self, id: SegmentId, server: ServerId) {
-        if !self.is_closed_on(id, server) {
-            return;
-        }
-        self.lose(id, server);
-        self.damaged.all.insert((server, id));
-        self.damaged.due.insert((server, id));
-    }
 
     /// Tells backups to free what is damaged.
-    pub(super) fn free_damaged(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
-        let (segments, backups) = (&self.segments, &self.backups);
-        self.damaged.due.retain(|(to, id)| {
+    pub(super) fn free(
+        &mut self,
+        segments: &BTreeMap<SegmentId, Replicated>,
+        backups: &Backups,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        self.due.retain(|(to, id)| {
             if segments.get(id).is_some_and(|segment| segment.is_on(*to)) {
                 return false;
             }
@@ -74,35 +74,5 @@ impl Replication {
             }
             !connected
         });
-    }
-
-    /// Whether a backup holds a closed replica of a segment that is closed everywhere.
-    #[must_use]
-    pub fn is_closed_on(&self, id: SegmentId, server: ServerId) -> bool {
-        self.segments.get(&id).is_some_and(|segment| {
-            let on = segment.replicas.iter().find(|one| one.backup == server);
-            segment.closed_everywhere && on.is_some_and(|replica| replica.acked.closed)
-        })
-    }
-
-    /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
-    #[must_use]
-    pub fn next_closed(
-        &self,
-        after: (ServerId, SegmentId),
-        is_wanted: impl Fn(SegmentId) -> bool,
-    ) -> Option<(ServerId, SegmentId)> {
-        let closed = || {
-            let segments = self.segments.iter().filter(|(id, _)| is_wanted(**id));
-            segments.flat_map(|(id, segment)| {
-                let replicas = segment.replicas.iter();
-                let closed = replicas.filter(|one| segment.closed_everywhere && one.acked.closed);
-                closed.map(|replica| (replica.backup, *id))
-            })
-        };
-        closed()
-            .filter(|replica| *replica > after)
-            .min()
-            .or_else(|| closed().min())
     }
 }

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, ServerId};
 
-use super::Replication;
 use crate::mutants;
 
 /// Renewals per lease length while no replication message renews the lease.
@@ -77,23 +76,5 @@ impl Leases {
 
     pub(super) fn until(&self, backup: ServerId) -> Micros {
         self.0.get(&backup).map_or(Micros(0), |grant| grant.until)
-    }
-}
-
-impl Replication {
-    /// The master may answer reads before this time; [`Micros`] 0: it may not. For k > 0.
-    #[must_use]
-    pub fn lease_until(&self) -> Micros {
-        let newest = self.active.last().copied();
-        let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
-        let heads = self.heads().filter(|(id, _)| !old(*id));
-        let until = heads.flat_map(|(_, head)| {
-            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
-            let witnesses = head.witnesses.iter().copied();
-            witnesses
-                .filter(move |backup| !gone(*backup))
-                .map(|backup| self.leases.until(backup))
-        });
-        until.min().unwrap_or_default()
     }
 }

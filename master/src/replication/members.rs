@@ -55,6 +55,45 @@ impl Replication {
         self.orphans.forget(server);
     }
 
+    /// Replaces a damaged closed replica.
+    pub fn replica_damaged(&mut self, id: SegmentId, server: ServerId) {
+        if !self.is_closed_on(id, server) {
+            return;
+        }
+        self.lose(id, server);
+        self.damaged.add(server, id);
+    }
+
+    /// Whether a backup holds a closed replica of a segment that is closed everywhere.
+    #[must_use]
+    pub fn is_closed_on(&self, id: SegmentId, server: ServerId) -> bool {
+        self.segments.get(&id).is_some_and(|segment| {
+            let on = segment.replicas.iter().find(|one| one.backup == server);
+            segment.closed_everywhere && on.is_some_and(|replica| replica.acked.closed)
+        })
+    }
+
+    /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
+    #[must_use]
+    pub fn next_closed(
+        &self,
+        after: (ServerId, SegmentId),
+        is_wanted: impl Fn(SegmentId) -> bool,
+    ) -> Option<(ServerId, SegmentId)> {
+        let closed = || {
+            let segments = self.segments.iter().filter(|(id, _)| is_wanted(**id));
+            segments.flat_map(|(id, segment)| {
+                let replicas = segment.replicas.iter();
+                let closed = replicas.filter(|one| segment.closed_everywhere && one.acked.closed);
+                closed.map(|replica| (replica.backup, *id))
+            })
+        };
+        closed()
+            .filter(|replica| *replica > after)
+            .min()
+            .or_else(|| closed().min())
+    }
+
     /// Notes whether any crashed master in the cluster waits for recovery.
     pub fn recovering(&mut self, any: bool) {
         let since = self.recovering_since.unwrap_or(self.pumped);

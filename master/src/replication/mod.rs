@@ -22,9 +22,11 @@
 mod acks;
 mod damaged;
 mod healing;
+mod healing_state;
 pub mod lease;
 mod members;
 mod orphans;
+mod output;
 pub mod placement;
 pub mod replica;
 mod segment;
@@ -36,22 +38,19 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
 use crate::mutants;
 
 use damaged::DamagedReplicas;
-use healing::{HealingPace, Lacking};
+use healing_state::{HealingPace, Lacking};
 use lease::Leases;
 use orphans::Orphans;
+pub use output::ReplicationOutput;
 use placement::Backups;
+pub use replica::{MAX_COPIES, MAX_PACED};
 use segment::Replicated;
 
-/// Concurrent copies of closed segments that no backup holds any more (SAFETY 10).
-pub const MAX_COPIES: usize = 3;
-/// Concurrent copies of segments that still have a replica. These copies take turns anyway.
-pub const MAX_PACED: usize = 2;
 /// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
 /// clients wait only for the recovery.
 pub const RECOVERY_FIRST: Duration = Duration::from_secs(5);
@@ -61,8 +60,6 @@ pub const RECOVERY_FIRST: Duration = Duration::from_secs(5);
 const FRAMES_RETURN: Duration = Duration::from_secs(60);
 /// Candidates for a copy that one pump tries from each queue.
 const COPY_TRIES: usize = 16;
-/// Segments freed by one message.
-pub const MAX_FREES: usize = 256;
 /// Longest back-off between two replacements of slow backups, microseconds.
 const MAX_BACK_OFF_US: u64 = 30_000_000;
 /// Slow backups that are replaced at once before the master backs off (SAFETY 10).
@@ -130,42 +127,6 @@ pub struct ReplicationConfig {
     pub backup_wait_us: u64,
     /// Seeds the placement of replicas.
     pub seed: u64,
-}
-
-/// What the shell has to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReplicationOutput {
-    /// Send a replication message; its bytes are `offset..length` of the segment.
-    Replicate {
-        /// To which backup.
-        to: ServerId,
-        /// The message, without its bytes.
-        message: Replicate<'static>,
-    },
-    /// Tell a backup that this master has no use for its replicas of these segments any more.
-    Free {
-        /// Which backup.
-        to: ServerId,
-        /// Which segments.
-        segments: Vec<SegmentId>,
-    },
-    /// Tell a backup which segments the log has.
-    Keep {
-        /// Which backup.
-        to: ServerId,
-        /// All segments, in ascending order.
-        segments: Vec<SegmentId>,
-    },
-    /// Ask the coordinator to record a head's replication epoch, then call
-    /// [`Replication::epoch_recorded`].
-    RecordEpoch {
-        /// Which segment.
-        segment: SegmentId,
-        /// The epoch that all its backups hold.
-        epoch: ReplicationEpoch,
-        /// Those backups.
-        backups: Vec<ServerId>,
-    },
 }
 
 /// The replication of one master's log.
@@ -252,7 +213,7 @@ impl Replication {
         }
         self.note_own_pause(now);
         self.replace_slow(now);
-        self.free_damaged(send);
+        self.damaged.free(&self.segments, &self.backups, send);
         self.begin_copies(now);
         let mut moved = false;
         let mut cursor = None;
@@ -261,7 +222,9 @@ impl Replication {
             moved |= self.pump_segment(now, id, log, send);
         }
         self.note_shortage(now);
-        self.free_orphans(send);
+        let whole = |id: &SegmentId| !self.active.contains(id) && !self.lacking.contains(*id);
+        self.orphans
+            .free(&self.segments, &self.backups, whole, send);
         moved
     }
 
@@ -442,6 +405,22 @@ impl Replication {
         if let Some(known) = self.segments.get_mut(&segment) {
             known.refused(epoch, too_low);
         }
+    }
+
+    /// The master may answer reads before this time; [`Micros`] 0: it may not. For k > 0.
+    #[must_use]
+    pub fn lease_until(&self) -> Micros {
+        let newest = self.active.last().copied();
+        let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
+        let heads = self.heads().filter(|(id, _)| !old(*id));
+        let until = heads.flat_map(|(_, head)| {
+            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
+            let witnesses = head.witnesses.iter().copied();
+            witnesses
+                .filter(move |backup| !gone(*backup))
+                .map(|backup| self.leases.until(backup))
+        });
+        until.min().unwrap_or_default()
     }
 
     /// Whether writes have waited too long for enough backups and are refused from now on.

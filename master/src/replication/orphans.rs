@@ -7,7 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{MAX_FREES, Replication, ReplicationOutput};
+use super::output::ReplicationOutput;
+use super::placement::Backups;
+use super::segment::Replicated;
+
+/// Segments freed by one message.
+const MAX_FREES: usize = 256;
 
 /// Replicas left behind, by backup.
 #[derive(Debug, Default)]
@@ -27,17 +32,19 @@ impl Orphans {
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);
     }
-}
 
-impl Replication {
-    /// Frees the replicas that are no longer needed.
-    pub(super) fn free_orphans(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
-        if !std::mem::take(&mut self.orphans.due) {
+    /// Frees the replicas of segments that are `whole` without them.
+    pub(super) fn free(
+        &mut self,
+        segments: &BTreeMap<SegmentId, Replicated>,
+        backups: &Backups,
+        whole: impl Fn(&SegmentId) -> bool,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        if !std::mem::take(&mut self.due) {
             return;
         }
-        let (segments, backups) = (&self.segments, &self.backups);
-        let whole = |id: &SegmentId| !self.active.contains(id) && !self.lacking.contains(*id);
-        self.orphans.left.retain(|to, ids| {
+        self.left.retain(|to, ids| {
             ids.retain(|id| !segments.get(id).is_some_and(|segment| segment.is_on(*to)));
             if backups.is_connected(*to) {
                 let due: Vec<SegmentId> = ids.iter().filter(|id| whole(id)).copied().collect();

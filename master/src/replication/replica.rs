@@ -10,9 +10,16 @@ use ramkeep_wire::limits::{MAX_REPLICATE_BYTES, MAX_REPLICATES_IN_FLIGHT, MAX_UN
 use ramkeep_wire::replicate::{ReplicateAck, flags};
 use ramkeep_wire::{Micros, ReplicationEpoch, ServerId};
 
+/// Concurrent copies of closed segments that no backup holds any more (SAFETY 10).
+pub const MAX_COPIES: usize = 3;
+
+/// Concurrent copies of segments that still have a replica. These copies take turns anyway.
+pub const MAX_PACED: usize = 2;
+
 /// Bytes in one message of a copy under way, so that it does not hold up the head's messages; with
 /// its header it fits the buffer that connections receive into.
 pub const COPY_CHUNK: u32 = 248 << 10;
+
 /// Messages in flight of a copy of a closed segment.
 pub const COPY_IN_FLIGHT: usize = 2;
 /// Bytes in flight to one replica, past which nothing more is sent to it.
@@ -23,7 +30,7 @@ const MAX_MESSAGE: u32 = MAX_REPLICATE_BYTES as u32 / 2;
 
 // The most bytes that can queue up for a backup that does not read: two heads, and the copies.
 const UNREAD: usize = 2 * (MAX_BYTES_IN_FLIGHT + MAX_MESSAGE) as usize
-    + (super::MAX_COPIES + super::MAX_PACED) * COPY_IN_FLIGHT * COPY_CHUNK as usize;
+    + (MAX_COPIES + MAX_PACED) * COPY_IN_FLIGHT * COPY_CHUNK as usize;
 const _: () = assert!(UNREAD < MAX_UNSENT);
 
 /// What a replica has, as sent or as acknowledged.

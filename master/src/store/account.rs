@@ -10,7 +10,8 @@
 use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
 
-use super::log::{Large, Log};
+use super::log::Log;
+use super::need::Need;
 
 /// The most that one insert adds to the index: two splits, their overflow buckets, and one more.
 const INDEX_GROWTH: u64 = 4 << 10;
@@ -27,38 +28,6 @@ pub(super) const LEAST_SEGMENTS: usize = NOT_ROOM + 1;
 
 /// `1 / NOT_FILLED` of the capacity stays free, because cleaning a full log costs too much.
 const NOT_FILLED: u64 = 32;
-
-/// The memory that an admitted replay may still use (SAFETY 26).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Need {
-    /// Bytes of the log that stay in use.
-    pub(super) bytes: u64,
-    /// The large objects among these bytes; `small` is the length of the longest other object.
-    pub(super) large: Large,
-    pub(super) small: u64,
-    /// Bytes that may be unused at the ends of segments, if object sizes are unknown.
-    pub(super) ends: u64,
-    /// Bytes outside the log: index growth and the replay's own state.
-    pub(super) beside: u64,
-}
-
-impl Need {
-    /// The total in bytes, for messages and for the coordinator's choice of a recovery master.
-    pub(crate) fn total(&self) -> u64 {
-        self.bytes + self.ends + self.beside
-    }
-
-    /// The sum of two needs.
-    pub(super) fn and(self, other: &Self) -> Self {
-        Self {
-            bytes: self.bytes + other.bytes,
-            large: self.large.and(&other.large),
-            small: self.small.max(other.small),
-            ends: self.ends + other.ends,
-            beside: self.beside + other.beside,
-        }
-    }
-}
 
 /// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
 #[inline]

@@ -5,13 +5,14 @@
 
 mod account;
 mod answer;
-mod asker;
 mod calls;
 mod cleaner;
 mod completions;
 pub mod durability;
 mod entries;
 pub mod log;
+mod need;
+mod peer;
 mod read;
 pub mod replay;
 mod replies;
@@ -20,9 +21,11 @@ mod session;
 #[allow(clippy::module_inception, reason = "a private module, re-exported")]
 mod store;
 mod sweep;
+mod sweep_state;
 pub mod tablets;
 mod writer;
 
+pub use crate::lease::MasterLease;
 pub use answer::{MutationAnswer, Shown};
 pub use calls::CallingClient;
 pub use cleaner::Cleaned;
@@ -32,7 +35,7 @@ pub use log::{AppendError, Appended, CleanerSteps, Log, LogConfig, LogError, Seg
 pub use read::ReadAnswer;
 pub use replay::{Finished, Replay, ReplayError, ReplayId, ReplayStep};
 pub use scan::MAX_SCANS;
-pub use session::{DataSession, MasterLease, OperationBatch};
+pub use session::{DataSession, OperationBatch};
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
 pub use writer::Writer;

@@ -15,7 +15,7 @@ use ramkeep_wire::{LogPosition, Version};
 
 use super::answer::Shown;
 use super::durability::{Durability, Durable};
-use super::session::MasterLease;
+use crate::lease::MasterLease;
 
 /// Sent bytes are dropped from the buffer once there are this many.
 const COMPACT_AT: usize = 64 << 10;

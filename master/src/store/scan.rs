@@ -20,8 +20,8 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
 use super::Store;
-use super::asker::DataPeer;
 use super::entries::{Entries, LocatedObject};
+use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::{EntryHashes, Reference};
 
@@ -121,7 +121,7 @@ impl Scans {
     pub(super) fn step(
         &mut self,
         store: &Store,
-        asker: &DataPeer,
+        peer: &DataPeer,
         guard: &Guard,
         output: &mut ReplySink<'_>,
     ) {
@@ -129,7 +129,7 @@ impl Scans {
             return;
         };
         // Check at every step: the table may be dropped, or the right to read it revoked.
-        let refusal = if !asker.may(Op::Scan, scan.table) {
+        let refusal = if !peer.may(Op::Scan, scan.table) {
             Some(Status::Denied)
         } else if !scan.is_owned(store) {
             Some(Status::WrongServer)

@@ -18,32 +18,22 @@ use ramkeep_wire::{ClientLease, KeyHash, Version};
 
 use super::Store;
 use super::answer::MutationAnswer;
-use super::asker::DataPeer;
 use super::calls::CallingClient;
+use super::peer::DataPeer;
 use super::replies::{HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::tablets::Tablets;
 use super::writer::Writer;
+use crate::lease::MasterLease;
 use crate::mutants;
 
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
 const WINDOW: usize = 16;
 
-/// Whether this master may answer reads (SAFETY 1). Checked between the lookup and the answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MasterLease {
-    /// All necessary grants are valid.
-    Held,
-    /// The lease has expired; replies wait for a renewal.
-    Lost,
-    /// The lease expired too long ago; clients are told to ask another server.
-    Gone,
-}
-
 /// The data operations of one connection.
 #[derive(Debug, Default)]
 pub struct DataSession {
-    asker: DataPeer,
+    peer: DataPeer,
     /// The last client lease that was verified.
     lease: ClientLease,
     held: HeldReplies,
@@ -66,7 +56,7 @@ impl Default for OutputRoom {
 #[derive(Debug)]
 pub struct OperationBatch<'s> {
     store: &'s Store,
-    asker: &'s mut DataPeer,
+    peer: &'s mut DataPeer,
     guard: Guard,
     tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
@@ -92,7 +82,7 @@ impl DataSession {
     #[must_use]
     pub fn of(user: Option<&str>) -> Self {
         Self {
-            asker: DataPeer::new(user),
+            peer: DataPeer::new(user),
             ..Self::default()
         }
     }
@@ -105,10 +95,10 @@ impl DataSession {
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
     #[must_use = "a batch that is not ended answers nothing"]
     pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> OperationBatch<'s> {
-        self.asker.look(store);
+        self.peer.look(store);
         OperationBatch {
             store,
-            asker: &mut self.asker,
+            peer: &mut self.peer,
             guard: store.pin(),
             tablets: store.tablets(),
             writer: None,
@@ -132,7 +122,7 @@ impl DataSession {
         if !self.holds() {
             return false;
         }
-        self.asker.look(store);
+        self.peer.look(store);
         let start = out.len();
         let mut output = ReplySink::new(out, &mut self.held, self.room.0);
         let judged = lease();
@@ -146,7 +136,7 @@ impl DataSession {
                 self.scans.refuse(&mut output);
             } else if judged == MasterLease::Held {
                 self.scans
-                    .step(store, &self.asker, &store.pin(), &mut output);
+                    .step(store, &self.peer, &store.pin(), &mut output);
                 output.judge(scanned, lease());
             }
         }
@@ -189,7 +179,7 @@ impl OperationBatch<'_> {
         let reply = header.reply(Kind::DataResponse);
         let mut items = Items::read(payload)?;
         if items.lease != *self.lease {
-            self.store.prove(items.lease, self.asker.user())?;
+            self.store.prove(items.lease, self.peer.user())?;
             *self.lease = items.lease;
         }
         self.caller = CallingClient {
@@ -217,7 +207,7 @@ impl OperationBatch<'_> {
         };
         if !self.scans.is_empty() && !self.output.is_over() {
             self.scans
-                .step(self.store, self.asker, &self.guard, &mut self.output);
+                .step(self.store, self.peer, &self.guard, &mut self.output);
         }
         let lease = late.map_or(early, |judge| Some(judge()));
         self.ended = true;
@@ -268,7 +258,7 @@ impl OperationBatch<'_> {
             return self.output.refuse(reply, item.id, Status::RetryLater);
         }
         match item.op {
-            Op::Read if !self.asker.may(Op::Read, item.table) => {
+            Op::Read if !self.peer.may(Op::Read, item.table) => {
                 self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
@@ -308,14 +298,14 @@ impl OperationBatch<'_> {
         let writer = self.writer.get_or_insert_with(|| {
             let writer = self.store.writer();
             self.tablets = self.store.tablets();
-            self.asker.look(self.store);
+            self.peer.look(self.store);
             writer
         });
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return MutationAnswer::refused(Status::WrongServer);
         };
         // A call that has already run gets its result, even if the client has lost the right since.
-        let gate = match self.asker.may(item.op, item.table) {
+        let gate = match self.peer.may(item.op, item.table) {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };

@@ -26,7 +26,7 @@ use super::durability::Durability;
 use super::entries::Entries;
 use super::log::{Log, LogConfig, LogError, most_segments};
 use super::replay::Replays;
-use super::sweep::Sweep;
+use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
 use super::writer::Writer;
 use crate::index::Index;

@@ -10,66 +10,16 @@
 //! 2. A corrupt object is not swept before it is repaired, because its table is unknown. The sweep
 //!    does all other objects and then waits.
 
-use std::collections::BTreeMap;
-
 use ramkeep_memory::Guard;
+use ramkeep_wire::Spot;
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{KeyHash, Spot, TableId};
 
 use super::entries::{Entries, LocatedObject};
-use super::tablets::overlap;
 use super::writer::{CurrentObject, Writer};
-use crate::index::{EntryHashes, Reference};
+use crate::index::EntryHashes;
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;
-
-/// The ranges to sweep, and a cursor that cycles through the index.
-#[derive(Debug, Default)]
-pub(super) struct Sweep {
-    /// Disjoint ranges: (table, last hash) to (first hash, spot where its sweep began). A range is
-    /// done when the cursor returns to that spot.
-    ranges: BTreeMap<(TableId, KeyHash), (KeyHash, Spot)>,
-    /// The cursor.
-    at: Spot,
-    /// The first bucket with a corrupt object since the sweep last made progress.
-    first_waiting: Option<Spot>,
-    /// All that is left waits for memory to be mended.
-    waits: bool,
-    /// Kept to save allocations.
-    bucket: Vec<Reference>,
-}
-
-impl Sweep {
-    pub(super) fn add(&mut self, mut range: TabletGrant) {
-        // Merge with overlapping ranges, whose sweep starts over.
-        while let Some(other) = self.overlapping(&range) {
-            self.ranges.remove(&(other.table, other.last));
-            range.first = range.first.min(other.first);
-            range.last = range.last.max(other.last);
-        }
-        let TabletGrant { table, first, last } = range;
-        self.ranges.insert((table, last), (first, self.at));
-        self.first_waiting = None;
-    }
-
-    fn overlapping(&self, range: &TabletGrant) -> Option<TabletGrant> {
-        let mut after = self.ranges.range((range.table, range.first)..);
-        let (&(table, last), &(first, _)) = after.next()?;
-        let next = TabletGrant { table, first, last };
-        overlap(&next, range).then_some(next)
-    }
-
-    /// Whether something in this range is still to be swept.
-    pub(super) fn is_pending(&self, range: &TabletGrant) -> bool {
-        self.overlapping(range).is_some()
-    }
-
-    /// Whether some memory is about to be given back.
-    pub(super) fn gives_back(&self) -> bool {
-        !self.ranges.is_empty() && !self.waits
-    }
-}
 
 /// The result of sweeping one bucket.
 struct Swept {

@@ -16,14 +16,15 @@ use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_l
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version};
 
-use super::account::{self, Account, Need};
+use super::account::{self, Account};
 use super::answer::{MutationAnswer, RefusedOp, Shown};
 use super::completions::{Completions, Fresh};
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
+use super::need::Need;
 use super::replay::{ReplayId, Replays};
-use super::sweep::Sweep;
+use super::sweep_state::Sweep;
 use super::tablets::Owned;
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;

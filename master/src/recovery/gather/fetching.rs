@@ -7,25 +7,15 @@
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
-use ramkeep_wire::{Certificate, Micros, SegmentId, SegmentKind, ServerId};
+use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{Aim, AskId, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES};
+use super::{Aim, AskId, Fetch, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES};
 
 /// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
 /// other requests in between.
 const FETCH_BYTES: u32 = 248 << 10;
 
 const _: () = assert!(FETCH_BYTES as usize <= MAX_REPLICATE_BYTES);
-
-/// A segment being fetched.
-#[derive(Debug)]
-pub(super) struct Fetch {
-    pub(super) from: ServerId,
-    pub(super) claim: Claim,
-    certificate: Certificate,
-    contents: Vec<u8>,
-    asked: bool,
-}
 
 impl Gather {
     pub(super) fn ask_bytes(&mut self, now: Micros) -> Option<(ServerId, AskId, BackupRequest)> {

@@ -26,7 +26,6 @@ use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
 use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
 
 use super::inventory::Inventory;
-use fetching::Fetch;
 
 /// Bytes of segments fetched and not yet replayed, in one recovery.
 pub const MAX_BYTES: usize = 8 * SEGMENT_SIZE;
@@ -87,6 +86,16 @@ struct Needed {
     taken: bool,
     /// A copy of it was proved.
     proved: bool,
+}
+
+/// A segment being fetched.
+#[derive(Debug)]
+struct Fetch {
+    from: ServerId,
+    claim: Claim,
+    certificate: Certificate,
+    contents: Vec<u8>,
+    asked: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

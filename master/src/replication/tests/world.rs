@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ramkeep_wire::certificate::BLAKE3_KEYED;
-use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
+use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 
 use super::super::*;
 

@@ -14,9 +14,11 @@
 //! Replication decides which positions are durable. A log without a key has no replicas: it hashes
 //! nothing, and appended entries are durable at once.
 
+mod config;
 mod frames;
 mod large;
 mod leaving;
+mod leaving_state;
 mod segment;
 mod usage;
 
@@ -25,46 +27,29 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ramkeep_memory::{Guard, SegmentMemory, Slot};
-use ramkeep_wire::certificate::{CertificateKey, Claim};
+use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
-use ramkeep_wire::{
-    Certificate, ClusterId, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
-    Version,
-};
+use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, Version};
 
 use super::durability::Durability;
 use crate::index::Reference;
 use crate::mutants;
-use crate::store::account::Need;
-use leaving::{Leaving, SURVIVOR_IDS};
+use crate::store::need::Need;
+use leaving_state::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
 use usage::Usage;
 
+pub use config::LogConfig;
 pub(super) use frames::FrameBudget;
 pub(super) use large::{Large, SizeClasses};
 pub(super) use leaving::CleanableSegment;
-pub use leaving::CleanerSteps;
+pub use leaving_state::CleanerSteps;
 pub(super) use segment::OpenSegment;
 pub use segment::SegmentInfo;
 
 /// Entries a group may have: an object, the tombstone of the one it replaces, a completion.
 pub const MAX_GROUP_ENTRIES: usize = 3;
-
-/// The log's owner and size limits.
-#[derive(Clone, Copy, Debug)]
-pub struct LogConfig {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The master.
-    pub master: ServerId,
-    /// Certifies segments; none for a log without replicas.
-    pub key: Option<CertificateKey>,
-    /// Bytes of a segment, at most [`SEGMENT_SIZE`].
-    pub segment_size: u32,
-    /// Segments the log may have at once.
-    pub max_segments: usize,
-}
 
 /// Where a group was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 use ramkeep_memory::Slot;
 
 use super::large::{Large, SizeClasses};
-use crate::store::account::Need;
+use crate::store::need::Need;
 
 /// The live bytes of one slot.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,14 +3,14 @@
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{self, Entry, NewEntry, Object, object_in_memory};
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
+use ramkeep_wire::{LogPosition, TableId, Version};
 
 use super::calls;
+use super::error::waits;
 use super::registry::ReplayPhase;
-use super::{Replay, ReplayError, Tombstones};
+use super::{Replay, ReplayError, Tombstones, WantedEntry};
 use crate::mutants;
 use crate::store::Store;
 use crate::store::account;
@@ -22,15 +22,6 @@ use crate::store::writer::Writer;
 const BATCH_ENTRIES: usize = 64;
 /// A batch is closed when its entries have this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
-
-/// An entry to replay.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WantedEntry {
-    offset: u32,
-    len: u32,
-    hash: KeyHash,
-    is_object: bool,
-}
 
 impl Replay {
     /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
@@ -217,15 +208,5 @@ impl Writer {
         }
         tombstones.remember(owned, version);
         Ok(())
-    }
-}
-
-/// Returns `Ok` for a temporary refusal, and the replay's error for any other.
-#[cold]
-pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
-    match status {
-        Status::RetryLater => Ok(()),
-        Status::TooLarge => Err(ReplayError::TooLarge),
-        _ => Err(ReplayError::OutOfMemory),
     }
 }

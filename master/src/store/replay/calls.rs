@@ -3,8 +3,7 @@
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::entry::{Completion, NewEntry};
 
-use super::ReplayError;
-use super::apply::waits;
+use super::error::{ReplayError, waits};
 use crate::mutants;
 use crate::store::completions::Completions;
 use crate::store::tablets::Tablets;

@@ -21,25 +21,29 @@
 
 mod apply;
 mod calls;
+mod error;
+mod lifecycle;
 mod measure;
 mod registry;
 mod tombstones;
+mod winners;
 
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
-use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{LogPosition, Version};
+use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use super::Store;
 use super::completions::Completions;
 use super::tablets::Tablets;
 use crate::mutants;
-use apply::{WantedEntry, waits};
-use measure::{Chosen, Winners};
+pub use error::ReplayError;
+use error::waits;
 use registry::ReplayPhase;
 pub use registry::{ReplayId, Replays};
 use tombstones::Tombstones;
+use winners::{Chosen, Winners};
 
 /// Buckets swept under one hold of the writer's lock.
 const PURGE_BUCKETS: usize = 256;
@@ -47,39 +51,6 @@ const PURGE_BUCKETS: usize = 256;
 /// More versions than the segments of a log can have used of one key.
 const LOST_VERSIONS: u64 = 1 << 40;
 const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= LOST_VERSIONS);
-
-/// Why a replay can't go on. Its entries are swept once it is abandoned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReplayError {
-    /// Memory ran out during the replay.
-    #[error("there is no memory left for it")]
-    OutOfMemory,
-    /// Admission found too little memory. Nothing was appended.
-    #[error("it needs {needs} bytes of memory, and {room} are to be had")]
-    NoRoom {
-        /// Bytes needed.
-        needs: u64,
-        /// Bytes available.
-        room: u64,
-    },
-    /// An object does not fit in a segment of this master.
-    #[error("an object does not fit in a segment")]
-    TooLarge,
-    /// A range is served here.
-    #[error("{:?} to {:?} of {:?} overlaps a tablet that is served here", .0.first, .0.last, .0.table)]
-    Served(TabletGrant),
-    /// A range is empty, or overlaps another.
-    #[error("the tablets to recover overlap or are empty")]
-    Ranges,
-    /// Corrupt memory may hold older objects of the ranges.
-    #[error(
-        "memory is damaged that may hold older objects of these tablets, and is not mended yet"
-    )]
-    Rotten,
-    /// Another replay has begun over its ranges, or their table was dropped.
-    #[error("it was given up")]
-    Ended,
-}
 
 /// How a step went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +90,15 @@ pub struct Replay {
     winners: Option<Winners>,
     /// After measuring: the only objects to replay.
     chosen: Option<Chosen>,
+}
+
+/// An entry to replay.
+#[derive(Clone, Copy, Debug)]
+struct WantedEntry {
+    offset: u32,
+    len: u32,
+    hash: KeyHash,
+    is_object: bool,
 }
 
 impl Store {

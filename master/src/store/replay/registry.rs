@@ -8,17 +8,14 @@
 use std::collections::BTreeSet;
 
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{KeyHash, LogPosition, TableId};
+use ramkeep_wire::{LogPosition, TableId};
 
-use super::ReplayError;
-use crate::mutants;
-use crate::store::account::Need;
-use crate::store::tablets::{Overlap, Tablets, overlap};
-use crate::store::writer::Writer;
+use crate::store::need::Need;
+use crate::store::tablets::{Overlap, overlap};
 
 /// Names a replay of this store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplayId(u64);
+pub struct ReplayId(pub(super) u64);
 
 /// How far a replay is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,25 +29,25 @@ pub(super) enum ReplayPhase {
 }
 
 #[derive(Debug)]
-struct RegisteredReplay {
-    id: ReplayId,
-    ranges: Vec<TabletGrant>,
+pub(super) struct RegisteredReplay {
+    pub(super) id: ReplayId,
+    pub(super) ranges: Vec<TabletGrant>,
     /// Tables dropped during the replay. Their objects are swept when it finishes.
-    dropped: BTreeSet<TableId>,
-    phase: ReplayPhase,
+    pub(super) dropped: BTreeSet<TableId>,
+    pub(super) phase: ReplayPhase,
     /// Whether the replay may have added to the index.
-    has_placed: bool,
+    pub(super) has_placed: bool,
     /// Bytes that the replay keeps outside the log.
-    kept: u64,
+    pub(super) kept: u64,
     /// The memory still reserved for the replay.
-    promised: Need,
+    pub(super) promised: Need,
 }
 
 /// All replays whose ranges were not taken yet.
 #[derive(Debug, Default)]
 pub struct Replays {
-    last: u64,
-    known: Vec<RegisteredReplay>,
+    pub(super) last: u64,
+    pub(super) known: Vec<RegisteredReplay>,
 }
 
 impl Replays {
@@ -72,252 +69,7 @@ impl Replays {
         }
     }
 
-    fn known_mut(&mut self, id: ReplayId) -> Option<&mut RegisteredReplay> {
+    pub(super) fn known_mut(&mut self, id: ReplayId) -> Option<&mut RegisteredReplay> {
         self.known.iter_mut().find(|known| known.id == id)
-    }
-}
-
-impl Writer {
-    /// Registers a replay. Others with ranges that overlap are ended.
-    pub(super) fn register_replay(
-        &mut self,
-        ranges: &[TabletGrant],
-        served: &Tablets,
-    ) -> Result<ReplayId, ReplayError> {
-        for range in ranges {
-            if served.iter().any(|owned| overlap(&owned.range, range)) {
-                return Err(ReplayError::Served(*range));
-            }
-        }
-        let overlapping = |known: &&RegisteredReplay| {
-            let mine = |one: &TabletGrant| ranges.iter().any(|range| overlap(one, range));
-            known.ranges.iter().any(mine)
-        };
-        let ended: Vec<ReplayId> = self
-            .replays
-            .known
-            .iter()
-            .filter(overlapping)
-            .map(|k| k.id)
-            .collect();
-        ended.into_iter().for_each(|id| self.end_replay(id));
-        // Completions from an earlier attempt or ownership precede the takeover and no longer
-        // count.
-        self.completions.forget_where(ranges);
-        self.replays.last += 1;
-        let id = ReplayId(self.replays.last);
-        self.replays.known.push(RegisteredReplay {
-            id,
-            ranges: ranges.to_vec(),
-            dropped: BTreeSet::new(),
-            phase: ReplayPhase::Purging,
-            has_placed: false,
-            kept: 0,
-            promised: Need::default(),
-        });
-        Ok(id)
-    }
-
-    /// The takeover of the replay that covers this hash, if any.
-    pub(in crate::store) fn replayed_since(
-        &self,
-        table: TableId,
-        hash: KeyHash,
-    ) -> Option<LogPosition> {
-        let of_range =
-            |one: &TabletGrant| one.table == table && (one.first..=one.last).contains(&hash);
-        let mut known = self.replays.known.iter();
-        match known.find(|known| known.ranges.iter().any(of_range))?.phase {
-            ReplayPhase::Purging => None,
-            ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => Some(takeover),
-        }
-    }
-
-    /// A replay's phase, or an error if it was ended.
-    pub(super) fn replay_phase(&self, id: ReplayId) -> Result<ReplayPhase, ReplayError> {
-        let known = self.replays.known.iter().find(|known| known.id == id);
-        known.map(|known| known.phase).ok_or(ReplayError::Ended)
-    }
-
-    /// Starts the replaying phase if the ranges are swept. Returns the takeover.
-    pub(super) fn begin_replaying(&mut self, id: ReplayId) -> Option<LogPosition> {
-        let now = self.log.appended_position();
-        let known = self.replays.known_mut(id)?;
-        if known
-            .ranges
-            .iter()
-            .any(|range| self.sweep.is_pending(range))
-        {
-            return None;
-        }
-        known.phase = ReplayPhase::Replaying(now);
-        Some(now)
-    }
-
-    /// Marks a replay as finished and releases its reservation.
-    pub(super) fn finish_replaying(&mut self, id: ReplayId) {
-        if let Some(known) = self.replays.known_mut(id)
-            && let ReplayPhase::Replaying(takeover) = known.phase
-        {
-            known.phase = ReplayPhase::Finished(takeover);
-            known.promised = Need::default();
-            self.sum_promised();
-            self.sweep_dropped(id);
-        }
-    }
-
-    /// Reserves `need` for a replay, or fails if it does not fit.
-    pub(super) fn admit(&mut self, id: ReplayId, need: Need) -> Result<(), ReplayError> {
-        self.replay_phase(id)?;
-        // First reserve only the overhead (object sizes, index), to see how much log space remains.
-        let beside = Need {
-            bytes: 0,
-            ends: 0,
-            ..need
-        };
-        self.promise(id, beside);
-        let (needs, room) = (need.total(), self.room(0) + need.beside);
-        let fits = needs <= room || mutants::ADMIT_UNMEASURED.is_planted();
-        let keeps = fits && !mutants::PROMISE_NOTHING.is_planted();
-        self.promise(id, if keeps { need } else { Need::default() });
-        match fits {
-            true => Ok(()),
-            false => Err(ReplayError::NoRoom { needs, room }),
-        }
-    }
-
-    fn promise(&mut self, id: ReplayId, need: Need) {
-        if let Some(known) = self.replays.known_mut(id) {
-            known.promised = need;
-        }
-        self.sum_promised();
-    }
-
-    fn sum_promised(&mut self) {
-        self.account.promised = self.promised_but(None);
-    }
-
-    /// The reservations of all replays except `id`.
-    pub(in crate::store) fn promised_but(&self, id: Option<ReplayId>) -> Need {
-        let others = self.replays.known.iter();
-        let others = others.filter(|known| Some(known.id) != id);
-        others.fold(Need::default(), |sum, known| sum.and(&known.promised))
-    }
-
-    /// Runs `place` with `bytes` from the replay's reservation. Refunds them unless `place` returns
-    /// true.
-    pub(super) fn spend<E>(
-        &mut self,
-        id: ReplayId,
-        bytes: u64,
-        place: impl FnOnce(&mut Self) -> Result<bool, E>,
-    ) -> Result<(), E> {
-        let Some(known) = self.replays.known_mut(id) else {
-            return place(self).map(drop);
-        };
-        known.has_placed = true;
-        let taken = known.promised.bytes.min(bytes);
-        let scale = self.log.usage().scale();
-        let leaves_ends = known.promised.ends > 0 && scale.is_large(bytes);
-        known.promised.bytes -= taken;
-        self.account.promised.bytes -= taken;
-        let was_large = known.promised.large.remove(scale, bytes);
-        if was_large {
-            self.account.promised.large.remove(scale, bytes);
-        }
-        let index = self.index.index().bytes();
-        let unused = leaves_ends.then(|| self.unused_ends());
-        let placed = place(self);
-        let grown = self.index.index().bytes() - index;
-        let ends = unused.map_or(0, |before| self.unused_ends().saturating_sub(before));
-        if let Some(known) = self.replays.known_mut(id) {
-            // Charge the index's growth to the reservation.
-            let grown = known.promised.beside.min(grown);
-            known.promised.beside -= grown;
-            self.account.promised.beside -= grown;
-            let ends = known.promised.ends.min(ends);
-            known.promised.ends -= ends;
-            self.account.promised.ends -= ends;
-            if !matches!(placed, Ok(true)) {
-                known.promised.bytes += taken;
-                self.account.promised.bytes += taken;
-                if was_large {
-                    known.promised.large.add(scale, bytes);
-                    self.account.promised.large.add(scale, bytes);
-                }
-            }
-        }
-        placed.map(drop)
-    }
-
-    /// Sets the bytes that a replay keeps outside the log. Returns whether they grew.
-    pub(super) fn set_kept(&mut self, id: ReplayId, bytes: u64) -> bool {
-        let Some(known) = self.replays.known_mut(id) else {
-            return false;
-        };
-        let before = std::mem::replace(&mut known.kept, bytes);
-        self.account.kept = self.account.kept + bytes - before;
-        let promised = known.promised.beside.min(bytes.saturating_sub(before));
-        known.promised.beside -= promised;
-        self.account.promised.beside -= promised;
-        bytes > before
-    }
-
-    /// Ends a replay; what it has put into the index is swept in time.
-    pub(in crate::store) fn end_replay(&mut self, id: ReplayId) {
-        let Some(at) = self.replays.known.iter().position(|known| known.id == id) else {
-            return;
-        };
-        let ended = self.replays.known.swap_remove(at);
-        self.account.kept -= ended.kept;
-        self.sum_promised();
-        self.completions.forget_where(&ended.ranges);
-        let ranges = ended.ranges.into_iter().filter(|_| ended.has_placed);
-        ranges.for_each(|range| self.sweep.add(range));
-    }
-
-    /// Removes a range from its finished replay, because the master now serves it.
-    pub(in crate::store) fn replay_taken(&mut self, range: &TabletGrant) {
-        let finished =
-            |known: &&mut RegisteredReplay| matches!(known.phase, ReplayPhase::Finished(_));
-        for known in self.replays.known.iter_mut().filter(finished) {
-            known.ranges.retain(|one| one != range);
-        }
-        self.replays.known.retain(|known| !known.ranges.is_empty());
-    }
-
-    /// Handles a dropped table. Replays continue with their other tables.
-    pub(in crate::store) fn drop_replays(&mut self, table: TableId) {
-        let of_table =
-            |known: &&mut RegisteredReplay| known.ranges.iter().any(|range| range.table == table);
-        let mut concerned = Vec::new();
-        for known in self.replays.known.iter_mut().filter(of_table) {
-            known.dropped.insert(table);
-            let is_dropped = |range: &TabletGrant| known.dropped.contains(&range.table);
-            let is_over = known.ranges.iter().all(is_dropped);
-            let is_over = is_over || mutants::DROP_ENDS_REPLAY.is_planted();
-            concerned.push((known.id, is_over, known.phase));
-        }
-        for (id, is_over, phase) in concerned {
-            match phase {
-                _ if is_over => self.end_replay(id),
-                ReplayPhase::Finished(_) => self.sweep_dropped(id),
-                ReplayPhase::Purging | ReplayPhase::Replaying(_) => {}
-            }
-        }
-    }
-
-    /// Removes the dropped tables from a finished replay and schedules their sweep.
-    fn sweep_dropped(&mut self, id: ReplayId) {
-        let Some(RegisteredReplay {
-            ranges, dropped, ..
-        }) = self.replays.known_mut(id)
-        else {
-            return;
-        };
-        let is_dropped = |range: &mut TabletGrant| dropped.contains(&range.table);
-        let dropped: Vec<_> = ranges.extract_if(.., is_dropped).collect();
-        self.completions.forget_where(&dropped);
-        dropped.into_iter().for_each(|range| self.sweep.add(range));
     }
 }

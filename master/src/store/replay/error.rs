@@ -1,0 +1,49 @@
+//! The errors of a replay.
+
+use ramkeep_wire::data::Status;
+use ramkeep_wire::order::TabletGrant;
+
+use crate::store::answer::RefusedOp;
+
+/// Why a replay can't go on. Its entries are swept once it is abandoned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplayError {
+    /// Memory ran out during the replay.
+    #[error("there is no memory left for it")]
+    OutOfMemory,
+    /// Admission found too little memory. Nothing was appended.
+    #[error("it needs {needs} bytes of memory, and {room} are to be had")]
+    NoRoom {
+        /// Bytes needed.
+        needs: u64,
+        /// Bytes available.
+        room: u64,
+    },
+    /// An object does not fit in a segment of this master.
+    #[error("an object does not fit in a segment")]
+    TooLarge,
+    /// A range is served here.
+    #[error("{:?} to {:?} of {:?} overlaps a tablet that is served here", .0.first, .0.last, .0.table)]
+    Served(TabletGrant),
+    /// A range is empty, or overlaps another.
+    #[error("the tablets to recover overlap or are empty")]
+    Ranges,
+    /// Corrupt memory may hold older objects of the ranges.
+    #[error(
+        "memory is damaged that may hold older objects of these tablets, and is not mended yet"
+    )]
+    Rotten,
+    /// Another replay has begun over its ranges, or their table was dropped.
+    #[error("it was given up")]
+    Ended,
+}
+
+/// Returns `Ok` for a temporary refusal, and the replay's error for any other.
+#[cold]
+pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
+    match status {
+        Status::RetryLater => Ok(()),
+        Status::TooLarge => Err(ReplayError::TooLarge),
+        _ => Err(ReplayError::OutOfMemory),
+    }
+}

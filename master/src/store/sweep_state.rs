@@ -1,0 +1,56 @@
+//! The ranges that wait to be swept out of the index. `sweep.rs` does the work.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{KeyHash, Spot, TableId};
+
+use super::tablets::overlap;
+use crate::index::Reference;
+
+/// The ranges to sweep, and a cursor that cycles through the index.
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    /// Disjoint ranges: (table, last hash) to (first hash, spot where its sweep began). A range is
+    /// done when the cursor returns to that spot.
+    pub(super) ranges: BTreeMap<(TableId, KeyHash), (KeyHash, Spot)>,
+    /// The cursor.
+    pub(super) at: Spot,
+    /// The first bucket with a corrupt object since the sweep last made progress.
+    pub(super) first_waiting: Option<Spot>,
+    /// All that is left waits for memory to be mended.
+    pub(super) waits: bool,
+    /// Kept to save allocations.
+    pub(super) bucket: Vec<Reference>,
+}
+
+impl Sweep {
+    pub(super) fn add(&mut self, mut range: TabletGrant) {
+        // Merge with overlapping ranges, whose sweep starts over.
+        while let Some(other) = self.overlapping(&range) {
+            self.ranges.remove(&(other.table, other.last));
+            range.first = range.first.min(other.first);
+            range.last = range.last.max(other.last);
+        }
+        let TabletGrant { table, first, last } = range;
+        self.ranges.insert((table, last), (first, self.at));
+        self.first_waiting = None;
+    }
+
+    fn overlapping(&self, range: &TabletGrant) -> Option<TabletGrant> {
+        let mut after = self.ranges.range((range.table, range.first)..);
+        let (&(table, last), &(first, _)) = after.next()?;
+        let next = TabletGrant { table, first, last };
+        overlap(&next, range).then_some(next)
+    }
+
+    /// Whether something in this range is still to be swept.
+    pub(super) fn is_pending(&self, range: &TabletGrant) -> bool {
+        self.overlapping(range).is_some()
+    }
+
+    /// Whether some memory is about to be given back.
+    pub(super) fn gives_back(&self) -> bool {
+        !self.ranges.is_empty() && !self.waits
+    }
+}
