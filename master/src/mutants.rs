@@ -71,7 +71,8 @@ planted::mutants! {
     BELIEVE_ONE_BACKUP = "believe-one-backup",
     /// Recovery master: reports only the first segment that it cannot prove.
     FIRST_DAMAGE_ONLY = "first-damage-only",
-    /// Recovery master: says that a partition is replayed before it has heard which leases have ended.
+    /// Recovery master: says that a partition is replayed before it has heard which leases have
+    /// ended.
     RECOVERED_BEFORE_TOLD = "recovered-before-told",
     /// Recovery master: a repeated order that knows more begins its try anew.
     RESTART_ON_NEWS = "restart-on-news",

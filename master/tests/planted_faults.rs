@@ -1,4 +1,4 @@
-//! The checks bite: with a fault planted, what must hold does not hold.
+//! Each planted fault makes its check fail.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_master::mutants;
@@ -36,7 +36,7 @@ fn store() -> Store {
     store
 }
 
-/// What comes of one item whose answer is judged by `lease`.
+/// The answer to one item, with `lease` as the lease check.
 fn answer(store: &Store, op: Op, value: &[u8], lease: impl FnOnce() -> MasterLease) -> Status {
     let mut request = Vec::new();
     let start = data::begin_request(&mut request, ClientLease::NONE, RpcId(0));

@@ -1,4 +1,4 @@
-//! What backups hold of a living master is read back and proved, and replaced where it is not right.
+//! A master reads back and verifies its replicas, and replaces the damaged ones.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -363,7 +363,7 @@ fn a_recovery_that_does_not_end_holds_up_reading_back_for_a_while_only() {
 fn a_segment_whose_memory_rots_is_written_anew_from_a_replica() {
     let mut world = World::new(3);
     let (backup, segment) = world.oldest();
-    // Of one backup it can't be had.
+    // One backup cannot supply the segment.
     world.damage((backup, segment));
     let written = world.master.stats().objects;
     world.master.store().set_rotten(segment);

@@ -68,7 +68,7 @@ impl Master {
             .map(|one| match take(std::slice::from_ref(one)) {
                 Ok(positions) => positions.first().copied(),
                 Err(why) => {
-                    tracing::error!(%why, "a tablet was given that can't be taken");
+                    tracing::error!(%why, "cannot take a tablet from the coordinator");
                     None
                 }
             });

@@ -1,7 +1,8 @@
 //! loom's models of a reader beside the writer: every interleaving, up to a few preemptions, and
 //! every value that weak memory allows a load to see.
 //!
-//! Buckets have two entries here; the fourth entry splits the first bucket, when `max_buckets` lets.
+//! Buckets have two entries here; the fourth entry splits the first bucket, when `max_buckets`
+//! lets.
 
 use loom::thread;
 use ramkeep_memory::{Appender, SegmentMemory, Slot};
@@ -233,7 +234,7 @@ fn read_while_reused() {
                 assert_eq!(found, [1; SLOT - ENTRY], "reused under a reader");
             }
         });
-        // What the cleaner does: a copy, the index, and the source is free for others.
+        // Like the cleaner: copy the entry, update the index, free the source.
         let survivor = filled(&memory, 1);
         assert!(writer.replace(hash(1), old, Reference::new(survivor.slot(), ENTRY)));
         memory.free(source);

@@ -14,8 +14,8 @@
 //!    a word about to move is for a moment in both words.
 //! 2. A word leaves or changes its place in a chain only with a new version of the chain's first
 //!    bucket, stored before the old word is zeroed; a chain is replaced only with a new state,
-//!    stored before any of its overflow buckets is reused or its memory released.
-//!    No first bucket ever has a version that any had before: so one that was merged and split again is another.
+//!    stored before any of its overflow buckets is reused or its memory released. No first bucket
+//!    ever has a version that any had before: so one that was merged and split again is another.
 //! 3. Only the last bucket of a chain has empty words, and an overflow bucket is never all empty.
 //! 4. Each level has its own reservation, never unmapped: a reader who strays reads zeros.
 
@@ -55,8 +55,8 @@ pub fn bytes_for(entries: u64) -> u64 {
 const ENTRIES: usize = WORDS_PER_LINE - 1;
 /// Bytes of a bucket.
 const BUCKET_BYTES: u64 = 64;
-/// Bytes that [`Index::populate_ahead`] keeps resident ahead of growth, a quarter of a second's worth
-/// at two million inserts a second.
+/// Bytes that [`Index::populate_ahead`] keeps resident ahead of growth, a quarter of a second's
+/// worth at two million inserts a second.
 const POPULATE_AHEAD: u64 = 8 << 20;
 /// The word of a bucket that holds version and link.
 const META: usize = ENTRIES;
@@ -139,8 +139,8 @@ impl Index {
         }
     }
 
-    /// All references in the bucket of a spot, put into `references` (emptied before), and the range of
-    /// spots that the bucket covers.
+    /// All references in the bucket of a spot, put into `references` (emptied before), and the
+    /// range of spots that the bucket covers.
     ///
     /// Every entry that exists throughout the call appears once, in no particular order. A scan
     /// continues at the spot after the range and misses no such entry. If buckets were merged
@@ -204,8 +204,8 @@ impl Index {
         }
     }
 
-    /// Makes sure that the buckets of `level` are reserved. Without address space for them the index
-    /// goes on with longer chains.
+    /// Makes sure that the buckets of `level` are reserved. Without address space for them the
+    /// index goes on with longer chains.
     fn reserve_level(&self, level: u32) -> bool {
         let reservation = &self.levels[level as usize];
         if reservation.get().is_none() {

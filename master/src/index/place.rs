@@ -1,9 +1,9 @@
 //! Where a key hash belongs: the growth state, bucket places, and the tags in index words.
 //!
-//! Linear hashing in the order of spots ([`Spot`]). At level L there are 2^L buckets, bucket b for the
-//! spots whose top L bits are b. The first `split` of them have been replaced by two each: bucket
-//! b by 2b and 2b+1 of level L+1. When all are, the level is L+1 and `split` is 0 again. The last two are merged
-//! again when the index holds much less than it did.
+//! Linear hashing in the order of spots ([`Spot`]). At level L there are 2^L buckets, bucket b for
+//! the spots whose top L bits are b. The first `split` of them have been replaced by two each:
+//! bucket b by 2b and 2b+1 of level L+1. When all are, the level is L+1 and `split` is 0 again. The
+//! last two are merged again when the index holds much less than it did.
 //!
 //! # Invariants
 //! 1. At least 13 bits of a tag vary within a bucket, so false matches are rarer than one in a

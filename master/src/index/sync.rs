@@ -1,4 +1,5 @@
-//! Every atomic of the index comes from here, so that loom can model what readers and the writer do.
+//! Every atomic of the index comes from here, so that loom can model what readers and the writer
+//! do.
 
 pub(super) use ramkeep_memory::AtomicWord;
 pub(super) use std::sync::atomic::Ordering;

@@ -93,7 +93,7 @@ enum Step {
     Replace(usize),
     Remove(usize),
     RemoveAbsent(KeyHash),
-    /// Most of what there is, and then the index shrinks.
+    /// Removes most entries, then shrinks the index.
     RemoveMost(usize),
 }
 
@@ -419,7 +419,7 @@ fn nothing_is_lost_while_the_log_can_not_say_where_an_entry_belongs() {
     }
 }
 
-/// Inserts what the index does not call crowded; how many that were of so many entries.
+/// Inserts the entries that the index does not refuse as crowded, and counts them.
 fn admitted(writer: &mut IndexWriter, count: u64, hash: fn(Reference) -> KeyHash) -> u64 {
     let mut admitted = 0;
     for new in (0..count).map(reference) {

@@ -4,8 +4,8 @@
 //! 1. There is one writer per index, and changing takes `&mut` of it.
 //! 2. Every store that a reader may meet is a Release store.
 //! 3. An insert splits at most [`SPLITS_PER_INSERT`] buckets, so growing never pauses.
-//! 4. Buckets are merged again only while there are twice as many as their entries need, so that the next inserts do not
-//!    split them at once.
+//! 4. Buckets are merged again only while there are twice as many as their entries need, so that
+//!    the next inserts do not split them at once.
 
 use std::sync::Arc;
 
@@ -187,7 +187,8 @@ impl IndexWriter {
         self.rotten.take()
     }
 
-    /// Makes the word of `old` point to `new`, at once for all readers. False if `old` is not there.
+    /// Makes the word of `old` point to `new`, at once for all readers. False if `old` is not
+    /// there.
     pub fn replace(&mut self, hash: KeyHash, old: Reference, new: Reference) -> bool {
         let place = self.growth.place(hash);
         let Some(found) = self.find(place, hash, old) else {
@@ -305,7 +306,8 @@ impl IndexWriter {
         self.growth != FIRST_GROWTH && self.index.takes_more_than(4)
     }
 
-    /// Replaces the two buckets that were split last by the one that they came from. False if that can't be done now.
+    /// Replaces the two buckets that were split last by the one that they came from. False if that
+    /// can't be done now.
     pub(super) fn merge_last(&mut self, hashes: &impl EntryHashes) -> bool {
         let growth = self.growth.before();
         let place = BucketId {

@@ -57,7 +57,7 @@ impl SourceBackup {
     }
 
     /// The backup asks for a wait. A backup that keeps asking counts as lost, too.
-    pub(super) fn puts_off(&mut self, now: Micros, wait: Duration) {
+    pub(super) fn postponed(&mut self, now: Micros, wait: Duration) {
         self.fails(now, wait.clamp(RETRY, MAX_WAIT), MAX_WAIT);
     }
 

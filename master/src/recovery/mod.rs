@@ -128,7 +128,7 @@ impl RecoveryMaster {
         self.forget_served(store);
         let durable = store.durability().position();
         if let Some(known) = self.active.iter_mut().find(|active| active.is_of(&order)) {
-            known.hear(&order.ended);
+            known.note_ended_clients(&order.ended);
             return known.report(durable);
         }
         if let Some(reply) = served(store, &order) {
@@ -184,7 +184,7 @@ impl RecoveryMaster {
             gather,
             replay: None,
             progress: TryState::Running,
-            untold: left_of(EndedRound::default(), &order.ended),
+            untold: advance_round(EndedRound::default(), &order.ended),
             order,
         })
     }
@@ -282,7 +282,7 @@ impl RecoveryMaster {
                 gather.handle_replayed(segment, memory);
             }
             ReplayerOutcome::Bad { segment, from } => gather.handle_bad(segment, from),
-            ReplayerOutcome::Finished(finished) => active.come_to(TryState::Finished(finished)),
+            ReplayerOutcome::Finished(finished) => active.conclude(TryState::Finished(finished)),
             ReplayerOutcome::Failed(why) => active.fail(OrderReply::CannotRecover(why)),
         }
         note_bad(&mut self.bad, &mut active.gather);
@@ -305,7 +305,7 @@ impl RecoveryMaster {
         };
         for active in self.active.extract_if(.., is_over) {
             let TryId { master, attempt } = active.order.id();
-            tracing::info!(%master, attempt, "a try is wanted no more");
+            tracing::info!(%master, attempt, "the coordinator cancelled a recovery attempt");
             end(store, &active);
         }
     }
@@ -325,13 +325,13 @@ impl RecoveryMaster {
 
 impl Active {
     /// Sets the final state of the try and frees its buffers.
-    fn come_to(&mut self, progress: TryState) {
+    fn conclude(&mut self, progress: TryState) {
         self.progress = progress;
-        self.gather.rest();
+        self.gather.stop();
     }
 
     fn fail(&mut self, reply: OrderReply) {
-        self.come_to(TryState::Failed(reply));
+        self.conclude(TryState::Failed(reply));
     }
 
     fn held(&self) -> HeldTry {
@@ -357,8 +357,8 @@ impl Active {
     }
 
     /// Notes a page of ended client leases, which the store has already applied.
-    fn hear(&mut self, ended: &EndedClients) {
-        self.untold = self.untold.and_then(|round| left_of(round, ended));
+    fn note_ended_clients(&mut self, ended: &EndedClients) {
+        self.untold = self.untold.and_then(|round| advance_round(round, ended));
     }
 
     fn report(&self, durable: LogPosition) -> OrderReply {
@@ -384,7 +384,7 @@ impl Active {
 }
 
 /// Advances the round by a page; `None` if that completes it.
-fn left_of(mut round: EndedRound, page: &EndedClients) -> Option<EndedRound> {
+fn advance_round(mut round: EndedRound, page: &EndedClients) -> Option<EndedRound> {
     round.took(page);
     (!round.is_complete()).then_some(round)
 }

@@ -127,7 +127,8 @@ pub struct Replayer {
     last: Option<LastReport>,
     /// Whether memory is reserved for the whole replay.
     admitted: bool,
-    /// Bytes taken in since the log stood at `behind`, which must be durable before many more follow.
+    /// Bytes taken in since the log stood at `behind`, which must be durable before many more
+    /// follow.
     ahead: usize,
     behind: LogPosition,
     work: ReplayerState,
@@ -258,7 +259,7 @@ impl Replayer {
                 Ok(Stepped::Idle)
             }
             ReplayerState::Job(job) => self.run_job(store, job),
-            ReplayerState::Replay { proved, at } => self.go_on(store, proved, at),
+            ReplayerState::Replay { proved, at } => self.replay_batch(store, proved, at),
             ReplayerState::Over => Err(ReplayError::Ended),
         }
     }
@@ -283,14 +284,14 @@ impl Replayer {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
                     return Ok(Stepped::Wait);
                 };
-                tracing::info!(bytes = need.total(), "there is memory for what counts");
+                tracing::info!(bytes = need.total(), "the live data fits in memory");
                 self.admitted = true;
                 self.work = ReplayerState::Idle;
                 Ok(Stepped::Said(ReplayerOutcome::Admitted))
             }
             ReplayJob::ReplayEnd => {
                 let proved = self.end.take().ok_or(ReplayError::Ended)?;
-                self.go_on(store, proved, 0)
+                self.replay_batch(store, proved, 0)
             }
             ReplayJob::Finish => {
                 let Some(finished) = self.replay()?.finish(store)? else {
@@ -346,7 +347,7 @@ impl Replayer {
         Ok(Stepped::Said(ReplayerOutcome::Digest { items, admitted }))
     }
 
-    fn go_on(
+    fn replay_batch(
         &mut self,
         store: &Store,
         proved: ProvedSegment,

@@ -1,12 +1,13 @@
-//! Healing: closed segments that lack a replica are copied, at a pace that leaves most of the machines
-//! to clients.
+//! Healing: closed segments that lack a replica are copied, at a pace that leaves most of the
+//! machines to clients.
 //!
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and new survivors, for which the cleaner waits.
 //! 2. Paced copies have at most one message in flight. After its answer they pause `REST` times
 //!    as long as the answer took, so healing slows down on a loaded machine.
-//! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further copy.
+//! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further
+//!    copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,9 +53,9 @@ impl Replication {
     }
 
     fn begin(&mut self, now: Micros, bare: bool, mut room: usize) {
-        let tries = COPY_TRIES.min(self.lacking.turns(bare).waiting.len());
+        let tries = COPY_TRIES.min(self.lacking.queue(bare).waiting.len());
         for _ in 0..tries {
-            let next = self.lacking.turns(bare).next().filter(|_| room > 0);
+            let next = self.lacking.queue(bare).next().filter(|_| room > 0);
             let Some(id) = next else { return };
             self.place(now, id);
             let segment = self.segments.get(&id);

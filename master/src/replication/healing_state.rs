@@ -36,7 +36,7 @@ impl Lacking {
     /// Queues a segment that lacks a replica. `bare` segments are urgent.
     pub(super) fn put(&mut self, id: SegmentId, bare: bool) {
         self.remove(id);
-        self.turns(bare).waiting.insert(id);
+        self.queue(bare).waiting.insert(id);
     }
 
     pub(super) fn remove(&mut self, id: SegmentId) {
@@ -56,7 +56,7 @@ impl Lacking {
         self.bare.waiting.iter().chain(&self.others.waiting)
     }
 
-    pub(super) fn turns(&mut self, bare: bool) -> &mut HealingQueue {
+    pub(super) fn queue(&mut self, bare: bool) -> &mut HealingQueue {
         match bare {
             true => &mut self.bare,
             false => &mut self.others,

@@ -107,7 +107,8 @@ impl Replication {
         self.recovers_for_less_than(RECOVERY_FIRST)
     }
 
-    /// Whether replicas of a crashed master take frames that are likely to come back: its recovery frees them.
+    /// Whether replicas of a crashed master take frames that are likely to come back: its recovery
+    /// frees them.
     #[must_use]
     pub fn frees_frames_soon(&self) -> bool {
         self.recovers_for_less_than(FRAMES_RETURN)

@@ -203,7 +203,7 @@ impl Replication {
         if self.config.replicas == 0 {
             return self.pump_without_backups(log);
         }
-        self.follow_cleaner(log);
+        self.take_cleaner_changes(log);
         self.greet(log, send);
         for head in log.open_heads().into_iter().flatten() {
             if let Entry::Vacant(vacant) = self.segments.entry(head) {
@@ -234,7 +234,7 @@ impl Replication {
     }
 
     /// Forgets segments that have left the log, and queues new survivors for copying.
-    fn follow_cleaner(&mut self, log: &mut impl ReplicatedLog) {
+    fn take_cleaner_changes(&mut self, log: &mut impl ReplicatedLog) {
         for id in log.take_gone() {
             self.forget(id);
         }

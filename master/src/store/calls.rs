@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. A call is looked up, run and saved under one hold of the writer's lock.
-//! 2. The answer to a call that has run is a read: it waits for what the first run appended, and for the
-//!    master lease (SAFETY 1).
+//! 2. The answer to a call that has run is a read: it waits for what the first run appended, and
+//!    for the master lease (SAFETY 1).
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, Status};

@@ -4,9 +4,9 @@
 //! # Invariants
 //! 1. Every call that has run and is not acknowledged has a result here. The result is saved before
 //!    the writer is unlocked.
-//! 2. Results are forgotten only up to the client's ack id, with their tablet, or with the client once
-//!    its lease is known to have ended. Calls up to the ack id, and all of a client whose lease has
-//!    ended, are refused from then on.
+//! 2. Results are forgotten only up to the client's ack id, with their tablet, or with the client
+//!    once its lease is known to have ended. Calls up to the ack id, and all of a client whose
+//!    lease has ended, are refused from then on.
 //! 3. Memory is bounded: [`MAX_CLIENTS`] clients and [`MAX_SAVED`] results (fewer in a small
 //!    master). Above that limit a client may still use an equal share, and run the call right after
 //!    its ack id. Replayed results are always accepted.
@@ -381,7 +381,7 @@ impl Completions {
     }
 
     /// Applies a replayed completion's ack id. Returns whether the client may still retry the call.
-    pub(super) fn heard(&mut self, completion: &Completion) -> bool {
+    pub(super) fn apply_ack(&mut self, completion: &Completion) -> bool {
         let Ok(place) = self.enter(completion.client, usize::MAX) else {
             return false;
         };

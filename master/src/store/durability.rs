@@ -78,8 +78,8 @@ impl Durability {
         (position <= self.position()).then_some(Durable(()))
     }
 
-    /// Whether an entry that ends at `end` of the segment in `slot` is durable; if not, the position
-    /// to wait for. The caller holds a guard under which it read the entry.
+    /// Whether an entry that ends at `end` of the segment in `slot` is durable; if not, the
+    /// position to wait for. The caller holds a guard under which it read the entry.
     ///
     /// # Errors
     /// The position that must become durable first.

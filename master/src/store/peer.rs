@@ -38,9 +38,9 @@ impl DataPeer {
 
     /// Updates the permissions from the store's current access rules.
     #[inline]
-    pub(super) fn look(&mut self, store: &Store) {
+    pub(super) fn refresh(&mut self, store: &Store) {
         if let Some(limited) = &mut self.0 {
-            limited.look(&store.access());
+            limited.refresh(&store.access());
         }
     }
 
@@ -55,7 +55,7 @@ impl DataPeer {
 }
 
 impl Limited {
-    fn look(&mut self, access: &Arc<Access>) {
+    fn refresh(&mut self, access: &Arc<Access>) {
         if !self
             .known
             .as_ref()

@@ -281,7 +281,7 @@ impl<'s> ReplySink<'s> {
     /// Seals the output. Without the lease, moves the envelopes from `start` on to the held
     /// replies.
     #[inline]
-    pub(super) fn judge(&mut self, start: usize, lease: MasterLease) {
+    pub(super) fn seal_or_hold(&mut self, start: usize, lease: MasterLease) {
         self.replies.seal();
         if lease != MasterLease::Held {
             let claim = if self.unbacked {

@@ -5,8 +5,8 @@
 //! # Invariants
 //! 1. A bucket covers a range of spots that growth only cuts smaller, and is seen whole at one
 //!    moment; the scan goes on after that range. So an object that stays is shown exactly once.
-//! 2. A page is shown when the newest object on it, and the newest removal that it may have seen, is
-//!    durable.
+//! 2. A page is shown when the newest object on it, and the newest removal that it may have seen,
+//!    is durable.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;

@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! 1. The writer's lock is taken at the first mutation of a batch and kept to the batch's end.
-//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for mutations, in
-//!    the state that the writer's lock keeps from changing.
+//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
+//!    mutations, in the state that the writer's lock keeps from changing.
 //! 3. An operation that appended nothing is answered only if the master lease was held after its
 //!    lookup (SAFETY 1). An append needs its backups instead of the lease.
 //! 4. A client's calls run only if its client lease has a valid seal.
@@ -95,7 +95,7 @@ impl DataSession {
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
     #[must_use = "a batch that is not ended answers nothing"]
     pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> OperationBatch<'s> {
-        self.peer.look(store);
+        self.peer.refresh(store);
         OperationBatch {
             store,
             peer: &mut self.peer,
@@ -122,7 +122,7 @@ impl DataSession {
         if !self.holds() {
             return false;
         }
-        self.peer.look(store);
+        self.peer.refresh(store);
         let start = out.len();
         let mut output = ReplySink::new(out, &mut self.held, self.room.0);
         let judged = lease();
@@ -137,7 +137,7 @@ impl DataSession {
             } else if judged == MasterLease::Held {
                 self.scans
                     .step(store, &self.peer, &store.pin(), &mut output);
-                output.judge(scanned, lease());
+                output.seal_or_hold(scanned, lease());
             }
         }
         output.replies.seal();
@@ -212,7 +212,7 @@ impl OperationBatch<'_> {
         let lease = late.map_or(early, |judge| Some(judge()));
         self.ended = true;
         self.output
-            .judge(self.start, lease.unwrap_or(MasterLease::Gone));
+            .seal_or_hold(self.start, lease.unwrap_or(MasterLease::Gone));
     }
 
     /// Whether so much waits that nothing more should be read from the connection.
@@ -298,7 +298,7 @@ impl OperationBatch<'_> {
         let writer = self.writer.get_or_insert_with(|| {
             let writer = self.store.writer();
             self.tablets = self.store.tablets();
-            self.peer.look(self.store);
+            self.peer.refresh(self.store);
             writer
         });
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
@@ -330,7 +330,7 @@ impl Drop for OperationBatch<'_> {
     /// Holds back answers for which the lease was not checked.
     fn drop(&mut self) {
         if !self.ended {
-            self.output.judge(self.start, MasterLease::Lost);
+            self.output.seal_or_hold(self.start, MasterLease::Lost);
         }
     }
 }

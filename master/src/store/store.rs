@@ -116,7 +116,7 @@ impl Store {
             tracing::warn!(
                 memory = config.memory,
                 used = most as u64 * segment_size,
-                "a log has no more segments than that: a cluster for such masters is made with a larger --segment-size"
+                "the log cannot use all memory; create the cluster with a larger --segment-size"
             );
         }
         let slots = wanted.min(most as u64) as u32;

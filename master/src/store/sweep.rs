@@ -5,8 +5,8 @@
 //! not in the tablet map, and entries before a tablet's takeover.
 //!
 //! # Invariants
-//! 1. What is to be swept never overlaps a tablet that is owned or replayed into: a table is dropped
-//!    with all its tablets, and a replay begins when its ranges are swept.
+//! 1. What is to be swept never overlaps a tablet that is owned or replayed into: a table is
+//!    dropped with all its tablets, and a replay begins when its ranges are swept.
 //! 2. A corrupt object is not swept before it is repaired, because its table is unknown. The sweep
 //!    does all other objects and then waits.
 
@@ -53,7 +53,7 @@ impl Writer {
     fn shrink_index(&mut self, guard: &Guard) -> bool {
         let entries = Entries::new(&self.hasher, self.log.memory(), guard);
         let more = self.index.shrink(MERGES, &entries);
-        self.heed_rot();
+        self.report_corruption();
         // After merges, only spot 0 is sure to be the start of a bucket.
         self.sweep.at = Spot(0);
         more

@@ -68,7 +68,7 @@ pub enum NotTaken {
     #[error("the replay of {:?} from {:?} on is not known here", .0.table, .0.first)]
     NotReplayed(TabletGrant),
     /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
-    #[error("{0:?} can be taken when memory is mended")]
+    #[error("{0:?} cannot be taken until corrupt memory is repaired")]
     Rotten(TabletGrant),
 }
 

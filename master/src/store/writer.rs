@@ -327,7 +327,7 @@ impl Writer {
             None => {
                 let inserted = self.index.insert(owned.hash(), reference, &entries);
                 inserted.expect("the index has the buckets that the budget can pay for");
-                self.heed_rot();
+                self.report_corruption();
             }
             Some(old) => {
                 let replaced = self.index.replace(owned.hash(), old.reference, reference);
@@ -345,7 +345,7 @@ impl Writer {
 
     /// Requests the repair of a corrupt entry that blocks the index from growing or shrinking.
     #[inline]
-    pub(super) fn heed_rot(&mut self) {
+    pub(super) fn report_corruption(&mut self) {
         if let Some(rotten) = self.index.take_rotten() {
             self.log.set_rotten(self.log.segment_of(rotten));
         }
@@ -496,11 +496,11 @@ impl Writer {
     }
 
     /// Drops cleaned segments from the digest, and frees them once that is durable.
-    pub(super) fn let_leave(&mut self) {
+    pub(super) fn drop_cleaned(&mut self) {
         let segments = self.segments_of_cleaner();
-        self.log.settle();
+        self.log.free_omitted();
         self.log.commit(segments);
-        self.log.settle();
+        self.log.free_omitted();
     }
 
     /// Segments that the log may have.
@@ -533,7 +533,7 @@ impl Writer {
     pub fn follow_frames(&mut self, are_short: bool, recovers: bool) {
         let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
         let segments = self.log.clients_segments();
-        self.log.frames.follow(are_short, recovers, segments);
+        self.log.frames.update(are_short, recovers, segments);
     }
 
     fn first_version(&self) -> Version {

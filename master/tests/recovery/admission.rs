@@ -1,4 +1,4 @@
-//! What is replayed finds its memory, or nothing of it is appended (SAFETY 26).
+//! A replay either gets all the memory that it needs or appends nothing (SAFETY 26).
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::order::OrderReply;

@@ -148,8 +148,8 @@ fn damaged(copies: &[Copy], which: &[usize]) -> (Vec<Copy>, Vec<SegmentId>) {
     (damaged, segments)
 }
 
-/// All copies of some segments are damaged: those are named, and nothing is left that counts. Whether
-/// something was appended.
+/// Checks that a recovery names the segments without a good replica and leaves no live data.
+/// Returns whether it appended anything.
 fn names_all_that_is_damaged(
     world: &mut World,
     order: &RecoveryOrder,
@@ -216,7 +216,7 @@ fn where_memory_is_short_nothing_is_appended_before_all_is_proved() {
 fn what_clients_write_holds_up_no_replay() {
     let (copies, order) = crashed();
     let mut world = World::roomy([(2, Backup::with(&copies))]);
-    // Other than backups of a replay's own bytes, those of clients may always have some to wait for.
+    // A replay waits for its own bytes to become durable, but not for those of clients.
     assert_eq!(world.write_other(b"large", 1_000_000), Status::Ok);
     assert_eq!(world.write_other(b"large", 900_000), Status::Ok);
     world.order(&order);
@@ -244,7 +244,7 @@ fn however_often_it_fails_memory_is_left_for_what_is_served() {
     assert!(free >= least, "{free} {least} {stats:?}");
 }
 
-/// The same try, ordered by one who has learned that more clients' leases have ended.
+/// The order for the same try, with more ended client leases.
 fn knowing_more(order: &RecoveryOrder) -> RecoveryOrder {
     let next = ClientId(order.ended.below.0 + 1);
     let ended = EndedClients::among(std::iter::empty(), next);
@@ -540,7 +540,7 @@ fn a_try_ends_by_nothing_that_was_said_before_it_was_finished() {
     world.recoveries.end_over(&world.store, &before);
     assert_eq!(world.store.take_tablets(&[whole()]), Ok(positions));
     assert_eq!(world.store.stats().objects, world::OBJECTS);
-    // Of what is taken nothing goes, whatever is said.
+    // No verdict removes tablets that were taken.
     let after = world.recoveries.held();
     world.recoveries.end_over(&world.store, &after);
     while world.store.sweep(64) {}

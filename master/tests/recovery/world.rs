@@ -64,13 +64,13 @@ pub(crate) fn crashed() -> (Vec<Copy>, RecoveryOrder) {
     crashed_after(1)
 }
 
-/// The same, each object written so many times.
+/// Like [`crashed`], with each object written `times` times.
 pub(crate) fn crashed_after(times: u32) -> (Vec<Copy>, RecoveryOrder) {
     crashed_with(80, SEGMENT * times, times).expect("the end is in the head")
 }
 
-/// The same, with memory for so many segments of that size, its index included. None if what came last did not go into
-/// the head in which the end is.
+/// Like [`crashed_after`], with memory for `segments` segments of `size` bytes, index included.
+/// `None` if the last write did not go into the head that has the end.
 pub(crate) fn crashed_with(
     segments: u64,
     size: u32,
@@ -116,11 +116,31 @@ pub(crate) fn crashed_with(
     };
     // Not durable everywhere: it does not count.
     let is_written = write(OBJECTS);
-    let mut writer = source.writer();
-    let log = writer.log_mut();
-    if !is_written || log.head() != segment {
+    if !is_written || source.writer().log().head() != segment {
         return None;
     }
+    let copies = replicas_of(&source);
+    assert!(copies.len() > 4, "several segments");
+    let order = RecoveryOrder {
+        ended: ramkeep_wire::EndedClients::default(),
+        master: DEAD,
+        key: KEY,
+        end,
+        attempt: 1,
+        tablets: vec![LostTablet {
+            range: whole(),
+            takeover: LogPosition::ZERO,
+        }],
+        given_up: None,
+        last: Some(last),
+    };
+    Some((copies, order))
+}
+
+/// A replica of each segment of a store, oldest first.
+fn replicas_of(source: &Store) -> Vec<Copy> {
+    let mut writer = source.writer();
+    let log = writer.log_mut();
     let ids: Vec<_> = log.segments().collect();
     let copies = ids.into_iter().map(|id| {
         let info = log.info(id).unwrap();
@@ -143,22 +163,7 @@ pub(crate) fn crashed_with(
                 .to_vec(),
         )
     });
-    let copies: Vec<_> = copies.collect();
-    assert!(copies.len() > 4, "several segments");
-    let order = RecoveryOrder {
-        ended: ramkeep_wire::EndedClients::default(),
-        master: DEAD,
-        key: KEY,
-        end,
-        attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
-        given_up: None,
-        last: Some(last),
-    };
-    Some((copies, order))
+    copies.collect()
 }
 
 /// What a backup holds, and how it behaves.
@@ -258,7 +263,7 @@ impl World {
         }
     }
 
-    /// One with segments and objects of a usual size beside what is replayed.
+    /// A world whose recovery master has segments and objects of a usual size.
     pub(crate) fn roomy(backups: impl IntoIterator<Item = (u64, Backup)>) -> Self {
         let world = Self {
             store: store_of(ME, 16, 2 << 20),
@@ -276,12 +281,12 @@ impl World {
         self.store.take_tablets(&[range]).unwrap();
     }
 
-    /// One whose memory is used up to what the replay needs, and little more.
+    /// A world with little more free memory than the replay needs.
     pub(crate) fn tight(backups: impl IntoIterator<Item = (u64, Backup)>) -> Self {
         Self::with_room(10, backups)
     }
 
-    /// One whose memory is used up to so many segments.
+    /// A world whose memory is full except for the given number of segments.
     pub(crate) fn with_room(
         segments: u64,
         backups: impl IntoIterator<Item = (u64, Backup)>,
@@ -420,7 +425,7 @@ impl World {
         panic!("it takes for ever");
     }
 
-    /// The reason why it can't be done.
+    /// The reason why the recovery fails.
     pub(crate) fn fail(&mut self, order: &RecoveryOrder) -> String {
         match self.recover(order) {
             OrderReply::CannotRecover(why) | OrderReply::CannotProve { why, .. } => why,
@@ -453,7 +458,7 @@ impl World {
         }
     }
 
-    /// Who was found to hold a damaged copy of which segment.
+    /// The damaged replicas that the recovery found.
     pub(crate) fn bad(&self) -> BTreeSet<(ServerId, SegmentId)> {
         let bad = self.recoveries.bad_replicas();
         bad.into_iter()
@@ -462,7 +467,7 @@ impl World {
     }
 }
 
-/// What proves a claim that is not the log's.
+/// A certificate for a forged claim.
 pub(crate) fn forged(copy: &Copy, contents: Vec<u8>) -> Copy {
     let key = CertificateKey([9; 32]);
     let (mut replica, _) = copy.clone();

@@ -28,7 +28,7 @@ fn caller(client: ClientId, ack: u64, rpc: u64) -> Connection {
     }
 }
 
-/// What comes of a call, once all is durable.
+/// The result of a call, once the log is durable.
 fn call(store: &Store, ack: u64, rpc: u64, ask: Ask<'_>) -> Reply {
     call_of(CLIENT, store, ack, rpc, ask)
 }
@@ -208,7 +208,7 @@ fn nothing_of_a_client_whose_lease_has_ended_runs() {
     assert_eq!(counter(&store, b"n"), 3);
 }
 
-/// All that is said when every client up to `last` lives but for one.
+/// The coordinator's report when only one lease up to `last` has ended.
 fn all_pages(last: u64, ended: ClientId) -> Vec<EndedClients> {
     let (mut pages, mut round) = (Vec::new(), EndedRound::default());
     while !round.is_complete() {
@@ -399,7 +399,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A call, and what came of it while it counts.
+/// A call and its result, while that is valid.
 #[derive(Clone, Debug)]
 struct Made {
     op: u8,
@@ -512,7 +512,8 @@ impl Model {
             }
             Step::Recover => {
                 self.store = recovered(&self.store);
-                // What changed nothing may run again: nobody who asks again has seen its result.
+                // A call without effect may run again: a client that retries has not seen its
+                // result.
                 for made in self.calls.iter_mut().flat_map(BTreeMap::values_mut) {
                     let changed = made.reply.as_ref().is_some_and(|reply| {
                         reply.status == Status::Ok && reply.version != Version(0)

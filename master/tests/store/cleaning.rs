@@ -1,5 +1,5 @@
-//! Cleaning, from the outside: whatever the cleaner does and however slow backups are, a recovery that began now
-//! would find all that was durable, and nothing else; and memory of what is dead comes back.
+//! The cleaner frees the memory of dead entries. At any moment, however slow the backups are, a
+//! recovery would find all durable data and nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -29,7 +29,7 @@ impl Random {
     }
 }
 
-/// What a key is after a change that ends there.
+/// A key's state after a mutation, and the mutation's log position.
 struct Change {
     end: LogPosition,
     key: Vec<u8>,
@@ -105,7 +105,7 @@ impl World {
         self.changes.push(Change { end, key, value });
     }
 
-    /// Some of what backups were sent is there by now.
+    /// Delivers some of the messages to backups.
     fn backups_answer(&mut self) {
         let mut writer = self.store.writer();
         let log = writer.log_mut();
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// The table is dropped, and another stay begins: nothing of the first may count in it.
+    /// Drops the table and takes it again. No earlier object may reappear.
     fn take_anew(&mut self) {
         assert!(self.store.drop_table(TABLE));
         self.takeover = self.store.take_tablets(&[whole(TABLE)]).unwrap()[0];
@@ -311,7 +311,7 @@ fn what_was_removed_or_dropped_makes_room_for_as_much() {
     assert!(fits.iter().all(|count| *count == fits[0]), "{fits:?}");
 }
 
-/// Writes as a client does that comes again when it is told to, but not for ever.
+/// Writes like a client, with a limited number of retries.
 fn write_patiently(store: &Store, connection: &mut Connection, key: u32, value: &[u8]) -> Status {
     let mut answers = (0..1_000).map(|_| {
         make_durable(store);

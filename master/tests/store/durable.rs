@@ -2,8 +2,8 @@
 
 use ramkeep_master::store::{Cleaned, Store};
 
-/// Everything appended becomes durable, as replication would have it: the old head closes first. Then the
-/// cleaner does what it wants to.
+/// Makes the whole log durable as replication would, closing the old head first. Then runs the
+/// cleaner.
 pub(crate) fn make_durable(store: &Store) {
     all_is_durable(store);
     let mut waited = 0;
@@ -17,7 +17,7 @@ pub(crate) fn make_durable(store: &Store) {
     }
 }
 
-/// Backups have all that there is.
+/// Marks the whole log as replicated.
 pub(crate) fn all_is_durable(store: &Store) {
     let mut writer = store.writer();
     let survivors = writer.log_mut().take_survivors();

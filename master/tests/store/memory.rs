@@ -8,7 +8,7 @@ use ramkeep_wire::{Secrets, SegmentId};
 use crate::durable::make_durable;
 use crate::support::{CLUSTER, Connection, MASTER, Reply, TABLE, ask, store};
 
-/// Calls until the answer is another than to try later; everything is durable at once.
+/// Retries while the answer is `RetryLater`. Everything is durable at once.
 fn call(store: &Store, connection: &mut Connection, op: Op, key: &[u8], value: &[u8]) -> Reply {
     loop {
         connection.send(store, &[ask(op, key, value)]);

@@ -76,7 +76,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![8 => operate, 2 => any::<u8>().prop_map(Step::Progress), 1 => Just(Step::Close)]
 }
 
-/// What the store should hold, and when what of it may be shown.
+/// The expected contents of the store, and when clients may see them.
 #[derive(Default)]
 struct Model {
     objects: Objects,
@@ -144,7 +144,7 @@ impl Model {
     }
 }
 
-/// What an operation must be answered, and not before the log is durable up to where.
+/// The expected answer to an operation, and the position that must be durable first.
 struct Expected {
     reply: Reply,
     from: LogPosition,

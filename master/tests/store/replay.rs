@@ -530,7 +530,7 @@ fn write_elsewhere(store: &Store) {
 
 const OTHER: TableId = TableId(77);
 
-/// A log with one object, who is to replay it, and the tablets: of the other table there is nothing.
+/// A log with one object, the store that replays it, and the tablets. The other table is empty.
 fn lost_of_two_tables() -> (Vec<ProvedSegment>, Store, [LostTablet; 2]) {
     let master = store(true, SEGMENT, 50);
     write(&master, b"k");

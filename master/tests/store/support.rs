@@ -24,7 +24,8 @@ pub(crate) const SMALL_INDEX: u64 = 64 << 10;
 /// Segments that a log needs beside those that objects fill.
 pub(crate) const BESIDE: u64 = 6;
 
-/// A store with the whole of [`TABLE`], and memory for `segments` segments of objects beside a small index.
+/// A store with the whole of [`TABLE`], and memory for `segments` segments of objects beside a
+/// small index.
 pub(crate) fn store(replicated: bool, segment_size: u32, segments: u64) -> Store {
     let store = Store::new(StoreConfig {
         cluster: CLUSTER,
@@ -71,7 +72,7 @@ impl Reply {
 pub(crate) struct Connection {
     pub(crate) session: DataSession,
     pub(crate) out: Vec<u8>,
-    /// Whose calls are sent, up to which they are over, and the rpc id of the next item sent.
+    /// The client, its ack id, and the rpc id of the next item.
     pub(crate) client: ClientId,
     pub(crate) ack: RpcId,
     pub(crate) rpc: RpcId,

@@ -15,10 +15,10 @@ impl Gather {
             return;
         }
         let is_missing = |(segment, needed): &(&SegmentId, &Needed)| {
-            !needed.taken && !self.is_to_be_had(**segment, needed)
+            !needed.taken && !self.is_available(**segment, needed)
         };
         let is_found =
-            |(segment, needed): &(&SegmentId, &Needed)| self.is_to_be_had(**segment, needed);
+            |(segment, needed): &(&SegmentId, &Needed)| self.is_available(**segment, needed);
         let copied = |(segment, needed): (&SegmentId, &Needed)| (*segment, *needed);
         let missing: Vec<_> = self.needed.iter().filter(is_missing).map(copied).collect();
         let found: Vec<_> = self.lost.iter().filter(is_found).map(copied).collect();
@@ -31,7 +31,7 @@ impl Gather {
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
-                tracing::warn!(%master, %segment, "a segment is left out: it was given up");
+                tracing::warn!(%master, %segment, "skipping a segment that an operator gave up");
             } else {
                 self.lost.insert(segment, needed);
                 self.aim = Aim::Prove;
@@ -40,7 +40,7 @@ impl Gather {
     }
 
     /// Whether a reachable backup holds a matching replica of the segment.
-    fn is_to_be_had(&self, segment: SegmentId, needed: &Needed) -> bool {
+    fn is_available(&self, segment: SegmentId, needed: &Needed) -> bool {
         let mut copies = self.inventory.copies(segment);
         copies.any(|(server, info)| {
             !self.inventory.is_lost(server) && self.fits(segment, needed, info)
@@ -48,7 +48,7 @@ impl Gather {
     }
 
     /// Ends the proving phase once all available segments are proved. Fails if a segment is lost.
-    pub(super) fn judge(&mut self, now: Micros) -> Result<(), OrderReply> {
+    pub(super) fn finish_proving(&mut self, now: Micros) -> Result<(), OrderReply> {
         if self.end.length as usize > SEGMENT_SIZE {
             let why = format!("an end of {} bytes can't be", self.end.length);
             return Err(OrderReply::CannotRecover(why));

@@ -183,7 +183,7 @@ impl Gather {
     }
 
     /// Stops gathering and frees the buffers.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn stop(&mut self) {
         self.fetches.clear();
         self.fetched.clear();
         self.spare.clear();
@@ -233,7 +233,7 @@ impl Gather {
     ) -> Result<Option<(ServerId, AskId, BackupRequest)>, OrderReply> {
         self.give_up_where(|inventory, fetch| inventory.is_lost(fetch.from));
         self.note_missing(now);
-        self.judge(now)?;
+        self.finish_proving(now)?;
         if self.asks.len() >= MAX_ASKS {
             return Ok(None);
         }
@@ -301,7 +301,7 @@ impl Gather {
         }
         match (asked, answer) {
             (_, Some((BackupResponse::NotYet { wait_us }, _))) => {
-                backup.puts_off(now, Duration::from_micros(wait_us));
+                backup.postponed(now, Duration::from_micros(wait_us));
                 self.ask_again(asked);
             }
             (FetchTarget::Inventory, Some((BackupResponse::Inventory(page), _))) => {

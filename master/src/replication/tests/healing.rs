@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 
-/// Messages of copies that wait at backups; what is sent under a lease is of heads.
+/// Healing messages that wait at backups. Messages that ask for a lease belong to heads.
 fn waiting(world: &World) -> Vec<ServerId> {
     let sent = world.sent.iter();
     let sent = sent.flat_map(|(to, queue)| queue.iter().map(move |one| (*to, one)));

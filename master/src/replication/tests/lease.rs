@@ -1,4 +1,4 @@
-//! The lease: what it counts from, whom it is needed from, and how it is kept.
+//! The master lease: when it starts, which backups must grant it, and how it is renewed.
 
 use super::world::LEASE;
 use super::*;

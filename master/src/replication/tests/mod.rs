@@ -141,7 +141,8 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     assert_eq!(world.leaked(), []);
 }
 
-/// A survivor that is on its way to its backups. Below all others, since the fake log's head is its last segment.
+/// A survivor that is on its way to its backups. Below all others, since the fake log's head is its
+/// last segment.
 fn sealed_survivor(world: &mut World) -> SegmentId {
     fill(world, 2);
     let (survivor, sealed) = (SegmentId(0), world.log.segments[&SegmentId(1)].1);
@@ -293,7 +294,7 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     world.settle();
     let slow = world.replication.backups_of(SegmentId(1))[0];
     assert!(world.log.roll_over());
-    // The close is on its way to one of them, who has it and does not say so.
+    // One backup receives the close but does not acknowledge it.
     for _ in 0..4 {
         world.pump();
         (1..=3).for_each(|id| world.deliver(ServerId(id)));
@@ -382,7 +383,7 @@ fn replicas_of_a_backup_that_restarts_again_and_again_are_freed() {
     fill(&mut world, 6);
     world.restart(ServerId(1));
     world.restart(ServerId(5));
-    // One that crashed before it knew who it was: the next names the same predecessor.
+    // A server crashed before it learned its id, so the next one names the same predecessor.
     world.replication.inherited(ServerId(90), ServerId(2));
     world.replication.crashed(ServerId(90));
     world.restart(ServerId(2));

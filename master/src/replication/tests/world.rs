@@ -29,10 +29,10 @@ fn config(replicas: usize) -> ReplicationConfig {
 pub(super) struct FakeLog {
     pub(super) segments: BTreeMap<SegmentId, (u32, Option<Certificate>, Option<u32>, u32)>,
     pub(super) waiting: Option<SegmentId>,
-    /// What replication has not heard of yet.
+    /// Changes that replication has not taken yet.
     pub(super) gone: Vec<SegmentId>,
     pub(super) survivors: Vec<SegmentId>,
-    /// Survivors that it says are on all their backups.
+    /// Survivors that replication reported as closed on all their backups.
     pub(super) safe: Vec<SegmentId>,
     /// Frames are few, and what is dead is cleaned.
     pub(super) cleans: bool,
@@ -156,7 +156,7 @@ pub(super) enum Sent {
 #[derive(Clone, Default, Debug)]
 pub(super) struct FakeBackup {
     pub(super) held: BTreeMap<SegmentId, Held>,
-    /// What it found in its frames when it started.
+    /// The replicas that the backup found in its frames at its start.
     pub(super) inherited: BTreeSet<SegmentId>,
     /// Before this time it would not answer recovery.
     pub(super) silent_until: Micros,
@@ -250,7 +250,7 @@ impl World {
                     queue.push_back(Sent::Replicate(message));
                 }
                 ReplicationOutput::RecordEpoch { segment, epoch, .. } => {
-                    records.push_back((segment, epoch))
+                    records.push_back((segment, epoch));
                 }
                 ReplicationOutput::Free { to, segments } => {
                     sent.entry(to).or_default().push_back(Sent::Free(segments));
@@ -362,8 +362,8 @@ impl World {
         held.filter_map(move |backup| backup.held.get(&id))
     }
 
-    /// Whatever was published as durable is on k replicas that recovery may count, but for those
-    /// that were lost since; and on k of them if replication thinks so.
+    /// Checks that durable bytes are on k replicas that a recovery accepts, minus those lost since;
+    /// and on all k if replication reports none missing.
     pub(super) fn check(&mut self, replicas: usize) {
         if self.replication.under_replicated() == 0 {
             self.lost.clear();
@@ -395,8 +395,8 @@ impl World {
         }
     }
 
-    /// As long as the lease is held, no backup would answer recovery that has a head in a state
-    /// that counts: whole, open, of the recorded epoch or a later one.
+    /// Checks that, while the lease is held, no backup with a usable head would answer a recovery.
+    /// Usable means complete, open, and of the recorded epoch or a later one.
     pub(super) fn check_lease(&self) {
         let until = self.replication.lease_until();
         if until <= self.now {

@@ -101,7 +101,7 @@ impl RelocationBatch {
         let hashes = self.candidates.iter().map(|one| one.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
         let is_dead = |one: &LiveEntry| {
-            matches!(one.what, What::Object(None)) && !source.is_shown(index, one)
+            matches!(one.what, What::Object(None)) && !source.is_indexed(index, one)
         };
         self.candidates.retain(|one| !is_dead(one));
         (self.done, self.first, self.next) = (0, first, at);
@@ -118,7 +118,7 @@ impl RelocationBatch {
     ) -> RelocationProgress {
         for one in &self.candidates[self.done..] {
             let entry = &contents[one.at..one.at + one.len];
-            if let Some(entry) = writer.what_counts(tablets, source, one, entry) {
+            if let Some(entry) = writer.entry_to_relocate(tablets, source, one, entry) {
                 if survivor.is_none() {
                     let segments = writer.segments_of_cleaner();
                     *survivor = writer.log.open_survivor(segments);
@@ -154,7 +154,7 @@ fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
 impl CleanableSegment {
     /// Whether the index points to this entry.
     #[inline]
-    fn is_shown(&self, index: &Index, one: &LiveEntry) -> bool {
+    fn is_indexed(&self, index: &Index, one: &LiveEntry) -> bool {
         let own = Reference::new(self.slot, one.at);
         let found = index.lookup(one.hash, |reference| reference == own);
         found.is_some()
@@ -165,7 +165,7 @@ impl Writer {
     /// The entry to write to the survivor, if any. An object that also acts as a tombstone keeps
     /// only the roles that are still needed.
     #[inline]
-    fn what_counts<'e>(
+    fn entry_to_relocate<'e>(
         &self,
         tablets: &Tablets,
         source: &CleanableSegment,
@@ -188,7 +188,7 @@ impl Writer {
         };
         let counts = match one.what {
             What::Object(replaces) => {
-                let is_shown = source.is_shown(self.index.index(), one)
+                let is_shown = source.is_indexed(self.index.index(), one)
                     || mutants::RELOCATE_THE_DEAD.is_planted()
                     || mutants::SHOW_COPIES_UNASKED.is_planted();
                 if let Some(victim) = replaces {

@@ -148,7 +148,7 @@ impl Cleaner {
         let cleaned = match self.source {
             None if self.copy.is_some() => self.begin_mending(store),
             None => self.begin(store, free),
-            Some(source) => self.go_on(store, &source),
+            Some(source) => self.relocate_batch(store, &source),
         };
         let is_idle = matches!(cleaned, Cleaned::Waits | Cleaned::Rests);
         self.spared = is_idle.then_some(0);
@@ -160,7 +160,7 @@ impl Cleaner {
         store.memory().reclaim();
         let choice = {
             let mut writer = store.writer();
-            writer.let_leave();
+            writer.drop_cleaned();
             let clients = writer.segments_of_clients();
             let free = free.unwrap_or_else(|| writer.usually_free(clients));
             let is_enough = writer.log.clients_segments() + free <= clients;
@@ -168,7 +168,8 @@ impl Cleaner {
             if is_enough && !may_be_full {
                 return Cleaned::Rests;
             }
-            // Where frames are few the head comes first: nothing leaves the log before that is durable.
+            // Where frames are few the head comes first: nothing leaves the log before that is
+            // durable.
             let head_waits = writer.log.frames.are_few() && writer.log.previous_head().is_some();
             if head_waits || writer.log.unsafe_survivors() >= MOST_UNSAFE {
                 return Cleaned::Waits;
@@ -190,7 +191,7 @@ impl Cleaner {
                 }
                 None if waiting > 0 => return Cleaned::Waits,
                 None => {
-                    writer.log.frames.are_alive();
+                    writer.log.frames.nothing_to_clean();
                     return Cleaned::Rests;
                 }
             }
@@ -232,7 +233,7 @@ impl Cleaner {
     }
 
     /// Relocates what was collected of a segment, and collects the next entries.
-    fn go_on(&mut self, store: &Store, source: &CleanableSegment) -> Cleaned {
+    fn relocate_batch(&mut self, store: &Store, source: &CleanableSegment) -> Cleaned {
         let guard = store.pin();
         let whole = 0..source.length as usize;
         let contents = match &self.copy {
@@ -241,7 +242,7 @@ impl Cleaner {
                 .expect("only the cleaner has segments leave"),
         };
         let mut writer = store.writer();
-        writer.let_leave();
+        writer.drop_cleaned();
         let (tablets, survivor) = (store.tablets(), &mut self.survivor);
         let moved = (self.batch).relocate(&mut writer, &tablets, source, contents, survivor);
         let next = self.batch.next();

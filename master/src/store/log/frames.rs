@@ -21,7 +21,7 @@ pub(in crate::store) enum FrameBudget {
 
 impl FrameBudget {
     /// Updates the state from the backups' reports. `segments` is the log's current size.
-    pub(in crate::store) fn follow(&mut self, are_short: bool, recovering: bool, segments: usize) {
+    pub(in crate::store) fn update(&mut self, are_short: bool, recovering: bool, segments: usize) {
         *self = match *self {
             _ if !are_short => Self::Enough,
             Self::Enough => Self::Few(segments),
@@ -43,7 +43,7 @@ impl FrameBudget {
     }
 
     /// There is nothing to clean.
-    pub(in crate::store) fn are_alive(&mut self) {
+    pub(in crate::store) fn nothing_to_clean(&mut self) {
         if matches!(self, Self::Few(_)) {
             *self = Self::Full { recovering: true };
         }

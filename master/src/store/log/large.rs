@@ -1,7 +1,7 @@
 //! A size histogram of large objects, which bounds the unused space at the ends of segments.
 //!
-//! An entry that does not fit at the end of a segment begins the next one. So what is unused at the ends of all
-//! segments is less than the largest objects together, one for each segment.
+//! An entry that does not fit at the end of a segment begins the next one. So what is unused at the
+//! ends of all segments is less than the largest objects together, one for each segment.
 
 /// An entry of at most `1 / SMALL` of a segment is small: it wastes little where it does not fit.
 const SMALL: usize = 64;

@@ -173,7 +173,7 @@ impl Log {
         let is_source = self.leaving.sources.iter().any(|source| source.id == id);
         let can_be_mended = self.closed.contains_key(&id) && !is_source;
         if can_be_mended && self.leaving.rotten.insert(id) {
-            tracing::error!(segment = %id, "memory is not what was written: a backup is asked for it");
+            tracing::error!(segment = %id, "corrupt segment in memory; asking a backup for a copy");
         }
         // A source may be under repair from a copy already. The corruption leaves the log with it.
         (can_be_mended || is_source) && self.is_replicated()
@@ -274,7 +274,7 @@ impl Log {
     }
 
     /// Frees the segments that the last digest omits, once that digest is durable.
-    pub(in crate::store) fn settle(&mut self) {
+    pub(in crate::store) fn free_omitted(&mut self) {
         let durable = self.durability.position();
         let early = mutants::FREE_BEFORE_DURABLE.is_planted();
         let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable || early;
@@ -293,7 +293,7 @@ impl Log {
 
     /// The segments that have left the log since the last call.
     pub fn take_gone(&mut self) -> Vec<SegmentId> {
-        self.settle();
+        self.free_omitted();
         std::mem::take(&mut self.leaving.gone)
     }
 

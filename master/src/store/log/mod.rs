@@ -449,7 +449,7 @@ impl Log {
         // Ids run out after 2^34 heads. Recovery then moves the data to younger logs.
         assert!(
             id < SegmentId::END,
-            "a log has no more ids: others are to replay it"
+            "the log has run out of segment ids; other masters will recover its data"
         );
         self.opened(appender.slot(), id);
         let key = self.config.key.as_ref();

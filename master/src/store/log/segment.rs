@@ -21,8 +21,8 @@ pub struct SegmentInfo {
     pub sealed: Option<Certificate>,
 }
 
-/// A segment that takes appends, or may still be the log's end: the head, the head before it until that is
-/// durably closed, and the survivor that is being filled.
+/// A segment that takes appends, or may still be the log's end: the head, the head before it until
+/// that is durably closed, and the survivor that is being filled.
 #[derive(Debug)]
 pub(in crate::store) struct OpenSegment {
     pub(in crate::store) id: SegmentId,

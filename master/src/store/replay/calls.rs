@@ -22,7 +22,7 @@ pub(super) fn note(
     completion: &Completion,
     at: LogPosition,
 ) {
-    let wanted = calls.heard(completion);
+    let wanted = calls.apply_ack(completion);
     let tablet = tablets.tablet_of(completion.table, completion.hash);
     if wanted && tablet.is_some_and(|tablet| at >= tablet.takeover) {
         calls.replayed(completion, LogPosition::ZERO, None);
@@ -35,7 +35,8 @@ pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<boo
         let Some(completion) = calls.pop() else {
             return Ok(true);
         };
-        if mutants::COMPLETIONS_NOT_REPLAYED.is_planted() || !writer.completions.heard(&completion)
+        if mutants::COMPLETIONS_NOT_REPLAYED.is_planted()
+            || !writer.completions.apply_ack(&completion)
         {
             continue;
         }

@@ -8,8 +8,8 @@
 //!    (SAFETY 20).
 //! 3. Every object of its own that a replay supersedes gets a tombstone that names this log's
 //!    segment (SAFETY 21).
-//! 4. Versions of new keys will be above every version seen removed, and at least every safe version
-//!    of the dead master's log.
+//! 4. Versions of new keys will be above every version seen removed, and at least every safe
+//!    version of the dead master's log.
 //! 5. Memory reserved at admission stays available to the replay, whatever clients write (SAFETY
 //!    26).
 //! 6. The writer's lock is held for one batch, or a few buckets, at a time.
