@@ -1,32 +1,39 @@
-//! Closed replicas that turned out not to be what their backup acknowledged.
+//! Closed replicas that scrubbing found damaged.
 //!
 //! # Invariants
-//! 1. A damaged replica counts for nothing: it is freed at once, without waiting for another, and
-//!    before anything is sent that could put another in its place on the same backup.
-//! 2. A free that may not have come is sent again on the next connection, unless the backup has
-//!    another replica of the segment by then.
+//! 1. A damaged replica is freed at once, before the same backup can be sent a replacement.
+//! 2. The request to free it may get lost, so each new connection repeats it, unless the backup has
+//!    a new replica of the segment by then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{Replication, ReplicationOutput};
+use super::output::ReplicationOutput;
+use super::placement::Backups;
+use super::segment::Replicated;
 
 /// Damaged replicas.
 #[derive(Debug, Default)]
 pub(super) struct DamagedReplicas {
     all: BTreeSet<(ServerId, SegmentId)>,
-    /// Of those, the ones whose backup is still to be told to free them.
+    /// The replicas whose backup must still be told to free them.
     due: BTreeSet<(ServerId, SegmentId)>,
 }
 
 impl DamagedReplicas {
+    /// Notes a damaged replica, which its backup must free.
+    pub(super) fn add(&mut self, server: ServerId, id: SegmentId) {
+        self.all.insert((server, id));
+        self.due.insert((server, id));
+    }
+
     /// Whether a replica of the segment on that backup was damaged.
     pub(super) fn was_on(&self, server: ServerId, id: SegmentId) -> bool {
         self.all.contains(&(server, id))
     }
 
-    /// What was sent to it before may not have come.
+    /// A backup has reconnected and may have missed earlier requests.
     pub(super) fn connected(&mut self, server: ServerId) {
         let own = (server, SegmentId(0))..=(server, SegmentId(u64::MAX));
         self.due.extend(self.all.range(own));
@@ -46,23 +53,15 @@ impl DamagedReplicas {
         self.all.retain(&kept);
         self.due.retain(&kept);
     }
-}
-
-impl Replication {
-    /// A closed replica is not what it should be: another is made.
-    pub fn replica_damaged(&mut self, id: SegmentId, server: ServerId) {
-        if !self.is_closed_on(id, server) {
-            return;
-        }
-        self.lose(id, server);
-        self.damaged.all.insert((server, id));
-        self.damaged.due.insert((server, id));
-    }
 
     /// Tells backups to free what is damaged.
-    pub(super) fn free_damaged(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
-        let (segments, backups) = (&self.segments, &self.backups);
-        self.damaged.due.retain(|(to, id)| {
+    pub(super) fn free(
+        &mut self,
+        segments: &BTreeMap<SegmentId, Replicated>,
+        backups: &Backups,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        self.due.retain(|(to, id)| {
             if segments.get(id).is_some_and(|segment| segment.is_on(*to)) {
                 return false;
             }
@@ -75,36 +74,5 @@ impl Replication {
             }
             !connected
         });
-    }
-
-    /// Whether a backup holds a closed replica of a segment that is closed everywhere.
-    #[must_use]
-    pub fn is_closed_on(&self, id: SegmentId, server: ServerId) -> bool {
-        self.segments.get(&id).is_some_and(|segment| {
-            let on = segment.replicas.iter().find(|one| one.backup == server);
-            segment.closed_everywhere && on.is_some_and(|replica| replica.acked.closed)
-        })
-    }
-
-    /// The closed replica after this one, by backup and segment, of those segments that are wanted; after the last, the
-    /// first.
-    #[must_use]
-    pub fn next_closed(
-        &self,
-        after: (ServerId, SegmentId),
-        is_wanted: impl Fn(SegmentId) -> bool,
-    ) -> Option<(ServerId, SegmentId)> {
-        let closed = || {
-            let segments = self.segments.iter().filter(|(id, _)| is_wanted(**id));
-            segments.flat_map(|(id, segment)| {
-                let replicas = segment.replicas.iter();
-                let closed = replicas.filter(|one| segment.closed_everywhere && one.acked.closed);
-                closed.map(|replica| (replica.backup, *id))
-            })
-        };
-        closed()
-            .filter(|replica| *replica > after)
-            .min()
-            .or_else(|| closed().min())
     }
 }

@@ -1,115 +1,40 @@
-//! Healing: closed segments that lack a replica are copied, at a pace that leaves most of the machines
-//! to clients.
+//! Healing: closed segments that lack a replica are copied, at a pace that leaves most of the
+//! machines to clients.
 //!
 //! # Invariants
-//! 1. A segment that lacks a replica waits in its turn; those of which no closed replica is left come
-//!    first and are not paced, for their only other copy is in memory; nor are survivors that never had all their
-//!    replicas, for the cleaner waits for them.
-//! 2. Of paced copies one message is unanswered at most, and after its answer they rest [`REST`] times
-//!    as long as it took: on a loaded machine answers take longer, and healing slows down with it.
-//! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further copy.
+//! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
+//!    any closed replica, and new survivors, for which the cleaner waits.
+//! 2. Paced copies have at most one message in flight. After its answer they pause `REST` times
+//!    as long as the answer took, so healing slows down on a loaded machine.
+//! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further
+//!    copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_wire::{Micros, SegmentId, ServerId};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::replica::Replica;
 use super::segment::Replicated;
 use super::{COPY_TRIES, MAX_COPIES, MAX_PACED, Replication};
 
-/// Copies rest so many times as long as their last message took: they have a sixth of the way to
-/// backups at most.
-const REST: u32 = 5;
-/// Longest rest: an answer that was held up once does not hold up healing.
-const MAX_REST: Duration = Duration::from_millis(50);
 /// Other copies do not wait longer for an answer.
 const STALLED: Duration = Duration::from_millis(500);
 
-/// Closed segments that have lost a replica and wait for their turn to be copied.
-#[derive(Debug, Default)]
-pub(super) struct Lacking {
-    /// Without any closed replica, or survivors that the cleaner waits for.
-    bare: HealingQueue,
-    others: HealingQueue,
-}
-
-#[derive(Debug, Default)]
-struct HealingQueue {
-    waiting: BTreeSet<SegmentId>,
-    /// The last of them that was looked at.
-    looked_at: SegmentId,
-}
-
-/// Whether copies may go on.
-#[derive(Debug, Default)]
-pub(super) struct HealingPace {
-    rests_until: Micros,
-}
-
-impl Lacking {
-    /// It lacks a replica. Those that are `bare` come first.
-    pub(super) fn put(&mut self, id: SegmentId, bare: bool) {
-        self.remove(id);
-        self.turns(bare).waiting.insert(id);
-    }
-
-    pub(super) fn remove(&mut self, id: SegmentId) {
-        self.bare.waiting.remove(&id);
-        self.others.waiting.remove(&id);
-    }
-
-    pub(super) fn contains(&self, id: SegmentId) -> bool {
-        self.bare.waiting.contains(&id) || self.others.waiting.contains(&id)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.bare.waiting.is_empty() && self.others.waiting.is_empty()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &SegmentId> {
-        self.bare.waiting.iter().chain(&self.others.waiting)
-    }
-
-    fn turns(&mut self, bare: bool) -> &mut HealingQueue {
-        match bare {
-            true => &mut self.bare,
-            false => &mut self.others,
-        }
-    }
-}
-
-impl HealingQueue {
-    fn next(&mut self) -> Option<SegmentId> {
-        let after = SegmentId(self.looked_at.0 + 1);
-        let next = self.waiting.range(after..).next();
-        self.looked_at = *next.or_else(|| self.waiting.first())?;
-        Some(self.looked_at)
-    }
-}
-
-impl HealingPace {
-    /// A message of a copy, sent at `sent`, is answered.
-    pub(super) fn answered(&mut self, now: Micros, sent: Micros) {
-        let rest = (now.since(sent) * REST).min(MAX_REST);
-        self.rests_until = self.rests_until.max(now + rest);
-    }
-}
-
 impl Replicated {
-    /// Whether its copies come first: no backup holds it closed, or the cleaner waits for it.
+    /// Whether copying is urgent: no backup holds the segment closed, or the cleaner waits for it.
     pub(super) fn is_bare(&self) -> bool {
         self.young || !self.replicas.iter().any(|one| one.acked.closed)
     }
 
-    /// Whether its copies leave way to clients.
+    /// Whether the segment is copied slowly, in favour of clients.
     pub(super) fn is_paced(&self) -> bool {
         self.closed_everywhere && !self.is_bare()
     }
 }
 
 impl Replication {
-    /// Has closed segments that lack a replica copied, a few at a time, in turns.
+    /// Starts to copy a few of the closed segments that lack a replica, round robin.
     pub(super) fn begin_copies(&mut self, now: Micros) {
         if self.lacking.is_empty() {
             return;
@@ -128,9 +53,9 @@ impl Replication {
     }
 
     fn begin(&mut self, now: Micros, bare: bool, mut room: usize) {
-        let tries = COPY_TRIES.min(self.lacking.turns(bare).waiting.len());
+        let tries = COPY_TRIES.min(self.lacking.queue(bare).waiting.len());
         for _ in 0..tries {
-            let next = self.lacking.turns(bare).next().filter(|_| room > 0);
+            let next = self.lacking.queue(bare).next().filter(|_| room > 0);
             let Some(id) = next else { return };
             self.place(now, id);
             let segment = self.segments.get(&id);
@@ -153,7 +78,7 @@ impl Replication {
         replicas.all(|one| one.in_flight.is_empty() || is_stalled(now, one))
     }
 
-    /// The backups that let copies wait: they are not given more.
+    /// The backups with a stalled copy. They get no further copies.
     pub(super) fn stalled(&self, now: Micros) -> BTreeSet<ServerId> {
         let active = self.active.iter().filter_map(|id| self.segments.get(id));
         let copied = active.filter(|segment| segment.closed_everywhere);
@@ -162,15 +87,14 @@ impl Replication {
         stalled.map(|one| one.backup).collect()
     }
 
-    /// Whether copies are under way: then [`pump`](Self::pump) is to be called more often than time
-    /// passes otherwise.
+    /// Whether copies are under way. If so, call [`pump`](Self::pump) between ticks, too.
     #[must_use]
     pub fn is_healing(&self) -> bool {
         self.active.len() > self.heads().count()
     }
 }
 
-/// Whether it has let a message wait for so long that others do not wait with it.
+/// Whether a replica's answer is so late that other copies stop waiting for it.
 fn is_stalled(now: Micros, replica: &Replica) -> bool {
     !replica.in_flight.is_empty() && now.since(replica.waiting_since) >= STALLED
 }

@@ -7,13 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::{MAX_FREES, Replication, ReplicationOutput};
+use super::output::ReplicationOutput;
+use super::placement::Backups;
+use super::segment::Replicated;
+
+/// Segments freed by one message.
+const MAX_FREES: usize = 256;
 
 /// Replicas left behind, by backup.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
     left: BTreeMap<ServerId, BTreeSet<SegmentId>>,
-    /// Something has happened after which some may be freed.
+    /// Whether some replicas may have become ready to free.
     pub(super) due: bool,
 }
 
@@ -23,21 +28,23 @@ impl Orphans {
         self.left.entry(server).or_default().insert(id);
     }
 
-    /// A backup is dead, and all that it held with it.
+    /// Forgets the replicas of a crashed backup.
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);
     }
-}
 
-impl Replication {
-    /// Frees what can be freed by now.
-    pub(super) fn free_orphans(&mut self, send: &mut impl FnMut(ReplicationOutput)) {
-        if !std::mem::take(&mut self.orphans.due) {
+    /// Frees the replicas of segments that are `whole` without them.
+    pub(super) fn free(
+        &mut self,
+        segments: &BTreeMap<SegmentId, Replicated>,
+        backups: &Backups,
+        whole: impl Fn(&SegmentId) -> bool,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        if !std::mem::take(&mut self.due) {
             return;
         }
-        let (segments, backups) = (&self.segments, &self.backups);
-        let whole = |id: &SegmentId| !self.active.contains(id) && !self.lacking.contains(*id);
-        self.orphans.left.retain(|to, ids| {
+        self.left.retain(|to, ids| {
             ids.retain(|id| !segments.get(id).is_some_and(|segment| segment.is_on(*to)));
             if backups.is_connected(*to) {
                 let due: Vec<SegmentId> = ids.iter().filter(|id| whole(id)).copied().collect();

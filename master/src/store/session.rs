@@ -3,11 +3,11 @@
 //!
 //! # Invariants
 //! 1. The writer's lock is taken at the first mutation of a batch and kept to the batch's end.
-//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for mutations, in
-//!    the state that the writer's lock keeps from changing.
-//! 3. An answer to what appended nothing goes out only if the master lease was held after it was
-//!    looked up (SAFETY 1). What was appended needs no lease: it needs its backups.
-//! 4. Nothing runs in the name of a client that does not show the seal of its lease.
+//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
+//!    mutations, in the state that the writer's lock keeps from changing.
+//! 3. An operation that appended nothing is answered only if the master lease was held after its
+//!    lookup (SAFETY 1). An append needs its backups instead of the lease.
+//! 4. A client's calls run only if its client lease has a valid seal.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -17,35 +17,24 @@ use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClientLease, KeyHash, Version};
 
 use super::Store;
-use super::answer::{MutationAnswer, Shown};
-use super::asker::DataPeer;
+use super::answer::MutationAnswer;
 use super::calls::CallingClient;
-use super::durability::Durable;
+use super::peer::DataPeer;
 use super::replies::{HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::tablets::Tablets;
 use super::writer::Writer;
+use crate::lease::MasterLease;
 use crate::mutants;
 
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
 const WINDOW: usize = 16;
 
-/// Whether this master may answer reads (SAFETY 1). Judged after looking, before answering.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MasterLease {
-    /// From everybody it is needed from.
-    Held,
-    /// Not now: what was looked up waits.
-    Lost,
-    /// For too long: who asks is told to ask somebody else.
-    Gone,
-}
-
 /// The data operations of one connection.
 #[derive(Debug, Default)]
 pub struct DataSession {
-    asker: DataPeer,
-    /// The last one that was proved.
+    peer: DataPeer,
+    /// The last client lease that was verified.
     lease: ClientLease,
     held: HeldReplies,
     scans: Scans,
@@ -67,33 +56,33 @@ impl Default for OutputRoom {
 #[derive(Debug)]
 pub struct OperationBatch<'s> {
     store: &'s Store,
-    asker: &'s mut DataPeer,
+    peer: &'s mut DataPeer,
     guard: Guard,
     tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
     scans: &'s mut Scans,
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
-    /// Whose envelope is being read.
+    /// The sender of the current envelope.
     caller: CallingClient,
-    /// The output was this long before.
+    /// The output's length when the batch began.
     start: usize,
-    /// What it answers was judged.
+    /// Whether the master lease was checked for the answers.
     ended: bool,
 }
 
 impl DataSession {
-    /// For a new connection of who may do everything.
+    /// A session for a peer with all rights.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// For a new connection of the client that has this name in its certificate.
+    /// A session for the client whose certificate names `user`.
     #[must_use]
     pub fn of(user: Option<&str>) -> Self {
         Self {
-            asker: DataPeer::new(user),
+            peer: DataPeer::new(user),
             ..Self::default()
         }
     }
@@ -106,10 +95,10 @@ impl DataSession {
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
     #[must_use = "a batch that is not ended answers nothing"]
     pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> OperationBatch<'s> {
-        self.asker.look(store);
+        self.peer.refresh(store);
         OperationBatch {
             store,
-            asker: &mut self.asker,
+            peer: &mut self.peer,
             guard: store.pin(),
             tablets: store.tablets(),
             writer: None,
@@ -122,8 +111,8 @@ impl DataSession {
         }
     }
 
-    /// Appends the replies that may be shown by now to `out`, and works on scans. True if something
-    /// was appended. `lease` judges by a clock that it reads when it is called.
+    /// Appends the replies that are ready to `out`, and works on scans. Returns whether it appended
+    /// any. `lease` must read the clock when it is called.
     pub fn release(
         &mut self,
         store: &Store,
@@ -133,7 +122,7 @@ impl DataSession {
         if !self.holds() {
             return false;
         }
-        self.asker.look(store);
+        self.peer.refresh(store);
         let start = out.len();
         let mut output = ReplySink::new(out, &mut self.held, self.room.0);
         let judged = lease();
@@ -147,8 +136,8 @@ impl DataSession {
                 self.scans.refuse(&mut output);
             } else if judged == MasterLease::Held {
                 self.scans
-                    .step(store, &self.asker, &store.pin(), &mut output);
-                output.judge(scanned, lease());
+                    .step(store, &self.peer, &store.pin(), &mut output);
+                output.seal_or_hold(scanned, lease());
             }
         }
         output.replies.seal();
@@ -161,8 +150,8 @@ impl DataSession {
         !self.held.is_empty() || !self.scans.is_empty()
     }
 
-    /// Whether there is work that waits for nothing but another [`release`](Self::release), with so many bytes in
-    /// the output.
+    /// Whether another [`release`](Self::release) would advance a scan, with `unsent` bytes in the
+    /// output.
     #[must_use]
     pub fn works(&self, unsent: usize) -> bool {
         !self.scans.is_empty() && unsent <= self.room.0 && !self.full()
@@ -190,7 +179,7 @@ impl OperationBatch<'_> {
         let reply = header.reply(Kind::DataResponse);
         let mut items = Items::read(payload)?;
         if items.lease != *self.lease {
-            self.store.prove(items.lease, self.asker.user())?;
+            self.store.prove(items.lease, self.peer.user())?;
             *self.lease = items.lease;
         }
         self.caller = CallingClient {
@@ -207,8 +196,8 @@ impl OperationBatch<'_> {
         Ok(())
     }
 
-    /// Ends the batch: the writer is free for others, and answers are shown or wait. `lease` judges
-    /// by a clock that it reads when it is called, which is when all is looked up.
+    /// Ends the batch: unlocks the writer, and sends or holds the answers. `lease` is called after
+    /// all lookups and must read the clock then.
     pub fn end(mut self, lease: impl FnOnce() -> MasterLease) {
         self.writer = None;
         let (early, late) = if mutants::LEASE_BEFORE_LOOKING.is_planted() {
@@ -218,12 +207,12 @@ impl OperationBatch<'_> {
         };
         if !self.scans.is_empty() && !self.output.is_over() {
             self.scans
-                .step(self.store, self.asker, &self.guard, &mut self.output);
+                .step(self.store, self.peer, &self.guard, &mut self.output);
         }
         let lease = late.map_or(early, |judge| Some(judge()));
         self.ended = true;
         self.output
-            .judge(self.start, lease.unwrap_or(MasterLease::Gone));
+            .seal_or_hold(self.start, lease.unwrap_or(MasterLease::Gone));
     }
 
     /// Whether so much waits that nothing more should be read from the connection.
@@ -232,7 +221,7 @@ impl OperationBatch<'_> {
         self.output.is_over()
     }
 
-    /// The right to change things that the batch holds, if it has changed something.
+    /// The locked writer, if the batch had a mutation.
     pub fn writer(&mut self) -> Option<&mut Writer> {
         self.writer.as_deref_mut()
     }
@@ -266,11 +255,11 @@ impl OperationBatch<'_> {
     #[inline]
     fn item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         if self.output.is_over() {
-            return self.refuse(reply, item.id, Status::RetryLater);
+            return self.output.refuse(reply, item.id, Status::RetryLater);
         }
         match item.op {
-            Op::Read if !self.asker.may(Op::Read, item.table) => {
-                self.refuse(reply, item.id, Status::Denied);
+            Op::Read if !self.peer.may(Op::Read, item.table) => {
+                self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
             Op::Write | Op::Remove | Op::Increment => {
@@ -279,7 +268,7 @@ impl OperationBatch<'_> {
             }
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
-                    self.refuse(reply, item.id, status);
+                    self.output.refuse(reply, item.id, status);
                 }
             }
         }
@@ -288,7 +277,7 @@ impl OperationBatch<'_> {
     #[inline]
     fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
-            return self.refuse(reply, item.id, Status::WrongServer);
+            return self.output.refuse(reply, item.id, Status::WrongServer);
         };
         let read = self.store.read(&self.guard, owned);
         let (status, version, value) = match read.object {
@@ -309,14 +298,14 @@ impl OperationBatch<'_> {
         let writer = self.writer.get_or_insert_with(|| {
             let writer = self.store.writer();
             self.tablets = self.store.tablets();
-            self.asker.look(self.store);
+            self.peer.refresh(self.store);
             writer
         });
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return MutationAnswer::refused(Status::WrongServer);
         };
-        // What has run is answered, whatever its client may do now.
-        let gate = match self.asker.may(item.op, item.table) {
+        // A call that has already run gets its result, even if the client has lost the right since.
+        let gate = match self.peer.may(item.op, item.table) {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };
@@ -335,29 +324,13 @@ impl OperationBatch<'_> {
         };
         self.output.put(answer.shown, answer.appended, reply, &item);
     }
-
-    #[cold]
-    fn refuse(&mut self, reply: &Header, id: u32, status: Status) {
-        let shown: Shown = Ok(Durable::of_nothing());
-        self.output.put(
-            shown,
-            false,
-            reply,
-            &ResponseItem {
-                id,
-                status,
-                version: Version(0),
-                value: &[],
-            },
-        );
-    }
 }
 
 impl Drop for OperationBatch<'_> {
-    /// What was not judged is not shown.
+    /// Holds back answers for which the lease was not checked.
     fn drop(&mut self) {
         if !self.ended {
-            self.output.judge(self.start, MasterLease::Lost);
+            self.output.seal_or_hold(self.start, MasterLease::Lost);
         }
     }
 }

@@ -1,23 +1,24 @@
-//! Segments that nobody has, and what is said of them.
+//! Detects and reports segments that no backup can supply.
 
 use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
+use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, SegmentId};
 
-use super::{Aim, Gather, GatherFailure, Needed};
+use super::{Aim, Gather, Needed};
 use crate::mutants;
 
 impl Gather {
-    /// Once everybody has been asked: what is to be had from nobody is lost, or left out if it may be
-    /// missing; what is to be had again is not lost any more.
+    /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
+    /// them up. A lost segment that is available again becomes needed again.
     pub(super) fn note_missing(&mut self, now: Micros) {
         if !self.inventory.is_settled(now) {
             return;
         }
         let is_missing = |(segment, needed): &(&SegmentId, &Needed)| {
-            !needed.taken && !self.is_to_be_had(**segment, needed)
+            !needed.taken && !self.is_available(**segment, needed)
         };
         let is_found =
-            |(segment, needed): &(&SegmentId, &Needed)| self.is_to_be_had(**segment, needed);
+            |(segment, needed): &(&SegmentId, &Needed)| self.is_available(**segment, needed);
         let copied = |(segment, needed): (&SegmentId, &Needed)| (*segment, *needed);
         let missing: Vec<_> = self.needed.iter().filter(is_missing).map(copied).collect();
         let found: Vec<_> = self.lost.iter().filter(is_found).map(copied).collect();
@@ -30,7 +31,7 @@ impl Gather {
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
-                tracing::warn!(%master, %segment, "a segment is left out: it was given up");
+                tracing::warn!(%master, %segment, "skipping a segment that an operator gave up");
             } else {
                 self.lost.insert(segment, needed);
                 self.aim = Aim::Prove;
@@ -38,18 +39,19 @@ impl Gather {
         }
     }
 
-    /// Whether a copy of a segment that may be it is with one who answers.
-    fn is_to_be_had(&self, segment: SegmentId, needed: &Needed) -> bool {
+    /// Whether a reachable backup holds a matching replica of the segment.
+    fn is_available(&self, segment: SegmentId, needed: &Needed) -> bool {
         let mut copies = self.inventory.copies(segment);
         copies.any(|(server, info)| {
             !self.inventory.is_lost(server) && self.fits(segment, needed, info)
         })
     }
 
-    /// Goes over to the replay when all is proved; fails when all is that can be.
-    pub(super) fn judge(&mut self, now: Micros) -> Result<(), GatherFailure> {
+    /// Ends the proving phase once all available segments are proved. Fails if a segment is lost.
+    pub(super) fn finish_proving(&mut self, now: Micros) -> Result<(), OrderReply> {
         if self.end.length as usize > SEGMENT_SIZE {
-            return Err(format!("an end of {} bytes can't be", self.end.length).into());
+            let why = format!("an end of {} bytes can't be", self.end.length);
+            return Err(OrderReply::CannotRecover(why));
         }
         if self.aim != Aim::Prove {
             return Ok(());
@@ -73,7 +75,7 @@ impl Gather {
         Ok(())
     }
 
-    fn failure(&self) -> GatherFailure {
+    fn failure(&self) -> OrderReply {
         let mut lost = self.lost.keys().copied();
         let mut why = lost
             .next()
@@ -82,10 +84,9 @@ impl Gather {
             0 => {}
             more => why += &format!("; nor {more} more segments"),
         }
-        GatherFailure {
+        OrderReply::CannotProve {
             why,
-            unproved: self.lost.keys().copied().take(MAX_GIVEN_UP).collect(),
-            no_room: None,
+            segments: self.lost.keys().copied().take(MAX_GIVEN_UP).collect(),
         }
     }
 

@@ -1,5 +1,4 @@
-//! One segment of the log as its writer has it: its slot, and while it may be the log's end, the
-//! hash of its bytes so far.
+//! The writer's view of one segment: its slot and, while it is open, the running hash of its bytes.
 
 use ramkeep_memory::{Appender, ClosedSlot, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{CertificateKey, Certifier, Claim};
@@ -8,10 +7,10 @@ use ramkeep_wire::{Certificate, SegmentId, SegmentKind};
 
 use super::LogConfig;
 
-/// What a segment is and how far it has come.
+/// A description of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// What it is for.
+    /// Head or survivor.
     pub kind: SegmentKind,
     /// Where it is in memory.
     pub slot: Slot,
@@ -22,8 +21,8 @@ pub struct SegmentInfo {
     pub sealed: Option<Certificate>,
 }
 
-/// A segment that takes appends, or may still be the log's end: the head, the head before it until that is
-/// durably closed, and the survivor that is being filled.
+/// A segment that takes appends, or may still be the log's end: the head, the head before it until
+/// that is durably closed, and the survivor that is being filled.
 #[derive(Debug)]
 pub(in crate::store) struct OpenSegment {
     pub(in crate::store) id: SegmentId,
@@ -90,28 +89,23 @@ impl OpenSegment {
         }
     }
 
-    /// Appends `entries`, whose encoded lengths add up to `len`, as one; calls `placed` with the
-    /// offset of each. The caller has made sure of the room.
+    /// Appends `entries`, whose encoded lengths add up to `len`, as one group. Returns the offset
+    /// of the last entry. The caller has checked that they fit.
     #[inline]
-    pub(in crate::store) fn append(
-        &mut self,
-        entries: &[NewEntry<'_>],
-        len: usize,
-        mut placed: impl FnMut(usize, u32),
-    ) {
+    pub(in crate::store) fn append(&mut self, entries: &[NewEntry<'_>], len: usize) -> u32 {
         assert!(self.sealed.is_none(), "a sealed segment takes nothing more");
-        let mut at = self.length();
+        let mut last_len = 0;
         self.appender
             .append_with(len, |mut buffer| {
-                for (number, entry) in entries.iter().enumerate() {
+                for entry in entries {
                     let (place, rest) = buffer.split_at_mut(entry.encoded_len());
                     entry.write(place);
-                    placed(number, at);
-                    at += place.len() as u32;
+                    last_len = place.len() as u32;
                     buffer = rest;
                 }
             })
             .expect("the log asked for the room before");
+        self.length() - last_len
     }
 
     /// Hashes what was appended since the last time: a certificate has less to hash then.
@@ -126,7 +120,7 @@ impl OpenSegment {
         }
     }
 
-    /// The certificate of what `claim` makes of the appended length, over all appended bytes.
+    /// Certifies all appended bytes. `claim` builds the claim from their length.
     pub(super) fn certify(
         &mut self,
         memory: &SegmentMemory,
@@ -155,7 +149,7 @@ impl OpenSegment {
         self.sealed = Some(self.certify(memory, closed));
     }
 
-    /// It can't be the log's end any more: what stays of it.
+    /// Closes a sealed segment that can no longer be the log's end.
     pub(super) fn close(self) -> (SegmentId, ClosedSegment) {
         let certificate = self
             .sealed

@@ -1,22 +1,21 @@
-//! One batch of a replay: entries are parsed and their memory is asked for before the writer's lock
-//! is taken; under it they are looked up and appended.
+//! One batch of a replay. Entries are parsed and prefetched without the writer's lock, then looked
+//! up and appended under it.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{self, Completion, Entry, NewEntry, Object, object_in_memory};
+use ramkeep_wire::entry::{self, Entry, NewEntry, Object, object_in_memory};
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
+use ramkeep_wire::{LogPosition, TableId, Version};
 
 use super::calls;
-use super::measure::Chosen;
+use super::error::waits;
 use super::registry::ReplayPhase;
-use super::{Replay, ReplayError, Tombstones};
+use super::{Replay, ReplayError, Tombstones, WantedEntry};
 use crate::mutants;
 use crate::store::Store;
 use crate::store::account;
 use crate::store::answer::RefusedOp;
-use crate::store::tablets::{Owned, Tablets};
+use crate::store::tablets::Owned;
 use crate::store::writer::Writer;
 
 /// Entries applied under one hold of the writer's lock.
@@ -24,40 +23,21 @@ const BATCH_ENTRIES: usize = 64;
 /// A batch is closed when its entries have this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// An entry that counts here.
-#[derive(Clone, Copy, Debug)]
-struct WantedEntry {
-    offset: u32,
-    len: u32,
-    hash: KeyHash,
-    is_object: bool,
-}
-
-/// Entries taken from a segment. Objects are applied first, so that the tombstone of an object that
-/// was overwritten finds the newer one and need not be remembered.
-#[derive(Debug, Default)]
-pub(super) struct ReplayBatch {
-    wanted: Vec<WantedEntry>,
-    /// Versions of new keys must be at least this, after what was collected.
-    safe: Version,
-}
-
-impl ReplayBatch {
-    /// Collects what counts from `offset` on, and has completions noted; returns where to go on.
-    fn collect(
+impl Replay {
+    /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
+    pub(super) fn collect(
         &mut self,
         store: &Store,
-        (tablets, chosen): (&Tablets, Option<&Chosen>),
         segment: &VerifiedSegment<'_>,
         offset: usize,
-        mut note: impl FnMut(&Completion, LogPosition),
     ) -> usize {
+        let (tablets, chosen) = (&self.tablets, self.chosen.as_ref());
         let (id, contents) = (segment.claim().segment, segment.contents());
-        self.wanted.clear();
+        self.batch.clear();
         let mut chosen = chosen.map(|chosen| chosen.of(id, offset));
         let mut bytes = 0;
         for (at, entry) in segment.entries_from(offset) {
-            if self.wanted.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
+            if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
                 return at;
             }
             if let Entry::SafeVersion(version) = entry {
@@ -65,7 +45,8 @@ impl ReplayBatch {
             }
             if let Entry::Completion(completion) = &entry {
                 // A segment is shorter than 16 MiB.
-                note(completion, LogPosition::new(id, at as u32));
+                let position = LogPosition::new(id, at as u32);
+                calls::note(&mut self.calls, tablets, completion, position);
             }
             if !matches!(entry, Entry::Object(_) | Entry::Tombstone(_)) {
                 continue;
@@ -90,7 +71,7 @@ impl ReplayBatch {
             store.index().prefetch(hash);
             let len = entry::entry_len(&contents[at..]).unwrap_or(0);
             bytes += len;
-            self.wanted.push(WantedEntry {
+            self.batch.push(WantedEntry {
                 offset: at as u32,
                 len: len as u32,
                 hash,
@@ -100,31 +81,8 @@ impl ReplayBatch {
         contents.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.wanted.is_empty()
-    }
-
-    pub(super) fn safe(&self) -> Version {
-        self.safe
-    }
-}
-
-impl Replay {
-    /// Collects what counts from `offset` on; returns where to go on.
-    pub(super) fn collect(
-        &mut self,
-        store: &Store,
-        segment: &VerifiedSegment<'_>,
-        offset: usize,
-    ) -> usize {
-        let (tablets, calls) = (&self.tablets, &mut self.calls);
-        let note = |completion: &_, at| calls::note(calls, tablets, completion, at);
-        let counts = (tablets, self.chosen.as_ref());
-        self.batch.collect(store, counts, segment, offset, note)
-    }
-
-    /// Applies the batch; false if the log is rolling over. What was applied by then does no harm
-    /// when it is applied again.
+    /// Applies the batch. Returns false if it must wait for backups or the cleaner. Applying a
+    /// batch again is harmless.
     pub(super) fn apply(&mut self, store: &Store, contents: &[u8]) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
@@ -132,27 +90,29 @@ impl Replay {
             return Err(ReplayError::Ended);
         }
         let entries = store.entries(&guard);
-        for wanted in &self.batch.wanted {
+        for wanted in &self.batch {
             entries.prefetch_likely(store.index(), wanted.hash);
         }
         let outcome = self.apply_under(&guard, &mut writer, contents);
         let kept = self.tombstones.bytes() + self.calls.len() as u64 * calls::CALL_BYTES;
         let grows = writer.set_kept(self.id, kept);
-        // The cleaner makes room for what is kept: it is applied again then, which does no harm.
+        // Over budget, wait for the cleaner and then apply the batch again.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
-        // What was about to be given back may have been little: as long as it waits, that is asked again.
+        // A sweep may free less than hoped, so check the fit again on every wait.
         let remembers = self.tombstones.bytes() > 0;
         let may_wait = remembers && (waits_for_cleaner || outcome.is_err());
         let fits = !(grows || may_wait) || writer.fits_alive(self.id);
         MutexGuard::unlock_fair(writer);
         match outcome {
-            // Whoever it waits for would wait for what it remembers.
+            // Waiting would deadlock: the cleaner needs the memory that this replay keeps.
             _ if !fits => Err(ReplayError::OutOfMemory),
             Ok(()) => Ok(!waits_for_cleaner),
             Err(refused) => waits(refused).map(|()| false),
         }
     }
 
+    /// Applies objects before tombstones. The tombstone of an overwritten object then finds the
+    /// newer version and need not be remembered.
     fn apply_under(
         &mut self,
         guard: &Guard,
@@ -169,12 +129,12 @@ impl Replay {
                 .owned_at(table, key, hash)
                 .expect("only entries of the tablets were collected")
         };
-        for wanted in self.batch.wanted.iter().filter(|wanted| wanted.is_object) {
+        for wanted in self.batch.iter().filter(|wanted| wanted.is_object) {
             let entry = bytes(wanted);
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
             let takes = account::stays(object.key.len(), entry.len());
-            // What it replaced is not in this log.
+            // The replaced version is not in this log.
             let entry = match object.replaces {
                 None => NewEntry::Verbatim(entry),
                 Some(_) => NewEntry::Object(Object {
@@ -186,7 +146,7 @@ impl Replay {
                 writer.replay_object(guard, owned, entry, &object, tombstones)
             })?;
         }
-        for wanted in self.batch.wanted.iter().filter(|wanted| !wanted.is_object) {
+        for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
             let Ok((Entry::Tombstone(dead), _)) = entry::read_again(bytes(wanted)) else {
                 continue;
             };
@@ -198,7 +158,7 @@ impl Replay {
 }
 
 impl Writer {
-    /// Whether it was appended: nothing wins over it.
+    /// Appends the object unless a known object or tombstone supersedes it. Returns whether it did.
     #[inline]
     fn replay_object(
         &mut self,
@@ -241,35 +201,12 @@ impl Writer {
                     self.forget(owned.hash(), owned.key().len(), &dead);
                 } else {
                     let appended = self.append_tombstone(None, owned, &dead)?;
-                    self.take_out(owned, &dead, appended.last());
+                    self.take_out(owned, &dead, appended.last);
                 }
             }
             None => {}
         }
         tombstones.remember(owned, version);
         Ok(())
-    }
-}
-
-/// Makes the safe version at least `safe` and appends it; `None` if the log is rolling over.
-pub(super) fn append_safe_version(
-    writer: &mut Writer,
-    safe: Version,
-) -> Result<Option<LogPosition>, ReplayError> {
-    writer.log.raise_safe_version(safe);
-    let entry = NewEntry::SafeVersion(writer.log.safe_version());
-    match writer.append(&[entry], 0, 0) {
-        Ok(appended) => Ok(Some(appended.end)),
-        Err(refused) => waits(refused).map(|()| None),
-    }
-}
-
-/// Whether a refusal passes by itself.
-#[cold]
-pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
-    match status {
-        Status::RetryLater => Ok(()),
-        Status::TooLarge => Err(ReplayError::TooLarge),
-        _ => Err(ReplayError::OutOfMemory),
     }
 }

@@ -1,145 +1,38 @@
-//! What a replay will take, found out before its first append: for where all of the log may not fit, and
-//! what counts of it may.
+//! Measures a replay before its first append. The live data may fit in memory even if the whole log
+//! does not.
 //!
 //! # Invariants
-//! 1. Once it is admitted only what wins of each key is appended, once: no more than was measured.
-//! 2. Two keys are one only if their keyed hashes of 128 bits are: whoever chooses keys does not know the
-//!    hashes, for they are made under the secret that certifies the crashed master's segments.
+//! 1. After admission only the winning version of each key is appended, once. So the replay uses no
+//!    more than was measured.
+//! 2. Keys are compared by keyed 128-bit hashes. Clients cannot craft collisions, because the hash
+//!    uses the crashed master's secret certificate key.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use ramkeep_wire::LogPosition;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{self, Entry, object_len, tombstone_len};
 use ramkeep_wire::limits::MIN_KEY;
 use ramkeep_wire::order::LastReport;
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{LogPosition, SegmentId, Version};
 
+use super::winners::{Winner, Winners};
 use super::{Replay, ReplayError, calls};
 use crate::index;
 use crate::store::Store;
-use crate::store::account::{self, Need};
-use crate::store::log::SizeClasses;
+use crate::store::account;
+use crate::store::need::Need;
 
-/// One part in so many of a master's memory is not risked for the time that measuring first takes: it stays
-/// for what the master serves.
+/// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
 const KEPT_FREE: u64 = 8;
 
 /// No object's entry is shorter.
 const SHORTEST_OBJECT: u64 = object_len(MIN_KEY, 0) as u64;
 const _: () = assert!(3 * tombstone_len(MIN_KEY) <= 4 * object_len(MIN_KEY, 0));
 
-/// What is known of a key.
-#[derive(Clone, Copy, Debug)]
-struct Winner {
-    version: Version,
-    /// Where it stands.
-    at: LogPosition,
-    /// What the object takes of a log for good; none if the removal wins.
-    takes: Option<NonZeroU32>,
-}
-
-/// What wins of each key.
-#[derive(Debug)]
-pub(super) struct Winners {
-    key: CertificateKey,
-    keys: BTreeMap<u128, Winner>,
-    /// Further copies of objects: a survivor and what it was made of may both be in the log. If only one of them can be
-    /// had in the end, it counts.
-    copies: Vec<(u128, Winner)>,
-}
-
-impl Winners {
-    fn new(key: CertificateKey) -> Self {
-        Self {
-            key,
-            keys: BTreeMap::new(),
-            copies: Vec::new(),
-        }
-    }
-
-    fn note(&mut self, key: u128, found: Winner) {
-        let known = self.keys.entry(key).or_insert(found);
-        let is_same = found.version == known.version;
-        if found.version > known.version || (is_same && found.takes.is_none()) {
-            *known = found;
-        } else if is_same && known.takes.is_some() && found.at != known.at {
-            self.copies.push((key, found));
-        }
-    }
-
-    /// Where all those objects stand.
-    fn chosen(&self) -> Chosen {
-        let wins = |(key, copy): &&(u128, Winner)| {
-            let known = self.keys.get(key);
-            known.is_some_and(|known| known.version == copy.version && known.takes.is_some())
-        };
-        let copies = self.copies.iter().filter(wins).map(|(_, copy)| copy);
-        let objects = self.keys.values().chain(copies);
-        let mut chosen = Chosen::default();
-        for object in objects.filter(|one| one.takes.is_some()) {
-            let offsets = chosen.0.entry(object.at.segment()).or_default();
-            offsets.push(object.at.offset());
-        }
-        for offsets in chosen.0.values_mut() {
-            offsets.sort_unstable();
-            offsets.dedup();
-        }
-        chosen
-    }
-
-    fn need(&self, calls: u64, scale: SizeClasses) -> Need {
-        // Results go where those of clients do, into what is not filled: who had them has no more room for objects.
-        let mut need = Need {
-            beside: calls * calls::CALL_BYTES,
-            ..Need::default()
-        };
-        let mut objects = 0;
-        for takes in self.keys.values().filter_map(|winner| winner.takes) {
-            let takes = u64::from(takes.get());
-            need.bytes += takes;
-            need.large.add(scale, takes);
-            if !scale.is_large(takes) {
-                need.small = need.small.max(takes);
-            }
-            objects += 1;
-        }
-        need.beside += index::bytes_for(objects);
-        need
-    }
-}
-
-/// Where the objects stand that are to be replayed, by segment and in order.
-#[derive(Debug, Default)]
-pub(super) struct Chosen(BTreeMap<SegmentId, Vec<u32>>);
-
-impl Chosen {
-    /// Those in a segment, from an offset on.
-    pub(super) fn of(&self, segment: SegmentId, offset: usize) -> ChosenOf<'_> {
-        let all = self.0.get(&segment).map_or(&[][..], Vec::as_slice);
-        let passed = all.partition_point(|at| (*at as usize) < offset);
-        ChosenOf(&all[passed..])
-    }
-}
-
-/// Those in one segment that have not been come by yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ChosenOf<'a>(&'a [u32]);
-
-impl ChosenOf<'_> {
-    /// Whether the object at this offset is one of them. Offsets only grow from one call to the next.
-    #[inline]
-    pub(super) fn has(&mut self, offset: usize) -> bool {
-        let passed = self.0.iter().take_while(|at| (**at as usize) < offset);
-        self.0 = &self.0[passed.count()..];
-        self.0.first().is_some_and(|at| *at as usize == offset)
-    }
-}
-
 impl Replay {
-    /// Admits the replay of a log of so many bytes, if the most that it can take and more is free: then it
-    /// need not be measured. That is less if the last report of its master is known.
+    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with a
+    /// margin. The crashed master's last report lowers the worst case.
     pub(crate) fn admit_all(
         &mut self,
         store: &Store,
@@ -173,7 +66,7 @@ impl Replay {
         writer.admit(self.id, all)
     }
 
-    /// Takes in what a segment has, for [`Self::admit`]. Any order will do, and more than once.
+    /// Measures a segment for [`Self::admit`]. Segments may come in any order, and more than once.
     pub(crate) fn measure(&mut self, key: &CertificateKey, segment: &VerifiedSegment<'_>) {
         let winners = self.winners.get_or_insert_with(|| Winners::new(*key));
         for (at, entry) in segment.entries() {
@@ -208,11 +101,11 @@ impl Replay {
         }
     }
 
-    /// Admits the replay of what was measured: nothing was appended by then. None if it is to wait for the memory that
-    /// dropped tables give back.
+    /// Admits the measured replay before its first append. Returns `None` if it must wait for the
+    /// memory of dropped tables.
     ///
     /// # Errors
-    /// [`ReplayError::NoRoom`], and if it was ended.
+    /// [`ReplayError::NoRoom`] or [`ReplayError::Ended`].
     pub(crate) fn admit(&mut self, store: &Store) -> Result<Option<Need>, ReplayError> {
         let calls = self.calls.len() as u64;
         let mut writer = store.writer();
@@ -227,41 +120,5 @@ impl Replay {
         drop(writer);
         self.chosen = self.winners.take().map(|winners| winners.chosen());
         Ok(Some(need))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(segment: u64, version: u64, takes: u32) -> Winner {
-        Winner {
-            version: Version(version),
-            at: LogPosition::new(SegmentId(segment), 7),
-            takes: NonZeroU32::new(takes),
-        }
-    }
-
-    fn chosen(found: &[(u128, Winner)]) -> Vec<u64> {
-        let mut winners = Winners::new(CertificateKey([1; 32]));
-        found.iter().for_each(|(key, one)| winners.note(*key, *one));
-        let chosen = winners.chosen();
-        let segments = chosen.0.iter().map(|(segment, offsets)| {
-            assert_eq!(offsets, &[7]);
-            segment.0
-        });
-        segments.collect()
-    }
-
-    #[test]
-    fn every_copy_of_what_wins_is_chosen_wherever_it_was_found_first() {
-        let (survivor, source) = ((1, at(9, 5, 100)), (1, at(3, 5, 100)));
-        assert_eq!(chosen(&[survivor, source, survivor, source]), [3, 9]);
-        assert_eq!(chosen(&[source, survivor]), [3, 9]);
-        let (older, newer) = ((1, at(2, 4, 100)), (1, at(4, 6, 100)));
-        assert_eq!(chosen(&[older, survivor, source, newer]), [4]);
-        let removed = (1, at(5, 5, 0));
-        assert_eq!(chosen(&[survivor, removed, source]), []);
-        assert_eq!(chosen(&[removed, survivor, source, (2, older.1)]), [2]);
     }
 }
