@@ -52,9 +52,9 @@ pub(crate) struct InitArgs {
 /// Flags of the subcommands that issue a certificate.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MakeArgs {
-    /// The name of the holder: letters, digits and dashes
-    #[arg(value_parser = name)]
-    name: String,
+    /// The names of the holders, one certificate each: letters, digits and dashes
+    #[arg(required = true, value_parser = name)]
+    names: Vec<String>,
     /// Directory of the authority
     #[arg(long, value_name = "DIR", default_value = "authority")]
     authority: PathBuf,
@@ -87,7 +87,15 @@ pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
         CertArgs::Client(args) => (Role::Client, args),
         CertArgs::Operator(args) => (Role::Operator, args),
     };
-    args.run(role, output)
+    if args.out.is_some() && args.names.len() > 1 {
+        return Err(Failure::usage(
+            "--out holds one certificate: give one name, or leave out --out",
+        ));
+    }
+    for name in &args.names {
+        args.issue(role, name, output)?;
+    }
+    Ok(())
 }
 
 impl InitArgs {
@@ -103,10 +111,10 @@ impl InitArgs {
 }
 
 impl MakeArgs {
-    fn run(&self, role: Role, output: Printer) -> Result<(), Failure> {
-        let Self { name, days, .. } = self;
+    fn issue(&self, role: Role, name: &str, output: Printer) -> Result<(), Failure> {
+        let days = self.days;
         let directory = self.out.clone().unwrap_or_else(|| name.into());
-        certify(&self.authority, role, name, *days, &directory)?;
+        certify(&self.authority, role, name, days, &directory)?;
         let role = format!("{role:?}").to_lowercase();
         let text = format!(
             "{role} {name} proves itself with --certificate {}",
