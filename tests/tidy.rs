@@ -233,8 +233,9 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
         let title = rule.lines().next().unwrap_or_default();
         let held_by = rule.split_once("Held by ").map_or("", |(_, after)| after);
         let names: Vec<&str> = held_by.split('`').skip(1).step_by(2).collect();
-        if names.is_empty() {
-            findings.push(format!("{title}: nothing holds it"));
+        let faults = names.iter().filter(|name| name.contains('-')).count();
+        if faults == 0 || faults == names.len() {
+            findings.push(format!("{title}: expected a test and a planted fault"));
         }
         for name in names {
             // A test or a story is a function, a planted fault has its name in quotes.

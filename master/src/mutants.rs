@@ -116,4 +116,8 @@ planted::mutants! {
     GROW_WITHOUT_FRAMES = "grow-without-frames",
     /// Cleaner: relocates from corrupt memory instead of the backup's copy.
     RELOCATE_ROT = "relocate-rot",
+    /// Master: reports that it is ready before its first head is open on its backups.
+    READY_WITHOUT_HEAD = "ready-without-head",
+    /// Master: a removal needs as much free memory as its object takes.
+    REMOVAL_NEEDS_ROOM = "removal-needs-room",
 }

@@ -441,6 +441,7 @@ impl Replication {
     #[must_use]
     pub fn ready(&self) -> bool {
         self.config.replicas == 0
+            || mutants::READY_WITHOUT_HEAD.is_planted()
             || self
                 .segments
                 .values()

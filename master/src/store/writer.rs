@@ -381,7 +381,8 @@ impl Writer {
         let tombstone = self.tombstone(owned, old);
         let completion = call.map(|call| call.completion(owned, old.version, None));
         let group = [completion.unwrap_or(tombstone), tombstone];
-        self.append(&group[usize::from(completion.is_none())..], 0, 0)
+        let takes = u64::from(mutants::REMOVAL_NEEDS_ROOM.is_planted()) * old.len as u64;
+        self.append(&group[usize::from(completion.is_none())..], takes, 0)
     }
 
     /// Takes an object, whose tombstone is in the log, out of index and account.

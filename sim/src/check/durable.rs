@@ -184,7 +184,7 @@ pub fn check_key(
     let state = replayed.state(place);
     if let Some(told) = told(operations)
         && replayed.lacks(told, place)
-        && !may_be_removed(operations, told, replayed)
+        && !(state.version().is_none() && may_be_removed(operations, told, replayed))
     {
         return Err(Discrepancy::Lost {
             place: place.clone(),

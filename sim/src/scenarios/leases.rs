@@ -16,18 +16,15 @@ const LONG: u64 = 60_000;
 /// *R removed k; zombie M answers write-if-absent with "exists".* M sleeps until it is dead and
 /// replaced; acknowledgements from before wait in its sockets, and so do questions.
 pub(super) fn safety_01_a_zombie_that_wakes_up_answers_nothing(lines: Lines) -> Played {
+    // The moments lie between two renewals of the lease.
+    (0..25)
+        .step_by(6)
+        .try_for_each(|moment| wake_a_zombie(lines, moment))
+}
+
+fn wake_a_zombie(lines: Lines, pause_after_ms: u64) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
-    for moment in 0..20 {
-        // Asleep at one moment or another between a renewal and its answer.
-        stage.ask_reads(moment % 3, 50);
-        if stage
-            .world
-            .server(stage.master)
-            .is_some_and(|n| n.stopped())
-        {
-            break;
-        }
-    }
+    stage.ask_reads(pause_after_ms, 50);
     stage.pause(stage.master, Duration::from_secs(6));
     stage.ask_reads(1_000, 500);
     stage.until_fenced()?;
