@@ -1,4 +1,4 @@
-//! Asking the coordinators on a person's behalf.
+//! Sends a command's requests to the coordinators, and explains failures from their status.
 
 use ramkeep_client::Error;
 use ramkeep_control::shell::Coordinators as Group;
@@ -17,7 +17,7 @@ pub(crate) struct CoordinatorClient {
 }
 
 impl CoordinatorClient {
-    /// At these addresses, for a process that proves itself like that.
+    /// A client for the coordinators at these addresses.
     pub(crate) fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
         let group = Group::new(&parse(addresses)?, identity);
         Ok(Self {
@@ -26,18 +26,18 @@ impl CoordinatorClient {
         })
     }
 
-    /// As a command's flags say.
+    /// A client for the coordinators that a command's flags name.
     pub(crate) fn of(args: &ConnectArgs) -> Result<Self, Failure> {
         Self::new(&args.addresses(), args.credentials.identity()?)
     }
 
-    /// The leader's answer, a refusal too.
+    /// Returns the leader's answer, which may be a refusal.
     pub(crate) async fn answer(&self, request: &Request) -> Result<Response, Failure> {
         let answered = self.group.call_within(request, CONNECT_PATIENCE).await;
         answered.map_err(|error| no_answer(&self.addresses, error.0))
     }
 
-    /// The leader's answer, waited for over an election. A refusal is a failure.
+    /// Returns the leader's answer, waiting through an election. A refusal becomes a failure.
     pub(crate) async fn ask(&self, request: &Request) -> Result<Response, Failure> {
         let response = self.answer(request).await?;
         match response.answer {
@@ -47,12 +47,12 @@ impl CoordinatorClient {
     }
 }
 
-/// What to say when the coordinators refuse something.
+/// The failure for a refused request.
 pub(crate) fn refusal(why: &Refused) -> Failure {
     Failure::new(format_args!("the coordinator refuses: {why}"))
 }
 
-/// A failure with what the cluster lacks, if it failed since it took too long and that may be why.
+/// Adds the cluster's current shortage, if any, to a failure: it may explain a timeout.
 pub(crate) async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failure {
     match status(args).await.and_then(|status| shortage(&status)) {
         Some(text) => failure.because(text),
@@ -60,7 +60,7 @@ pub(crate) async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failu
     }
 }
 
-/// What to say when a write to table `name` failed: where memory is full, of what.
+/// The failure for a write to table `name`. If memory is full, it says what uses the memory.
 pub(crate) async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) -> Failure {
     let failure = operation_failed(name, error);
     let status = match error {
@@ -86,7 +86,7 @@ async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     }
 }
 
-/// What the master with the least room has its memory for.
+/// Describes the memory use of the master with the least room.
 fn fullest(status: &ClusterStatus) -> Option<String> {
     let masters = status.servers.iter().filter_map(|report| {
         let stats = report.heartbeat.as_ref()?.master?;
@@ -100,7 +100,7 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     ))
 }
 
-/// Addresses as flags give them.
+/// Parses the addresses of `--coordinators`.
 pub(crate) fn parse(addresses: &[String]) -> Result<Vec<Address>, Failure> {
     let parsed: Result<Vec<Address>, _> = addresses.iter().map(|text| text.parse()).collect();
     match parsed {

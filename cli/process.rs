@@ -1,4 +1,4 @@
-//! This process among others: its parent, its wish to stop, how it announces itself, the files it may have.
+//! Controls the current process: its parent, stop signals, resource limits and restart.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// Has `signal` sent to this process when `parent`, which started it, ends, however that one ends.
+/// Asks the kernel to send `signal` to this process when `parent` ends.
 ///
 /// The signal is sent when the thread that started this process ends, so a supervisor starts its
 /// children from its main thread.
@@ -30,9 +30,9 @@ pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
     }
 }
 
-/// Has the system write no core dump of this process and its children: data and keys would be in it.
+/// Disables core dumps of this process and its children, because dumps contain data and keys.
 pub(crate) fn leave_no_core() {
-    // Too short for any dump. Programs that the system pipes dumps to ignore a limit of 0, and are not started for 1.
+    // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.
     const NONE: u64 = 1;
     let Rlimit { maximum, .. } = getrlimit(Resource::Core);
     let limit = Rlimit {
@@ -40,7 +40,7 @@ pub(crate) fn leave_no_core() {
         maximum,
     };
     if let Err(error) = setrlimit(Resource::Core, limit) {
-        tracing::warn!(%error, "should this process fail, its memory may be dumped");
+        tracing::warn!(%error, "cannot disable core dumps");
     }
 }
 
@@ -49,8 +49,7 @@ const FILES_OF_A_LISTENER: u64 = (MAX_CONNECTIONS + RESERVED_CONNECTIONS) as u64
 /// Files for everything else.
 const FILES_BESIDE: u64 = 512;
 
-/// Raises the limit of open files as far as this process may; its children inherit it. How many files it may
-/// have open then.
+/// Raises the limit of open files to the hard limit, and returns it. Children inherit the limit.
 pub(crate) fn allow_files() -> Result<u64, Failure> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let most = maximum.unwrap_or(u64::MAX);
@@ -68,8 +67,7 @@ pub(crate) fn allow_files() -> Result<u64, Failure> {
     Ok(most)
 }
 
-/// Raises the limit of open files, and says so if it is too low for all connections that so many listeners
-/// accept.
+/// Raises the limit of open files. Warns if it is too low for all connections of the listeners.
 pub(crate) fn allow_connections(listeners: u64) {
     let needed = listeners * FILES_OF_A_LISTENER + FILES_BESIDE;
     match allow_files() {
@@ -83,15 +81,15 @@ pub(crate) fn allow_connections(listeners: u64) {
     }
 }
 
-/// Is listed under its own name, also after [`begin_again`].
+/// Sets the name that `ps` shows, which would be `exe` after [`begin_again`].
 pub(crate) fn take_name() {
     let _ = rustix::thread::set_name(c"ramkeep");
 }
 
-/// Replaces this process's image with a new one of the same program and arguments: all that it knew,
-/// held and listened on is gone, its pid and its parent stay. Returns only if that fails.
+/// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
+/// pid and the parent stay. Returns only on failure.
 pub(crate) fn begin_again() -> Failure {
-    // The file that runs, also when another has taken its name since.
+    // This path names the running executable even if its file was replaced.
     let mut again = Command::new("/proc/self/exe");
     let mut arguments = std::env::args_os();
     if let Some(name) = arguments.next() {
@@ -101,11 +99,11 @@ pub(crate) fn begin_again() -> Failure {
     Failure::new(format_args!("cannot start again: {error}"))
 }
 
-/// Ctrl-C, SIGTERM and SIGHUP, each a wish to stop.
+/// The signals that ask a process to stop: SIGINT (Ctrl-C), SIGTERM and SIGHUP.
 pub(crate) struct StopSignals([tokio::signal::unix::Signal; 3]);
 
 impl StopSignals {
-    /// From now on the signals are noted instead of ending the process.
+    /// Installs handlers, so that the signals no longer end the process.
     pub(crate) fn listen() -> Result<Self, Failure> {
         let open = || -> io::Result<_> {
             Ok([
@@ -119,7 +117,7 @@ impl StopSignals {
             .map_err(|error| Failure::new(format_args!("cannot listen for signals: {error}")))
     }
 
-    /// Waits until one is there.
+    /// Waits for one of the signals.
     pub(crate) async fn recv(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {

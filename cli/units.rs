@@ -18,7 +18,7 @@ const UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// A size that segments can have.
+/// Parses a segment size, for clap.
 pub(crate) fn segment_size(text: &str) -> Result<u32, String> {
     let Size(size) = text.parse()?;
     let possible = LEAST_SEGMENT_SIZE as u64..=SEGMENT_SIZE as u64;

@@ -15,7 +15,7 @@ use crate::runtime;
 /// Runs `up` until a signal.
 pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
-        // Not at once: it has children to stop and files to remove.
+        // SIGTERM, not SIGKILL: `up` must stop its children and remove their files.
         process::die_with(parent, Signal::TERM)?;
     }
     let output = Printer::new(global.json);
@@ -68,6 +68,6 @@ fn tell(output: Printer, event: &ClusterEvent) {
             }),
         ),
     };
-    // With its reader gone, `up` still keeps the cluster.
+    // The cluster keeps running when standard output is closed.
     let _ = output.line(text, &json);
 }

@@ -1,6 +1,6 @@
-//! How much of the log's memory live data has when the first write is refused: the workloads W1 to W8 of Rumble et
-//! al., "Log-structured memory for DRAM-based storage" (FAST'14), table 1. Objects of one size come, some are
-//! removed, and then others come of another size.
+//! How much of the log's memory live data has when the first write is refused: the workloads W1 to
+//! W8 of Rumble et al., "Log-structured memory for DRAM-based storage" (FAST'14), table 1. Objects
+//! of one size come, some are removed, and then others come of another size.
 
 use std::ops::RangeInclusive;
 
@@ -41,18 +41,18 @@ const WORKLOADS: [FillingPattern; 8] = [
     workload("W8", 50..=150, 90, 5_000..=15_000),
 ];
 
-/// Keys and values of the first sizes have this part of the memory before the others come.
+/// The share of memory that objects of the first size fill.
 const BEFORE: f64 = 0.5;
 
-/// What is filled.
+/// A system that the benchmark fills.
 pub(crate) trait Filled {
     /// Writes an object; false if there is no memory for it.
     fn put(&mut self, number: u64, len: usize) -> bool;
-    /// Removes one with a value of that length.
+    /// Removes an object whose value has this length.
     fn remove(&mut self, number: u64, len: usize);
-    /// Keys and values alive, as part of the memory that it was given.
+    /// Live keys and values as a share of the memory limit.
     fn payload(&mut self) -> f64;
-    /// The same as part of the memory that it has taken.
+    /// Live keys and values as a share of the memory in use.
     fn share(&mut self) -> f64;
 }
 

@@ -1,6 +1,6 @@
-//! The cleaner of one master's log, in one thread, with no network and no backups: how full memory gets, and what
-//! overwriting costs the fuller it is. Figures are of the thread's own time, which other processes on the machine do
-//! not lengthen.
+//! The cleaner of one master's log, in one thread, with no network and no backups: how full memory
+//! gets, and what overwriting costs the fuller it is. Figures are of the thread's own time, which
+//! other processes on the machine do not lengthen.
 //!
 //! `cargo bench -p ramkeep-benches --bench cleaner -- [segments] [filling|overwriting]`
 #![forbid(unsafe_code)]
@@ -15,7 +15,7 @@ use ramkeep_benches::store::size_of_run;
 
 /// Segments of 2 MiB.
 const SEGMENTS: u64 = 512;
-/// When it is only tried whether all of this runs.
+/// The size under `cargo test`.
 const SEGMENTS_IN_TESTS: u64 = 32;
 
 fn main() {

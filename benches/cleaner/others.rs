@@ -13,10 +13,10 @@ const BATCH: u64 = 256;
 /// Bytes of a key, as in the log.
 const KEY: usize = 20;
 
-/// Which it is.
+/// The system to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// `defrag`: it moves what is alive together while it serves, if it was built so that it can.
+    /// `defrag` enables active defragmentation, which not every build supports.
     Redis {
         defrag: bool,
     },
@@ -29,7 +29,7 @@ pub(crate) struct Other {
     child: Child,
     stream: BufReader<TcpStream>,
     memory: u64,
-    /// What waits to be sent: how much each key and value has, or gives back.
+    /// For each unsent command, the change in live bytes.
     waiting: Vec<i64>,
     out: Vec<u8>,
     live: i64,
@@ -37,7 +37,7 @@ pub(crate) struct Other {
 }
 
 impl Other {
-    /// Starts one, if it is installed and can do that.
+    /// Starts the server. `None` if it is not installed or does not start with these options.
     pub(crate) fn start(kind: Kind, memory: u64) -> Option<Self> {
         let address = free_address().unwrap();
         let port = address.port();
@@ -50,7 +50,7 @@ impl Other {
                     if defrag { "yes" } else { "no" }
                 ),
             ),
-            // -M: it refuses rather than forgets.
+            // -M: refuse writes instead of evicting objects.
             Kind::Memcached => (
                 "memcached",
                 format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20),

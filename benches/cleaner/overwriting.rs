@@ -1,11 +1,11 @@
-//! What an overwrite costs, cleaning included, the more of the memory is alive.
+//! The cost of an overwrite, including cleaning, at several utilizations.
 
 use ramkeep_benches::store::cpu_time;
 
 use super::world::CleanedStore;
 
 const VALUE: usize = 100;
-/// Per cent of what fits.
+/// Utilizations in percent.
 const FILLED: [u64; 4] = [50, 80, 90, 95];
 
 pub(crate) fn report(segments: u64) {
@@ -30,7 +30,7 @@ fn measure(segments: u64, percent: u64, skewed: bool) {
             break;
         }
     }
-    // Until the ages of segments are as they will be.
+    // Warm up until the ages of the segments are stable.
     overwrite(&mut world, keys, 3 * keys, skewed);
     (world.cleaning, world.steps) = Default::default();
     let before = world.store.stats().cleaning;
@@ -62,8 +62,8 @@ fn measure(segments: u64, percent: u64, skewed: bool) {
     );
 }
 
-/// Bytes that are copied for each that is written, if all is overwritten alike, the oldest segment is always cleaned, and
-/// no other has room: of that one a share x is alive, and (1 - x) / -ln x of all.
+/// The theoretical bytes copied per byte written, for uniform overwrites and oldest-first cleaning.
+/// If a share x of the oldest segment is live, then (1 - x) / -ln x of the log is live.
 fn copied(alive: f64) -> f64 {
     let (mut least, mut most) = (0.0, 1.0);
     while most - least > 1e-6 {
@@ -76,7 +76,7 @@ fn copied(alive: f64) -> f64 {
     least / (1.0 - least)
 }
 
-/// `skewed`: nine of ten go to a tenth of the keys.
+/// With `skewed`, 90 % of the writes go to 10 % of the keys.
 fn overwrite(world: &mut CleanedStore, keys: u64, count: u64, skewed: bool) {
     for _ in 0..count {
         let hot = skewed && world.random.below(10) > 0;

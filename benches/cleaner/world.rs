@@ -1,4 +1,4 @@
-//! One master whose backups have everything at once, and the cleaner's thread done in turns with its clients.
+//! One master with instant replication. Writes and the cleaner alternate on one thread.
 
 use std::time::Duration;
 
@@ -11,22 +11,23 @@ use ramkeep_wire::data::{RejectRules, Status};
 const SEGMENT: u64 = 2 << 20;
 /// What the index takes at most, for one segment of the smallest objects here.
 const INDEX: u64 = SEGMENT / 8;
-/// One step of the cleaner in so many is timed: reading the clock takes as long as relocating some objects.
+/// One step of the cleaner in this many is timed: reading the clock takes as long as relocating
+/// some objects.
 const TIMED_STEPS: u64 = 16;
 
 pub(crate) struct CleanedStore {
     pub(crate) store: Store,
     pub(crate) random: Random,
     value: Vec<u8>,
-    /// In the cleaner.
+    /// Time spent in the cleaner.
     pub(crate) cleaning: Duration,
-    /// Of one hold of the cleaner on the store in [`TIMED_STEPS`], the nanoseconds.
+    /// The durations of the timed cleaner steps, in nanoseconds.
     pub(crate) steps: Vec<u32>,
     cleaned: u64,
 }
 
 impl CleanedStore {
-    /// A log with memory for so many segments, beside the index.
+    /// A log with memory for this many segments, beside the index.
     pub(crate) fn new(segments: u64) -> Self {
         let memory = segments * (SEGMENT + INDEX);
         let key = Some(CertificateKey([3; 32]));
@@ -42,7 +43,8 @@ impl CleanedStore {
         }
     }
 
-    /// Writes an object, however long the cleaner has to work for it. False if memory is full of live data.
+    /// Writes an object, however long the cleaner has to work for it. False if memory is full of
+    /// live data.
     pub(crate) fn write(&mut self, number: u64, len: usize) -> bool {
         loop {
             match self.change(number, Some(len)) {

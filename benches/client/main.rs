@@ -1,7 +1,8 @@
-//! What the client costs: reads of one key of a server, one at a time, beside a bare echo of as many bytes over a
-//! socket whose ends both poll; then with many tasks, and many keys at a time.
+//! What the client costs: reads of one key of a server, one at a time, beside a bare echo of as
+//! many bytes over a socket whose ends both poll; then with many tasks, and many keys at a time.
 //!
-//! `cargo build --release && cargo run --release -p ramkeep-benches --bin client -- [rounds] [turns]`
+//! `cargo build --release && cargo run --release -p ramkeep-benches --bin client -- [rounds]
+//! [turns]`
 #![forbid(unsafe_code)]
 
 use std::io::{ErrorKind, Read, Write};
@@ -22,9 +23,9 @@ const KEY: [u8; 20] = [b'k'; 20];
 const VALUE: [u8; 100] = [b'v'; 100];
 const REQUEST: usize = HEADER_LEN + REQUEST_HEADER_LEN + ITEM_HEADER_LEN + KEY.len();
 const RESPONSE: usize = HEADER_LEN + RESPONSE_ITEM_LEN + VALUE.len();
-/// Rounds of one, then of the other: what disturbs the machine disturbs both.
+/// Echoes and reads alternate in chunks of this size, so noise affects both alike.
 const CHUNK: usize = 1_000;
-/// Rounds of each chunk until both ends poll again.
+/// Round trips to discard at the start of a chunk, until both ends poll.
 const WARM_UP: usize = 100;
 
 fn main() -> ExitCode {
@@ -144,7 +145,8 @@ fn echo(address: SocketAddr) -> BenchResult<Vec<u64>> {
     Ok(times)
 }
 
-/// Answers on one connection after the other. Sleeps between them, so as not to take the server's core.
+/// Answers on one connection after the other. Sleeps between them, so as not to take the server's
+/// core.
 fn serve_echo(listener: &TcpListener) -> std::io::Result<()> {
     loop {
         let (stream, _) = listener.accept()?;

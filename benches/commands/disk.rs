@@ -27,12 +27,12 @@ pub(crate) struct SyncCost {
     pub(crate) p50_us: f64,
     /// Microseconds.
     pub(crate) p99_us: f64,
-    /// One after the other.
+    /// Sequential appends per second.
     pub(crate) per_s: f64,
 }
 
 impl SyncCost {
-    /// Prints a line; `blocks` says how the file had them.
+    /// Prints a line. `blocks` says how the file's blocks were allocated.
     pub(crate) fn print(self, blocks: &str) {
         let (p50, p99, per_s) = (self.p50_us, self.p99_us, self.per_s);
         println!(
@@ -41,10 +41,10 @@ impl SyncCost {
     }
 }
 
-/// Both ways of having the blocks of a file beforehand.
+/// The cost for both ways to preallocate a file.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct DiskCost {
-    /// The blocks were written before, so that a sync need not write what the file looks like.
+    /// The blocks were written before, so a sync writes no file metadata.
     pub(crate) written_before: SyncCost,
     /// The blocks were reserved by `fallocate` only, as etcd does it.
     pub(crate) reserved_only: SyncCost,

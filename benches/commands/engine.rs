@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// A system that says nothing for so long has failed.
+/// A system that does not answer within this time has failed.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Latencies above this count as this. Nanoseconds.
 const HIGHEST: u64 = 60_000_000_000;
@@ -33,7 +33,7 @@ pub(crate) trait CommandIssuer: Send {
     fn command(&mut self) -> Pin<Box<dyn Future<Output = BenchResult<()>> + Send + '_>>;
 }
 
-/// Sixteen bytes that did not come before in this run.
+/// Sixteen bytes that are unique in this run.
 pub(crate) fn fresh_bytes() -> [u8; 16] {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     u128::from(NEXT.fetch_add(1, Ordering::Relaxed)).to_le_bytes()
@@ -76,13 +76,13 @@ pub(crate) struct Length {
 /// One measurement.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandSample {
-    /// Of this system.
+    /// The system's name.
     pub(crate) system: &'static str,
     /// Commands outstanding.
     pub(crate) outstanding: u16,
-    /// Commands that ended in it.
+    /// Commands that completed.
     pub(crate) commands: u64,
-    /// How long it was.
+    /// The duration of the measurement.
     pub(crate) elapsed: Duration,
     /// Percentiles 50 and 99 of the latency, in nanoseconds.
     pub(crate) percentiles: [u64; 2],
@@ -94,7 +94,8 @@ pub(crate) struct CommandSample {
     pub(crate) syncs: Option<Syncs>,
 }
 
-/// Measures a group with so many commands outstanding, over connections of this measurement's own.
+/// Measures a group with this many commands outstanding, over connections of this measurement's
+/// own.
 pub(crate) fn measure(
     runtime: &Runtime,
     group: &(dyn ConsensusGroup + '_),

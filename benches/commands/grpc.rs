@@ -32,7 +32,7 @@ impl GrpcChannel {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(stream)
             .await?;
-        // What ends the connection also ends the calls on it, which say so.
+        // The calls on the connection report its errors.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Self { sender })
     }

@@ -24,7 +24,7 @@ use crate::report::CommandsReport;
 
 /// Commands outstanding at most: what one connection of the Ramkeep client carries.
 const MAX_OUTSTANDING: u16 = ramkeep_rpc::caller::MAX_CALLS as u16;
-/// The part of a measurement that warms up before it.
+/// The warm-up lasts a measurement's duration divided by this number.
 const WARM_UP: u32 = 4;
 
 /// Compares Ramkeep's coordinators with etcd on this machine: commands a second and latency, each
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
 
 fn compare(args: &CommandsArgs) -> BenchResult<()> {
     let directory = disk::directory(&args.data)?;
-    // The groups name their data from here.
+    // The groups use relative paths for their data.
     std::env::set_current_dir(&directory)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let mut turns = Turns::new(start(args, &runtime)?);

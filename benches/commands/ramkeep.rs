@@ -1,6 +1,6 @@
 //! Ramkeep: a group of coordinators, and client leases opened and closed at the leader.
 //!
-//! Each of the two is one small command through Paxos; by turns they leave nothing behind.
+//! Opening and closing are each one small Paxos command. Together they leave no state behind.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -110,7 +110,7 @@ impl Leaser {
         self.take(response)
     }
 
-    /// Takes the answer, if it is what was asked for.
+    /// Checks and records the answer.
     fn take(&mut self, response: Response) -> BenchResult<()> {
         if self.ballot > response.ballot {
             return Err("an answer of a leader that was replaced".into());

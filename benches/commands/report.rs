@@ -14,7 +14,7 @@ const THROUGHPUT_RATIO: f64 = 3.0;
 /// Ramkeep's median latency over etcd's at equal concurrency, at most.
 const LATENCY_RATIO: f64 = 0.7;
 
-/// One system with so many commands outstanding; all figures are medians over the rounds.
+/// One system with this many commands outstanding; all figures are medians over the rounds.
 #[derive(Clone, Debug, Serialize)]
 struct CommandsRow {
     system: &'static str,
@@ -172,7 +172,7 @@ impl CommandsRow {
     }
 }
 
-/// Of a Ramkeep row over etcd's.
+/// The ratio of a Ramkeep row to the matching etcd row.
 fn ratio(ours: &CommandsRow, rows: &[CommandsRow]) -> Option<Ratio> {
     let is_theirs =
         |row: &&CommandsRow| (row.system, row.outstanding) == ("etcd", ours.outstanding);

@@ -45,7 +45,7 @@ fn insert(writer: &mut IndexWriter, n: u64) {
         .expect("the index has room");
 }
 
-/// What a master finds that has a sixteenth of each table, and so of the hashes.
+/// Lookups on a master that owns a sixteenth of the hash range.
 fn lookups_of_a_share(c: &mut Criterion) {
     let hash = |number| KeyHash(scramble(number).0 >> 4);
     let (index, mut writer) = Index::new(MAX_BUCKETS).expect("address space");

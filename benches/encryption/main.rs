@@ -45,7 +45,7 @@ fn compare() -> BenchResult<()> {
     Ok(())
 }
 
-/// A cluster, and the flags by which it is talked to.
+/// A cluster, and the flags that its clients need.
 struct Contender {
     cluster: BenchCluster,
     flags: String,
@@ -58,7 +58,7 @@ impl Contender {
         Ok(Self { cluster, flags })
     }
 
-    /// Microseconds for an operation: the median of those that go alone, or the part of each in the time of all.
+    /// Microseconds per operation: the median latency at depth 1, or else the inverse throughput.
     fn time(&self, workload: &str, depth: u16) -> BenchResult<f64> {
         let flags = &self.flags;
         let measured = self.cluster.run(&format!(

@@ -154,7 +154,7 @@ struct BufferedSession<'s> {
     session: DataSession,
     request: Vec<u8>,
     out: Vec<u8>,
-    /// Under which the calls run; without one they are not remembered.
+    /// The lease of the calls. Without a lease the store saves no completions.
     lease: ClientLease,
     calls: u64,
 }

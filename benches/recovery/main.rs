@@ -1,5 +1,5 @@
-//! Crash recovery on one core: replay alone, and the whole of it beside. Figures are per second of the
-//! core's time, which other processes on the machine do not lengthen.
+//! Crash recovery on one core: replay alone, then the whole recovery. Figures use the thread's
+//! processor time, so other processes do not affect them.
 //!
 //! `cargo bench -p ramkeep-benches --bench recovery -- [objects]`
 #![forbid(unsafe_code)]
@@ -13,12 +13,12 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::certificate::CertificateKey;
 
 const OBJECTS: u64 = 2_000_000;
-/// When it is only tried whether all of this runs.
+/// The size under `cargo test`.
 const OBJECTS_IN_TESTS: u64 = 20_000;
 const KEY: usize = 20;
 const VALUE: [u8; 100] = [7; 100];
 const DEAD: ServerId = ServerId(1);
-/// Proves the replicas of the dead.
+/// The key that certifies the crashed master's replicas.
 const DEAD_KEY: CertificateKey = CertificateKey([3; 32]);
 
 fn main() {

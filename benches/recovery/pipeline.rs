@@ -1,8 +1,8 @@
 //! The whole of a recovery in one thread: segments are fetched from backups, proved, replayed, and
 //! replicated to two backups, until all is durable there.
 //!
-//! These are the cores that servers run. What they say to each other is encoded, copied and decoded;
-//! sockets, threads and the first touch of memory are not in it.
+//! These are the cores that servers run. What they say to each other is encoded, copied and
+//! decoded; sockets, threads and the first touch of memory are not in it.
 //!
 //! # Invariants
 //! 1. A run counts only if the recovery master says that all is durable, and has every object.
@@ -36,7 +36,7 @@ const BACKUPS: [ServerId; 2] = [ServerId(1_001), ServerId(1_002)];
 const ROUNDS: u64 = 3;
 const BOOT: BootId = BootId([1; 16]);
 const LEASE_US: u32 = 200_000;
-/// When the dead still writes, and when no lease of it is left.
+/// A time before the crash. At `AFTER` all leases of the crashed master have ended.
 const BEFORE: Micros = Micros(1_000_000);
 const AFTER: Micros = Micros(60_000_000);
 /// Bytes appended by a replay after which they go to the backups, as in servers.
@@ -46,7 +46,7 @@ const MEMORY_OF_OBJECT: u64 = 320;
 const SPARE_MEMORY: u64 = 256 << 20;
 const SPARE_FRAMES: u32 = 24;
 
-/// Prints what recovering so many objects takes.
+/// Prints what recovering this many objects takes.
 pub(crate) fn report(objects: u64) {
     println!(
         "\nthe whole recovery, k = {}, memory there before",
@@ -64,7 +64,7 @@ pub(crate) fn report(objects: u64) {
     }
 }
 
-/// The core's time, by what it went into.
+/// Processor time per phase.
 #[derive(Default)]
 struct PipelineTimes {
     /// Backups answering, and the answers being gathered.
@@ -125,14 +125,14 @@ impl Sink for Mail {
         unreachable!("no cleaner runs");
     }
 
-    /// They keep all they have.
+    /// The backups keep all replicas.
     fn keep(&mut self, _: ServerId, _: Vec<SegmentId>) {}
 }
 
 impl InProcessBackups {
     fn new(directory: &std::path::Path, objects: u64) -> Self {
         let memory = objects * MEMORY_OF_OBJECT + SPARE_MEMORY;
-        // The log of the dead and that of the recovery master, and what is kept for recovery.
+        // Frames for the logs of both masters, and the reserve for recoveries.
         let segments = objects * MEMORY_OF_OBJECT / SEGMENT_SIZE as u64;
         let frames = segments as u32 * 3 + SPARE_FRAMES;
         let geometry = Geometry::new(frames, SEGMENT_SIZE as u32).unwrap();
@@ -234,7 +234,7 @@ impl InProcessBackups {
         }
     }
 
-    /// Fences the dead, and says where its log ends.
+    /// Fences the crashed master, and returns the end of its log.
     fn crash(&mut self) -> LogEnd {
         let request = BackupRequest::Inventory {
             master: DEAD,
@@ -301,7 +301,7 @@ impl InProcessBackups {
         }
     }
 
-    /// Has the backups answer all that is asked; says how much that was.
+    /// Passes all pending requests to the backups, and returns their number.
     fn fetch(&mut self, master: &Master) -> usize {
         let mut recoveries = master.recoveries();
         let mut count = 0;

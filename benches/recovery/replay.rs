@@ -21,7 +21,7 @@ struct ClosedReplica {
     contents: Vec<u8>,
 }
 
-/// Prints what replaying so many objects takes.
+/// Prints what replaying this many objects takes.
 pub(crate) fn report(objects: u64) {
     println!("replay alone");
     let inserts = log_of(objects, objects);

@@ -1,6 +1,6 @@
 //! A bare echo over TCP: what the kernel's loopback alone costs, with both sides polling.
 //!
-//! The server does nothing but answer so many bytes with so many bytes; no system that speaks TCP
+//! The server does nothing but answer so many bytes with this many bytes; no system that speaks TCP
 //! through sockets can be faster. It polls while a connection is open and sleeps in `accept`
 //! otherwise, so that it costs the other systems' turns nothing.
 

@@ -16,7 +16,7 @@ use ramkeep_benches::BenchResult;
 use crate::protocol::{MeasuredOp, Protocol, RequestBatch};
 use crate::workload::{KeySequence, KeysInFlight, MAX_WINDOW};
 
-/// A server that says nothing for so long has failed.
+/// A server that does not answer within this time has failed.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Empty polls between looks at the clock.
 const POLLS_PER_LOOK: u32 = 1 << 14;
@@ -45,7 +45,7 @@ impl Wait {
     }
 }
 
-/// How requests are laid on the connection.
+/// How requests are batched and pipelined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     /// The operation.
@@ -56,7 +56,7 @@ pub(crate) struct Shape {
     pub(crate) window: u32,
 }
 
-/// A run ends after so long, or after so many requests if that comes first.
+/// A run ends after so long, or after this many requests if that comes first.
 #[derive(Clone, Copy)]
 pub(crate) struct Limit(pub(crate) Duration, pub(crate) u64);
 

@@ -17,7 +17,7 @@ const DEPTH: u32 = 64;
 const MULTI: u32 = 100;
 /// Writes of one measurement at most: what a log without a cleaner has room for.
 const MAX_WRITES: u64 = 400_000;
-/// The part of a measurement that warms up before it.
+/// The warm-up lasts a measurement's duration divided by this number.
 const WARM_UP: u32 = 8;
 
 /// One row group of the report.
@@ -27,7 +27,7 @@ pub(crate) struct Test {
     pub(crate) name: &'static str,
     /// Heading of its table.
     pub(crate) title: &'static str,
-    /// What is laid on the connection.
+    /// The operation, batch size and window.
     pub(crate) shape: Shape,
 }
 
@@ -54,7 +54,7 @@ impl Test {
         }
     }
 
-    /// Whether round trips are what it measures.
+    /// Whether the test measures latency.
     pub(crate) fn is_latency(self) -> bool {
         self.shape.window == 1
     }
@@ -126,11 +126,11 @@ pub(crate) const DURABLE_BATCH: Test = Test::new(
     DEPTH,
 );
 
-/// What one server alone is asked.
+/// The tests without replication.
 pub(crate) const SINGLE: [Test; 6] = [
     READ_ONE, READ_FULL, READ_BATCH, READ_MULTI, WRITE_ONE, WRITE_FULL,
 ];
-/// What a server with two copies is asked.
+/// The tests with two copies.
 pub(crate) const REPLICATED: [Test; 2] = [DURABLE_ONE, DURABLE_BATCH];
 
 /// One measurement.
@@ -181,7 +181,7 @@ pub(crate) fn load(system: &AnySystem, write: MeasuredOp, effort: Effort) -> Ben
     Ok(())
 }
 
-/// Does one test on one system, if it means something there.
+/// Runs one test on one system. Returns `None` if the test does not apply.
 pub(crate) fn measure(
     system: &AnySystem,
     test: Test,

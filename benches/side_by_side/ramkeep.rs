@@ -23,9 +23,9 @@ use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, unexpec
 use crate::systems::Setting;
 use crate::workload::{KeysInFlight, check, key, value};
 
-/// Memory of the server: room for everything that the write tests append. All of it is made resident
-/// before anything is measured, as the others' memory is by their first writes: Ramkeep's log moves
-/// on to fresh memory with every write.
+/// Memory of the server: room for everything that the write tests append. All of it is made
+/// resident before anything is measured, as the others' memory is by their first writes: Ramkeep's
+/// log moves on to fresh memory with every write.
 const MEMORY: u64 = 2 << 30;
 
 /// A running cluster with one master and a table in it.
@@ -58,7 +58,7 @@ impl Ramkeep {
             .ok_or("the cluster has no master")?;
         let mut addresses = master["addresses"].as_array().into_iter().flatten();
         let address = addresses.find_map(|address| address.as_str()?.parse().ok());
-        // Servers talk to those only who know their cluster; a coordinator says which it is.
+        // Servers accept only clients that know the cluster id. A coordinator provides it.
         let identity = Identity::new(None);
         let (_, coordinator) = open(cluster.coordinators[0], Party::NONE, &identity)?;
         identity.join(coordinator.cluster);
@@ -94,11 +94,11 @@ impl System for Ramkeep {
     }
 }
 
-/// Connects, and opens the connection as a cluster without a key wants it.
+/// Connects, and performs the handshake of a cluster without a key.
 fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(TcpStream, Opened)> {
     let mut stream = connect(address)?;
     let (mut out, mut chunk) = (Vec::new(), [0; MAX_HELLO]);
-    // Without a key nothing hangs on the nonce.
+    // Without a key the nonce does not matter.
     let mut handshake = Handshake::connect(identity, Proved::Trusted, to, [0; 16], &mut out);
     loop {
         stream.write_all(&out)?;

@@ -19,7 +19,7 @@ pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
 /// Any of the systems that are compared.
 pub(crate) type AnySystem = dyn System<Connection = ProtocolConnection>;
 
-/// What every start needs to know.
+/// The settings with which all systems start.
 #[derive(Clone, Copy)]
 pub(crate) struct Setting {
     /// Where processes run.
@@ -32,7 +32,7 @@ pub(crate) struct Setting {
     pub(crate) wait: Wait,
 }
 
-/// Starts the systems that are asked for and can keep so many copies; none named: all.
+/// Starts the systems in `only` (all if it is empty) that support this number of copies.
 pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<AnySystem>>> {
     let wants = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
     let mut systems: Vec<Box<AnySystem>> = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<An
     Ok(systems)
 }
 
-/// A system to which clients connect without a word.
+/// A system whose connections need no handshake.
 struct Rival {
     name: &'static str,
     processes: Vec<Child>,
@@ -137,9 +137,8 @@ fn replication(redis: SocketAddr) -> Option<String> {
 
 fn memcached(setting: Setting) -> BenchResult<Rival> {
     let address = free_address()?;
-    // -R: a worker may answer a whole batch before it looks at other connections; the default of
-    // 20 would only cost it here. -u: memcached refuses root unless told so, and a change of user
-    // would undo that it ends with this process; others than root may not change anyway.
+    // -R: let a worker answer a whole batch at once; the default of 20 is slower here. -u: allow
+    // running as root, because a change of user would clear the parent-death signal.
     let port = address.port();
     let args = format!("-l 127.0.0.1 -p {port} -U 0 -t 1 -m 256 -R 1000 -u root");
     Ok(Rival {

@@ -1,4 +1,4 @@
-//! Child processes: found, started on the right core, timed, and gone when their owner is.
+//! Finds programs, starts them on chosen cores, and measures their processor time and memory.
 //!
 //! # Invariants
 //! 1. A [`Child`] that is dropped has ended, and so has its process group.
@@ -23,7 +23,7 @@ const STOP: Duration = Duration::from_secs(5);
 /// Between two looks at a condition of another process.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Where a program lies on `PATH`.
+/// Finds a program on `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)
@@ -31,7 +31,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Where another system's program lies.
+/// Finds another system's program on `PATH`, or fails with advice.
 pub fn installed(program: &str) -> BenchResult<PathBuf> {
     find(program).ok_or_else(|| {
         format!("{program} is not on PATH: install it, or name the systems to run with --only")
@@ -39,7 +39,7 @@ pub fn installed(program: &str) -> BenchResult<PathBuf> {
     })
 }
 
-/// An address of loopback where nobody listens now.
+/// A loopback address with a free port.
 pub fn free_address() -> BenchResult<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
@@ -67,7 +67,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> BenchRes
 #[derive(Clone, Copy, Debug)]
 pub struct Cores {
     all: CpuSet,
-    /// The server's and the client's, when they are kept apart.
+    /// The server's core and the client's core, if they are pinned.
     apart: Option<(usize, usize)>,
 }
 
@@ -119,8 +119,8 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts a program on the server's core, with a piped standard output. A space ends an argument; one at the end
-    /// of `arguments` makes an empty one.
+    /// Starts a program on the server's core, with a piped standard output. A space ends an
+    /// argument; one at the end of `arguments` makes an empty one.
     pub fn start(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Self> {
         let mut command = match find("setpriv") {
             Some(setpriv) => {

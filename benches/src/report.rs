@@ -13,12 +13,12 @@ pub struct Goal {
     /// `"at most"` or `"at least"`.
     bound: &'static str,
     goal: f64,
-    /// Whether it was.
+    /// Whether the goal was reached.
     pub reached: bool,
 }
 
 impl Goal {
-    /// A figure that is to be this or less; `None` if it was not measured.
+    /// A goal with an upper limit. `None` if nothing was measured.
     #[must_use]
     pub fn at_most(what: &'static str, goal: f64, measured: Option<f64>) -> Option<Self> {
         measured.map(|measured| Self {
@@ -30,7 +30,7 @@ impl Goal {
         })
     }
 
-    /// A figure that is to be this or more; `None` if it was not measured.
+    /// A goal with a lower limit. `None` if nothing was measured.
     #[must_use]
     pub fn at_least(what: &'static str, goal: f64, measured: Option<f64>) -> Option<Self> {
         measured.map(|measured| Self {

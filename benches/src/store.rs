@@ -10,11 +10,11 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The one table.
 pub const TABLE: TableId = TableId(1);
-/// Of a cluster that is not there.
+/// An arbitrary cluster id.
 pub const CLUSTER: ClusterId = ClusterId([1; 16]);
 
-/// How much a benchmark does: the first number on the command line, or else what is `usual`, or what is enough to
-/// see whether all of it runs.
+/// The size of a run: the first number on the command line, or else `usual` under `cargo bench` and
+/// `in_tests` under `cargo test`.
 #[must_use]
 pub fn size_of_run(usual: u64, in_tests: u64) -> u64 {
     let given = || std::env::args().skip(1);
@@ -23,7 +23,7 @@ pub fn size_of_run(usual: u64, in_tests: u64) -> u64 {
     size.unwrap_or(if is_bench { usual } else { in_tests })
 }
 
-/// A store for so many bytes of log and index, that owns nothing yet. `key` certifies its segments.
+/// A store without tablets, with `memory` bytes for log and index. `key` certifies its segments.
 ///
 /// # Panics
 /// If there is no address space for it.
@@ -46,7 +46,7 @@ pub fn store(
     Store::new(config).expect("address space")
 }
 
-/// All of the table.
+/// A tablet that covers the whole table.
 #[must_use]
 pub fn whole() -> TabletGrant {
     TabletGrant {

@@ -1,9 +1,10 @@
 //! Systems that are measured side by side.
 //!
 //! # Invariants
-//! 1. In a round every system does a test before any does the next: what disturbs the machine for a while disturbs
-//!    all of them.
-//! 2. Connections last for one measurement, so a system that polls while it has traffic sleeps in the others' turns.
+//! 1. All systems run one test before any runs the next, so noise on the machine affects them
+//!    alike.
+//! 2. Connections last for one measurement, so a system that polls while it has traffic sleeps in
+//!    the others' turns.
 
 use std::fmt::Display;
 
@@ -23,7 +24,7 @@ pub trait System {
     /// Opens a connection that is ready for requests.
     ///
     /// # Errors
-    /// If the system does not take it.
+    /// If the system refuses the connection.
     fn connect(&self) -> BenchResult<Self::Connection>;
 }
 
@@ -31,12 +32,12 @@ pub trait System {
 pub struct Turns<S: ?Sized> {
     /// In the order of this round.
     pub systems: Vec<Box<S>>,
-    /// Of which system, in which test, and why.
+    /// The first failure, with its system and test.
     pub failure: Option<BenchError>,
 }
 
 impl<S: System + ?Sized> Turns<S> {
-    /// Nobody has failed yet.
+    /// Starts with all systems taking part.
     #[must_use]
     pub fn new(systems: Vec<Box<S>>) -> Self {
         Self {
@@ -62,7 +63,7 @@ impl<S: System + ?Sized> Turns<S> {
                 goes_on
             });
         }
-        // Whoever goes first in one round goes last in the next.
+        // The first system of one round is the last of the next.
         self.systems.reverse();
     }
 }

@@ -1,5 +1,5 @@
-//! What overwriting costs a whole cluster the fuller its masters are, and what reads notice of it: clients, a master
-//! and its backups share the processors. Each figure is a ratio within one run.
+//! Measures a cluster's overwrite throughput at several utilizations, and the cleaner's effect on
+//! reads. Clients, master and backups share the processors. Each figure is a ratio within one run.
 //!
 //! `cargo build --release && cargo run --release -p ramkeep-benches --bin utilization -- --help`
 #![forbid(unsafe_code)]
@@ -31,10 +31,10 @@ struct UtilizationArgs {
     /// Only series with this in their names, as in "2 copies, 100"
     #[arg(long, default_value = "")]
     only: String,
-    /// Draws the ratios there, as SVG
+    /// Draw the ratios into this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// Only what reads notice
+    /// Measure only the latency of reads
     #[arg(long)]
     reads: bool,
 }

@@ -7,11 +7,11 @@ use crate::series::Own;
 
 /// Operations a second, half of them reads: far from saturated.
 const RATE: u64 = 20_000;
-/// Per cent of what fits, where segments are cleaned all the time.
+/// Utilization in percent, at which the cleaner works all the time.
 const FILLED: u64 = 80;
-/// So much that nothing has to be cleaned meanwhile.
+/// Enough memory that the cleaner never runs.
 const PLENTY: &str = "2GiB";
-/// The two are measured in turns so often.
+/// Measurements of each cluster.
 const TURNS: usize = 5;
 
 pub(crate) fn report(args: &UtilizationArgs) -> BenchResult<()> {

@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use crate::UtilizationArgs;
 
-/// Per cent of what fits.
+/// Utilizations in percent.
 const FILLED: [u64; 7] = [30, 50, 60, 70, 80, 90, 95];
-/// What the others are compared with.
+/// The utilization of the baseline.
 const HALF: u64 = 50;
-/// Enough to know what one takes.
+/// Keys to load first, to learn the size of an object.
 const FIRST_KEYS: u64 = 20_000;
 
 /// What is overwritten, and how.
@@ -21,7 +21,7 @@ const FIRST_KEYS: u64 = 20_000;
 pub(crate) struct Series {
     replicas: u8,
     value: usize,
-    /// Of `ramkeep bench`.
+    /// A workload of `ramkeep bench`.
     workload: &'static str,
 }
 
@@ -56,11 +56,11 @@ impl fmt::Display for Series {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Point {
     pub(crate) percent: u64,
-    /// Overwrites a second, as many as go.
+    /// Maximum overwrites per second.
     each_second: f64,
-    /// The same, as part of those at half live.
+    /// That throughput divided by the baseline's.
     pub(crate) ratio: f64,
-    /// What is done of half as many as went at half live, when that is asked for.
+    /// The achieved share of a requested rate of half the baseline's throughput.
     at_half: f64,
     /// Microseconds, at half the load.
     p99: f64,
@@ -107,12 +107,12 @@ impl Series {
         };
         load(FIRST_KEYS, "")?;
         let fits = own.objects_that_fit()?;
-        // The others need to know what went at half live.
+        // The paced runs need the baseline's throughput.
         let keys = |percent: u64| fits * percent / 100;
         let half = load(keys(HALF), "")?.each_second;
         let mut points = Vec::new();
         for percent in FILLED {
-            // Until the ages of segments are as they will be.
+            // Warm up until the ages of the segments are stable.
             load(keys(percent), "")?;
             let most = load(keys(percent), "--no-fill")?;
             let rate = half / 2.0;
@@ -168,7 +168,7 @@ impl Own {
         })
     }
 
-    /// Of those that are there now, so many fit.
+    /// How many objects of the current size fit into the master.
     pub(crate) fn objects_that_fit(&self) -> BenchResult<u64> {
         let status = self.0.run("status")?;
         let memory = &status["servers"][0]["memory"];

@@ -1,4 +1,4 @@
-//! What a cluster consists of: the flags of `up`, and what drills and benchmarks start.
+//! The flags of `up`. Drills and benchmarks describe their clusters with the same flags.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,29 +31,29 @@ pub(crate) struct UpArgs {
     /// Memory of each master
     #[arg(long, default_value = "256MiB")]
     pub(crate) memory: Size,
-    /// Have the system back all of --memory, and a quarter of the frames ahead of their use, rather
-    /// than as they are written
+    /// Allocate all of --memory and a quarter of the frames at the start, not at their first use
     #[arg(long)]
     pub(crate) prefault: bool,
     /// The first coordinator's port; servers listen from ten above it up. 0: any free ports
     #[arg(long, default_value_t = 7100)]
     pub(crate) port: u16,
-    /// Directory to keep frames and journals in; without it, memory, gone when `up` ends
+    /// Directory for frames and journals [default: a directory in memory, removed when `up` ends]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Make a new cluster although --data holds servers' frames of one whose coordinators' journals are lost
+    /// Make a new cluster although --data holds frames of an old cluster whose journals are lost
     #[arg(long)]
     pub(crate) new_cluster: bool,
     /// File with the key that all processes and clients share
     #[arg(long, value_name = "FILE", group = "proof")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Directory of an authority, as `ramkeep cert init` makes it: it gives each process a certificate of its own
+    /// Directory of an authority (see `ramkeep cert init`) that issues a certificate to each
+    /// process
     #[arg(long, value_name = "DIR", group = "proof")]
     pub(crate) authority: Option<PathBuf>,
-    /// Encrypt what they say to each other, with that key or those certificates; who has none is kept out then
+    /// Encrypt all connections with the key or the certificates, and refuse peers that have neither
     #[arg(long, requires = "proof")]
     pub(crate) encrypt: bool,
-    /// Let everybody in, also other users of this machine
+    /// Accept every connection, also from other users of this machine
     #[arg(long)]
     pub(crate) insecure: bool,
     /// How servers wait for requests: adaptive, always, never
@@ -68,13 +68,13 @@ pub(crate) struct UpArgs {
     /// How long a write waits for enough backups before it is refused
     #[arg(long, default_value = "5s", value_parser = units::duration)]
     pub(crate) backup_wait: Duration,
-    /// The process to end with
+    /// Stop when the process with this pid ends
     #[arg(long, hide = true)]
     pub(crate) parent: Option<i32>,
 }
 
 impl Default for UpArgs {
-    /// As `up` without flags.
+    /// The values of `up` without flags.
     fn default() -> Self {
         let matches = Self::augment_args(Command::new("up")).get_matches_from(["up"]);
         Self::from_arg_matches(&matches).expect("every flag can be left out")

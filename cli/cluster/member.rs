@@ -1,10 +1,11 @@
-//! One process of a cluster: started, awaited, killed, started again, stopped.
+//! Starts, kills, restarts and stops one process of a cluster.
 //!
 //! # Invariants
-//! 1. A process is signalled only while it has not been waited for, so that its pid is still its own.
-//! 2. A process ends when this one ends, however this one ends (the child sees to that itself), and
-//!    when its [`ChildProcess`] is dropped.
-//! 3. A process keeps its arguments, so its directory and its port, from one start to the next.
+//! 1. A process is signalled only while it has not been waited for, so that its pid is still its
+//!    own.
+//! 2. A child ends when its [`ChildProcess`] is dropped. It also watches its parent and ends with
+//!    it, even if the parent is killed.
+//! 3. A restarted process has the same arguments, and so the same directory and port.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -22,11 +23,11 @@ use super::plan::Planned;
 use crate::failure::Failure;
 use crate::process::{Announcement, ProcessRole};
 
-/// From SIGTERM to SIGKILL.
+/// Time between SIGTERM and SIGKILL.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
-/// From its start to its announcement.
+/// Longest wait for a new process to announce itself.
 const START_PATIENCE: Duration = Duration::from_secs(20);
-/// Variables that begin so are settings; a child is given all of its own as flags.
+/// Prefix of the variables that hold settings. A child gets its settings only as flags.
 const SETTINGS: &str = "RAMKEEP_";
 
 /// A process, which may be down.
@@ -34,14 +35,14 @@ const SETTINGS: &str = "RAMKEEP_";
 pub(crate) struct ChildProcess {
     planned: Planned,
     process: Child,
-    /// What it prints from now on.
+    /// The unread lines of its standard output.
     lines: Lines<BufReader<ChildStdout>>,
-    /// As it announced itself last.
+    /// Its latest announcement.
     pub(crate) announcement: Announcement,
 }
 
 impl ChildProcess {
-    /// Starts this very program as planned, and waits until it announces itself.
+    /// Starts the current executable as planned, and waits until the child announces itself.
     pub(super) async fn start(planned: Planned) -> Result<Self, Failure> {
         let mut command = command(&planned.arguments)?;
         let spawned = match &planned.namespace {
@@ -63,7 +64,7 @@ impl ChildProcess {
             Ok(None) => {
                 let status = process.wait().await.map(describe).unwrap_or_default();
                 Err(Failure::new(format_args!(
-                    "a {name} did not start ({status}); its own words are above"
+                    "a {name} did not start ({status}); see its error message above"
                 )))
             }
             Err(_) => Err(Failure::new(format_args!(
@@ -72,13 +73,13 @@ impl ChildProcess {
         }
     }
 
-    /// Starts it again as it was.
+    /// Starts the process again with the same arguments.
     pub(crate) async fn restart(&mut self) -> Result<(), Failure> {
         *self = Self::start(self.planned.clone()).await?;
         Ok(())
     }
 
-    /// Where it listens.
+    /// The address on which the process listens.
     pub(crate) fn address(&self) -> String {
         self.announcement.address.clone()
     }
@@ -88,18 +89,17 @@ impl ChildProcess {
         &self.planned.directory
     }
 
-    /// Whether it runs only a backup.
+    /// Whether the process runs only a backup.
     pub(crate) fn is_backup(&self) -> bool {
         self.announcement.role == ProcessRole::Backup
     }
 
-    /// Whether its end is known.
+    /// Whether the process has ended and was waited for.
     pub(super) fn is_down(&self) -> bool {
         self.process.id().is_none()
     }
 
-    /// Waits for its end, or until it announces itself again, as another server. Loses nothing when
-    /// dropped half-way.
+    /// Waits until the process ends, or announces itself again as a new server. Cancel safe.
     pub(super) async fn next(&mut self) -> ClusterEvent {
         let mut talks = true;
         loop {
@@ -119,12 +119,12 @@ impl ChildProcess {
         }
     }
 
-    /// How it ended, if it did.
+    /// The exit status, if the process has ended.
     pub(crate) fn ended(&mut self) -> Option<String> {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     pub(crate) fn signal(&self, signal: Signal) -> Result<(), Failure> {
         let process = self.announcement.text();
         let pid = self
@@ -137,7 +137,7 @@ impl ChildProcess {
         })
     }
 
-    /// Ends it at once, if it runs, and waits until it is gone.
+    /// Kills the process, if it runs, and waits until it has ended.
     pub(crate) async fn kill(&mut self) -> Result<(), Failure> {
         if self.is_down() {
             return Ok(());
@@ -148,7 +148,7 @@ impl ChildProcess {
         })
     }
 
-    /// Asks it to stop, waits, and kills it if it takes too long.
+    /// Sends SIGTERM and waits. Kills the process if it takes too long.
     pub(super) async fn stop(mut self) {
         if self.is_down() {
             return;
@@ -159,13 +159,13 @@ impl ChildProcess {
                 return;
             }
         }
-        tracing::warn!(process = ?self.announcement, "does not stop; killing it");
+        tracing::warn!(process = ?self.announcement, "the process ignores SIGTERM; killing it");
         if let Err(failure) = self.kill().await {
             tracing::warn!(%failure);
         }
     }
 
-    /// Bytes of its memory that are not those of files, as frames are. 0 if the system doesn't say.
+    /// Bytes of resident memory without mapped files, so without frames. 0 if unknown.
     pub(crate) fn anonymous_memory(&self) -> u64 {
         let pid = self.process.id();
         pid.and_then(|pid| memory_of(pid, "RssAnon")).unwrap_or(0)

@@ -1,5 +1,5 @@
-//! A cluster of real processes: started, watched, killed, started again, stopped. For `up`, benchmarks
-//! and drills.
+//! A cluster of real processes: started, watched, killed, started again, stopped. For `up`,
+//! benchmarks and drills.
 //!
 //! Must be started on the program's main thread: the children die with the thread that starts them.
 
@@ -30,42 +30,42 @@ use watch::{ASK_EVERY, PATIENCE, state};
 /// What happens to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClusterEvent {
-    /// A process is there.
+    /// A process has announced itself.
     Process(Announcement),
-    /// All are in service.
+    /// All processes are in service.
     Ready {
         /// Where the coordinators listen.
         coordinators: Vec<String>,
     },
     /// A process has ended.
     Exited {
-        /// Which.
+        /// The last announcement of the process.
         process: Announcement,
         /// `exit code N` or `signal N`.
         status: String,
     },
 }
 
-/// The cluster. Its processes end with it.
+/// A running cluster. Dropping it kills its processes.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) coordinators: Vec<ChildProcess>,
     /// Servers, then backups.
     pub(crate) servers: Vec<ChildProcess>,
-    /// Of the coordinators.
+    /// The addresses of the coordinators.
     pub(crate) addresses: Vec<String>,
     /// Ids of the servers that were killed.
     pub(crate) gone: BTreeSet<u64>,
-    /// With what this process proves itself.
+    /// The identity with which this process connects to the coordinators.
     credentials: CredentialArgs,
-    /// Keeps the directories.
+    /// Removes temporary directories when dropped.
     _place: ClusterDirectory,
 }
 
 impl Cluster {
-    /// Starts what is planned, tells of each process, and returns when all are in service.
+    /// Starts the planned processes, calls `tell` for each, and waits until all are in service.
     ///
-    /// Stops what it has started when it fails.
+    /// After a failure, stops the processes that were started.
     pub(crate) async fn start(
         plan: ClusterPlan,
         tell: impl FnMut(&ClusterEvent),
@@ -86,7 +86,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// One after the other, so that ids follow ports.
+    /// Starts one process after the other, so that ids have the same order as ports.
     async fn start_all(
         &mut self,
         coordinators: Vec<Planned>,
@@ -114,7 +114,7 @@ impl Cluster {
     async fn until_ready(&mut self) -> Result<(), Failure> {
         let patience = Instant::now() + PATIENCE;
         loop {
-            let status = self.led().await?.status;
+            let status = self.leader().await?.status;
             let is_up =
                 |one: &&ChildProcess| state(&status, one.announcement.id) == Some(ServerState::Up);
             let Some(waiting) = self.servers.iter().find(|one| !is_up(one)) else {
@@ -139,8 +139,7 @@ impl Cluster {
         }
     }
 
-    /// The next process that ends by itself or by somebody else's hand, or that has joined anew;
-    /// `None` when all have ended.
+    /// Waits until a process ends or enlists again. Returns `None` when all processes have ended.
     pub(crate) async fn next_event(&mut self) -> Option<ClusterEvent> {
         let members = self.coordinators.iter_mut().chain(&mut self.servers);
         let running = members.filter(|member| !member.is_down());
@@ -156,8 +155,8 @@ impl Cluster {
         .into()
     }
 
-    /// Stops all processes and waits until they have ended. The coordinators end first, so that
-    /// they don't take the servers' end for a crash.
+    /// Stops all processes and waits for them. The coordinators stop first, so that they do not
+    /// treat a stopping server as crashed.
     pub(crate) async fn stop(self) {
         for members in [self.coordinators, self.servers] {
             let stopping: JoinSet<()> = members.into_iter().map(ChildProcess::stop).collect();
@@ -165,7 +164,7 @@ impl Cluster {
         }
     }
 
-    /// Kills a server.
+    /// Kills the server with this index, and returns its id.
     pub(crate) async fn kill_server(&mut self, at: usize) -> Result<u64, Failure> {
         let server = &mut self.servers[at];
         server.kill().await?;
@@ -174,13 +173,13 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Kills the last server, to start it another time, and waits until its death is decided.
+    /// Kills the last server, for a later restart, and waits until its crash is decided.
     pub(crate) async fn set_aside_last(&mut self) -> Result<(), Failure> {
         let id = self.kill_server(self.servers.len() - 1).await?;
         self.until_crashed(id).await
     }
 
-    /// Kills every process: all are told before the first is waited for.
+    /// Kills every process. Sends all signals before it waits for the first process.
     pub(crate) async fn kill_everything(&mut self) -> Result<(), Failure> {
         for member in self.servers.iter().chain(&self.coordinators) {
             member.signal(Signal::KILL)?;
@@ -193,7 +192,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts everything again as it was, all at the same time.
+    /// Restarts all coordinators in parallel, then all servers.
     pub(crate) async fn restart_everything(&mut self) -> Result<(), Failure> {
         for members in [&mut self.coordinators, &mut self.servers] {
             let mut starting = JoinSet::new();
@@ -215,8 +214,7 @@ impl Cluster {
     pub(crate) fn coordinator(&mut self, id: u32) -> Result<&mut ChildProcess, Failure> {
         let mut members = self.coordinators.iter_mut();
         let found = members.find(|member| member.announcement.id == u64::from(id));
-        found
-            .ok_or_else(|| Failure::new(format_args!("coordinator {id} is none of this cluster's")))
+        found.ok_or_else(|| Failure::new(format_args!("coordinator {id} is not in this cluster")))
     }
 
     /// Starts all coordinators that were killed.

@@ -1,9 +1,8 @@
-//! Network namespaces: a process in one has a network of its own, in which there is only what was put
-//! into it.
+//! Network namespaces, which give a process a private network.
 //!
 //! # Invariants
-//! 1. A namespace has no name in the file system. It ends with the last process or file that holds it,
-//!    so nothing of it is left when this process ends, however it ends.
+//! 1. A namespace has no name in the file system. The kernel removes it with its last process or
+//!    handle, even if this process is killed.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -20,10 +19,10 @@ use crate::failure::Failure;
 pub(crate) struct Namespace(Arc<File>);
 
 impl Namespace {
-    /// A new one, with nothing in it but a loopback interface that is down.
+    /// Creates a namespace that has only a loopback interface, which is down.
     pub(crate) fn make() -> Result<Self, Failure> {
         let why = |error| Failure::new(format_args!("cannot make a network namespace: {error}"));
-        // A process that repeats what it is told holds the namespace until it is opened here.
+        // A `cat` process keeps the namespace alive until this process has opened it.
         let mut holder = Command::new("unshare")
             .args(["--net", "cat"])
             .stdin(Stdio::piped())
@@ -50,12 +49,12 @@ impl Namespace {
         )))
     }
 
-    /// The one that this thread is in.
+    /// The namespace of this thread.
     fn current() -> Result<Self, Failure> {
         Ok(Self(Arc::new(File::open("/proc/thread-self/ns/net")?)))
     }
 
-    /// Moves this thread into it for good, and so the threads and processes that it starts.
+    /// Moves this thread into the namespace. New threads and processes inherit it.
     pub(crate) fn enter(&self) -> Result<(), Failure> {
         let kind = Some(LinkNameSpaceType::Network);
         let moved = move_into_link_name_space(self.0.as_fd(), kind);
@@ -64,7 +63,7 @@ impl Namespace {
         })
     }
 
-    /// Does something in it: processes that are started and sockets that are made stay there.
+    /// Runs `action` in the namespace. Processes and sockets that it creates stay there.
     pub(crate) fn within<T>(&self, action: impl FnOnce() -> T) -> Result<T, Failure> {
         let before = Self::current()?;
         self.enter()?;
@@ -73,7 +72,7 @@ impl Namespace {
         Ok(done)
     }
 
-    /// Where other processes find it while this one has it.
+    /// The path by which other processes can open the namespace while this handle lives.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }

@@ -1,8 +1,8 @@
 //! Where the processes of `up` keep their files.
 //!
-//! Without `--data` that is a fresh directory in memory (tmpfs), which ends with `up`. An `up` that
-//! is killed cannot clear up, so each holds a lock in its directory for life, and the next `up` of the
-//! same user removes those whose lock is free. What others have put there is not touched.
+//! Without `--data` they use a new directory in memory (tmpfs), which `up` removes at its end. A
+//! killed `up` cannot do that. So each `up` holds a lock in its directory, and the next `up`
+//! removes the directories whose lock is free. Files of other users are never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,17 +20,17 @@ const LOCK: &str = "lock";
 #[derive(Debug)]
 pub(crate) struct ClusterDirectory {
     root: PathBuf,
-    /// Held for life when the directory ends with this.
+    /// The lock of a temporary directory. `None` for a directory that is kept.
     temporary: Option<File>,
 }
 
 impl ClusterDirectory {
-    /// `data`, which is kept, or else a fresh directory with room for `bytes`, in memory if there
-    /// is enough.
+    /// Opens `data`, which is kept. Without `data`, creates a temporary directory: in memory if
+    /// `bytes` are free there.
     pub(crate) fn open(data: Option<&Path>, bytes: u64) -> Result<Self, Failure> {
         let opened = match data {
             Some(data) => take_directory(data).and_then(|()| {
-                // Processes are told of it whatever directory they run in.
+                // An absolute path is valid in every working directory.
                 Ok(Self {
                     root: fs::canonicalize(data)?,
                     temporary: None,
@@ -62,7 +62,7 @@ impl ClusterDirectory {
         getrandom::fill(&mut random).map_err(io::Error::other)?;
         let name = format!("{PREFIX}{:016x}", u64::from_le_bytes(random));
         let root = parent.join(&name);
-        // It has its name only once its lock is held: another `up` may be sweeping just now.
+        // Rename only after locking: another `up` may be removing unlocked directories now.
         let unlocked = parent.join(format!(".{name}"));
         take_directory(&unlocked)?;
         let lock = File::create(unlocked.join(LOCK))?;
@@ -113,14 +113,14 @@ fn sweep(parent: &Path) {
         {
             continue;
         }
-        // Without its lock file it is being removed just now.
+        // A directory without its lock file is being removed by another process.
         let lock = path.join(LOCK);
         let is_file = lock.symlink_metadata().is_ok_and(|found| found.is_file());
         let Some(lock) = is_file.then(|| File::open(lock).ok()).flatten() else {
             continue;
         };
         if lock.try_lock().is_ok() {
-            tracing::info!(path = %path.display(), "removing what a killed cluster left");
+            tracing::info!(path = %path.display(), "removing the files of a killed cluster");
             drop(fs::remove_dir_all(&path));
         }
     }
@@ -177,7 +177,7 @@ mod tests {
         std::os::unix::fs::symlink(elsewhere.path(), &linked).unwrap();
         fs::create_dir(&theirs).unwrap();
         File::create(theirs.join(LOCK)).unwrap();
-        // Only the superuser can give a directory away; for others this one is left by themselves.
+        // Only root can change the owner. For other users this directory stays their own.
         let is_theirs = std::os::unix::fs::chown(&theirs, Some(12_345), None).is_ok();
         sweep(parent.path());
         assert!(piped.exists() && linked.exists() && elsewhere.path().exists());

@@ -25,7 +25,7 @@ use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::process::ProcessRole;
 
-/// From the first coordinator's port to where servers' ports begin.
+/// Distance from the first coordinator's port to the first server's port.
 const SERVER_PORTS_ABOVE: u16 = 10;
 /// Processes of each kind that `up` starts at most.
 const MAX_PROCESSES: u32 = 64;
@@ -36,16 +36,16 @@ const MAX_SOCKET_PATH: usize = 100;
 /// Frames beyond an even spread of the copies.
 const SPARE_FRAMES: u64 = 32;
 
-/// What to start.
+/// The processes to start.
 #[derive(Debug)]
 pub(crate) struct ClusterPlan {
-    /// In the order in which they start; coordinators come first.
+    /// The coordinators, which start first and in this order.
     pub(crate) coordinators: Vec<Planned>,
     /// Servers, then backups.
     pub(crate) servers: Vec<Planned>,
-    /// With what whoever starts them proves itself.
+    /// The identity with which the parent connects to the coordinators.
     pub(crate) credentials: CredentialArgs,
-    /// Their directories, which end with it.
+    /// Holds the directories of the processes.
     pub(crate) place: ClusterDirectory,
 }
 
@@ -54,23 +54,23 @@ pub(crate) struct ClusterPlan {
 pub(crate) struct Planned {
     /// Its arguments, without those that name its parent and the coordinators.
     pub(crate) arguments: Vec<OsString>,
-    /// Where it keeps its files.
+    /// The directory of its files.
     pub(crate) directory: PathBuf,
-    /// Where it runs, if not where this process does.
+    /// Its network namespace. `None` for that of the parent.
     pub(crate) namespace: Option<Namespace>,
 }
 
 /// Where a process runs and listens.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
-    /// Its address.
+    /// The address to listen on.
     pub(crate) ip: Ipv4Addr,
-    /// Where that is, if not here.
+    /// The network namespace. `None` for that of the parent.
     pub(crate) namespace: Option<Namespace>,
 }
 
 impl Host {
-    /// This machine, for itself alone.
+    /// This machine, not reachable from others.
     const LOOPBACK: Self = Self {
         ip: Ipv4Addr::LOCALHOST,
         namespace: None,
@@ -78,8 +78,8 @@ impl Host {
 }
 
 impl ClusterPlan {
-    /// Checks what was asked for and makes directories. `hosts`: where the processes run, coordinators
-    /// first; those without one run on loopback.
+    /// Checks the flags and creates the directories. `hosts` says where the processes run,
+    /// coordinators first. Processes without a host run on loopback.
     pub(crate) fn new(args: &UpArgs, global: &Global, hosts: &[Host]) -> Result<Self, Failure> {
         check(args)?;
         let coordinator_ports = coordinator_ports(args)?;
@@ -116,14 +116,14 @@ impl ClusterPlan {
     }
 }
 
-/// With what a process proves itself: a certificate of its own where there is an authority, or the key.
+/// The credentials of a process: a new certificate if there is an authority, or else the key.
 fn credentials(
     args: &UpArgs,
     role: ramkeep_wire::Role,
     name: &str,
     place: &ClusterDirectory,
 ) -> Result<CredentialArgs, Failure> {
-    /// Days. There are new ones whenever the cluster is started.
+    /// Days of validity. Every start of the cluster issues new certificates.
     const LIFE: u32 = 3_650;
     let certificate = match &args.authority {
         Some(authority) => {
@@ -193,8 +193,7 @@ fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     Ok(ports)
 }
 
-/// Ports that are free now, all held until the last is found. The coordinators must know each
-/// other's before they start.
+/// Finds distinct free ports. Coordinators must know each other's ports before they start.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let held: std::io::Result<Vec<TcpListener>> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
@@ -203,14 +202,14 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
 }
 
-/// The group as each coordinator is told of it.
+/// The value of `--peers`.
 fn peers(coordinators: &[(u32, Host, u16)]) -> String {
     let peers = coordinators.iter();
     let peers = peers.map(|(id, host, port)| format!("{id}={}:{port}", host.ip));
     peers.collect::<Vec<_>>().join(",")
 }
 
-/// Ports that are free now; a process that finds its port taken after all says so and ends.
+/// Finds ports that are free now. A server whose port is taken later fails with an error.
 fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     let wanted = (args.servers + args.backups) as usize;
     if args.port == 0 {
@@ -229,7 +228,7 @@ fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     Ok(ports)
 }
 
-/// Of the cluster that is there, or one that suits the masters' memory.
+/// The segment size of the existing cluster, or else a size that suits the masters' memory.
 fn segment_size(args: &UpArgs) -> u32 {
     let processes = ["server-1", "backup-1"];
     let mut known = processes.iter().filter_map(|process| {
@@ -240,7 +239,8 @@ fn segment_size(args: &UpArgs) -> u32 {
     size.unwrap_or(segment_size_for(args.memory.0))
 }
 
-/// A quarter of them is kept for recoveries; the rest has half as much again as an even share of all copies.
+/// Frames per backup. A quarter is reserved for recoveries. The rest holds 1.5 times an even share
+/// of all copies.
 fn frames_each(args: &UpArgs) -> u64 {
     let segments = args.memory.0.div_ceil(segment_size(args).into());
     let copies = segments * u64::from(args.replicas) * u64::from(args.servers);
@@ -248,7 +248,8 @@ fn frames_each(args: &UpArgs) -> u64 {
     2 * even + SPARE_FRAMES
 }
 
-/// Whether there is no cluster yet: no coordinator has anything in its journal, and no server frames.
+/// Whether the cluster is new: all coordinators' journals are empty. Frames without any journal are
+/// an error unless `--new-cluster` is given.
 fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
     let Some(data) = &args.data else {
         return Ok(true);
@@ -288,7 +289,7 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
     Ok(!journals)
 }
 
-/// What the frames take if every one is used to the end.
+/// Bytes that the frames take when all masters are full.
 fn bytes_of_frames(args: &UpArgs) -> u64 {
     let copies = args.memory.0 * u64::from(args.replicas) * u64::from(args.servers);
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
@@ -370,13 +371,13 @@ fn server(
     })
 }
 
-/// The port, and for the other processes of this machine a quicker socket in the server's own
-/// directory, where its path is of a form that fits.
+/// The value of `--listen`: the TCP address and, if its path is usable, a faster Unix socket in the
+/// server's directory.
 fn listen(host: &Host, port: u16, data: &Path) -> String {
     let socket = data.join(SOCKET);
     let address = format!("{}:{port}", host.ip);
     match socket.to_str() {
-        // The file system is no network: it would lead past a namespace.
+        // A Unix socket would bypass the network namespace.
         _ if host.namespace.is_some() => address,
         Some(path) if path.len() <= MAX_SOCKET_PATH && !path.contains(',') => {
             format!("{address},unix:{path}")

@@ -1,4 +1,4 @@
-//! What the coordinators say of a cluster, asked again and again: each of them, until one leads.
+//! Polls the coordinators for the status of a cluster.
 
 use std::time::{Duration, Instant};
 
@@ -11,43 +11,44 @@ use super::Cluster;
 use crate::coordinators::parse;
 use crate::failure::Failure;
 
-/// Longest wait for something that must come; far above what it takes.
+/// Timeout for events that must happen. Far longer than they normally take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two questions to one coordinator.
+/// Pause between two status requests to one coordinator.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(2);
-/// A coordinator heard of so recently is there.
+/// A coordinator counts as alive if the leader heard from it within this time.
 const HEARD: Duration = Duration::from_millis(500);
 
 /// A leader's answer to a status request.
 #[derive(Debug)]
-pub(crate) struct Led {
-    /// When it came.
+pub(crate) struct LeaderStatus {
+    /// When the answer arrived.
     pub(crate) at: Instant,
-    /// Under which ballot.
+    /// The leader's ballot.
     pub(crate) ballot: Ballot,
-    /// What it says.
+    /// The status of the cluster.
     pub(crate) status: ClusterStatus,
 }
 
 impl Cluster {
-    /// What the leader says.
-    pub(crate) async fn led(&self) -> Result<Led, Failure> {
-        let led = self.led_within(PATIENCE, None).await?;
+    /// Waits for a leader, and returns its status.
+    pub(crate) async fn leader(&self) -> Result<LeaderStatus, Failure> {
+        let led = self.leader_within(PATIENCE, None).await?;
         led.ok_or_else(|| Failure::new(format_args!("no coordinator leads for {PATIENCE:?}")))
     }
 
-    /// What the first says that leads, other than this one. `None`: nobody does in so long.
-    pub(crate) async fn led_within(
+    /// Asks all coordinators except `but`, and returns the first answer of a leader. Returns `None`
+    /// if there is no leader within `patience`.
+    pub(crate) async fn leader_within(
         &self,
         patience: Duration,
         but: Option<u32>,
-    ) -> Result<Option<Led>, Failure> {
+    ) -> Result<Option<LeaderStatus>, Failure> {
         let identity = self.credentials.identity()?;
         let mut asked = JoinSet::new();
         for (at, address) in parse(&self.addresses)?.into_iter().enumerate() {
             let id = self.coordinators[at].announcement.id;
             if but.map(u64::from) != Some(id) {
-                asked.spawn(until_led(Direct::new(address, identity.clone())));
+                asked.spawn(until_leader(Direct::new(address, identity.clone())));
             }
         }
         match tokio::time::timeout(patience, asked.join_next()).await {
@@ -57,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// The status, once it is as `wanted`.
+    /// Waits for a status that satisfies `wanted`. `what` names the condition in the error.
     pub(crate) async fn until(
         &self,
         what: &str,
@@ -65,12 +66,14 @@ impl Cluster {
     ) -> Result<ClusterStatus, Failure> {
         let patience = Instant::now() + PATIENCE;
         loop {
-            let status = self.led().await?.status;
+            let status = self.leader().await?.status;
             if wanted(&status) {
                 return Ok(status);
             }
             if Instant::now() > patience {
-                return Err(Failure::new(format_args!("not in {PATIENCE:?}: {what}")));
+                return Err(Failure::new(format_args!(
+                    "timed out after {PATIENCE:?} waiting until {what}"
+                )));
             }
             tokio::time::sleep(ASK_EVERY).await;
         }
@@ -83,25 +86,25 @@ impl Cluster {
         self.until(&what, crashed).await.map(drop)
     }
 
-    /// Waits until every coordinator is a member that is there and knows what is decided now.
+    /// Waits until every coordinator is a live member and has learned all slots decided so far.
     pub(crate) async fn all_caught_up(&self) -> Result<ClusterStatus, Failure> {
-        let decided = self.led().await?.status.decided;
+        let decided = self.leader().await?.status.decided;
         let all = self.coordinators.iter();
         let all: Vec<u64> = all.map(|one| one.announcement.id).collect();
         self.until("every coordinator has caught up", |status| {
             status.coordinators.len() == all.len()
-                && all.iter().all(|id| is_there(status, *id, decided))
+                && all.iter().all(|id| has_caught_up(status, *id, decided))
         })
         .await
     }
 }
 
-async fn until_led(mut direct: Direct) -> Led {
+async fn until_leader(mut direct: Direct) -> LeaderStatus {
     loop {
         if let Ok(response) = direct.ask(&Request::Status).await
             && let Answer::Status(status) = response.answer
         {
-            return Led {
+            return LeaderStatus {
                 at: Instant::now(),
                 ballot: response.ballot,
                 status: *status,
@@ -111,15 +114,15 @@ async fn until_led(mut direct: Direct) -> Led {
     }
 }
 
-/// What is decided of a server.
+/// The decided state of a server.
 pub(crate) fn state(status: &ClusterStatus, server: u64) -> Option<ServerState> {
     let mut servers = status.servers.iter().map(|one| &one.entry);
     let found = servers.find(|entry| entry.server.0 == server);
     found.map(|entry| entry.state)
 }
 
-/// Whether a coordinator is a member, was heard of a moment ago, and knows what was decided by then.
-pub(crate) fn is_there(status: &ClusterStatus, coordinator: u64, decided: u64) -> bool {
+/// Whether a coordinator is a live member that has learned the slots up to `decided`.
+pub(crate) fn has_caught_up(status: &ClusterStatus, coordinator: u64, decided: u64) -> bool {
     let mut coordinators = status.coordinators.iter();
     coordinators.any(|one| {
         let heard = one.silent_us.map(Duration::from_micros);

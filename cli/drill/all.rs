@@ -1,7 +1,7 @@
-//! `drill all`: every kind of death and damage, a few times each, and one table of what came of it.
+//! `drill all`: runs the crash, corrupt and cold drills several times, and prints one table.
 //!
 //! # Invariants
-//! 1. A drill that fails does not keep the others from running; the whole has then failed.
+//! 1. After a failed drill the others still run, and `drill all` fails at the end.
 
 use clap::{Args, Command, FromArgMatches, Subcommand};
 use serde_json::Value;
@@ -34,7 +34,7 @@ pub(crate) struct AllArgs {
     only: Option<String>,
 }
 
-/// The first of them runs more often.
+/// The command lines of the drills. The first runs `--crashes` times, the others `--rounds` times.
 const DRILLS: [&str; 10] = [
     "crash",
     "crash --kills 2 --at-once",
@@ -48,7 +48,7 @@ const DRILLS: [&str; 10] = [
     "cold",
 ];
 
-/// What the table shows of each.
+/// The columns of the table.
 const SHOWN: [&str; 9] = [
     "command",
     "rounds",
@@ -62,7 +62,7 @@ const SHOWN: [&str; 9] = [
 ];
 
 impl AllArgs {
-    /// All drills.
+    /// Runs all drills.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let only = self.only.as_deref().unwrap_or_default();
         let wanted = DRILLS.iter().filter(|words| words.contains(only));
@@ -75,7 +75,7 @@ impl AllArgs {
                 self.rounds
             };
             for seed in round.seed..round.seed + u64::from(times) {
-                // What each of them tells is not told here.
+                // In JSON mode the timeline of the single drill prints nothing.
                 let timeline = Timeline::new(Printer::new(true));
                 let one = Round {
                     timeline,

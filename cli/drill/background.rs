@@ -1,5 +1,4 @@
-//! Load beside the drill: a thread with a runtime of its own, so that the drill's measurements
-//! don't wait for its polling.
+//! Runs load on a separate thread and runtime, so that it does not delay the drill's measurements.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,28 +10,28 @@ use tokio::task::JoinSet;
 use crate::failure::Failure;
 use crate::runtime;
 
-/// Between two looks at whether a load is to end.
-const LOOK: Duration = Duration::from_millis(20);
+/// Pause between two checks of the stop flag.
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// Whether the load is to end.
+/// The flag that tells a load to stop.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Whether it is.
+    /// Whether the load must stop.
     pub(super) fn is_set(&self) -> bool {
         self.0.load(Relaxed)
     }
 
-    /// Waits until it is.
+    /// Waits until the load must stop.
     pub(super) async fn wait(&self) {
         while !self.is_set() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 }
 
-/// A running load; told to end when dropped.
+/// A running load. Dropping it sets the stop flag.
 #[derive(Debug)]
 pub(super) struct Background<T> {
     stop: Stop,
@@ -40,7 +39,7 @@ pub(super) struct Background<T> {
 }
 
 impl<T: Send + 'static> Background<T> {
-    /// Starts it.
+    /// Starts the load on a new thread.
     pub(super) fn start<F>(load: impl FnOnce(Stop) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<T, Failure>>,
@@ -50,13 +49,13 @@ impl<T: Send + 'static> Background<T> {
         let until = stop.clone();
         std::thread::spawn(move || {
             let ended = runtime::current_thread().and_then(|runtime| runtime.block_on(load(until)));
-            // Nobody waits for it when the drill itself has failed.
+            // The receiver is gone if the drill has failed.
             let _ = tell.send(ended);
         });
         Self { stop, end }
     }
 
-    /// Tells it to end, and waits for what it made of it.
+    /// Stops the load, and returns its result.
     pub(super) async fn finish(&mut self) -> Result<T, Failure> {
         self.stop.0.store(true, Relaxed);
         let ended = (&mut self.end).await;
@@ -70,17 +69,17 @@ impl<T> Drop for Background<T> {
     }
 }
 
-/// How often something was done, and how.
+/// Counts of a repeated action.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Times {
     pub(super) done: u64,
-    /// Of those, how many failed.
+    /// The part of `done` that failed.
     pub(super) failed: u64,
     pub(super) slowest: Duration,
 }
 
-/// Does the same again and again, in so many loops side by side, with a pause of `pace` in each. `once`
-/// is told the loop's number.
+/// Calls `once` repeatedly in `loops` concurrent loops, with a pause of `pace` after each call. The
+/// argument of `once` is the number of the loop.
 pub(super) fn repeat<F>(
     loops: u32,
     pace: Duration,
@@ -98,7 +97,7 @@ where
                 while !stop.is_set() {
                     let began = Instant::now();
                     if let Err(failure) = once(number).await {
-                        tracing::warn!(%failure, "beside the drill");
+                        tracing::warn!(%failure, "a background operation failed");
                         times.failed += 1;
                     }
                     times.done += 1;

@@ -1,5 +1,5 @@
-//! `drill churn`: memory is filled, and then objects are overwritten, removed and dropped for as long as asked, while
-//! every answer is checked. With `--kill` servers die in the middle of it, again and again.
+//! `drill churn`: fills the memory, then overwrites and removes objects and drops tables, and
+//! checks every answer. With `--kill` it also kills servers repeatedly.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -21,19 +21,19 @@ use crate::units;
 
 /// Objects of a table that is dropped.
 const DROPPED: u64 = 2_000;
-/// Of those, in one batch.
+/// Objects per batch when such a table is filled.
 const BATCH: usize = 64;
 /// Bytes of their values.
 const VALUE: usize = 100;
-/// Between two tables that are dropped.
+/// Pause after a table is dropped.
 const DROP_PACE: Duration = Duration::from_secs(1);
-/// Between two looks at the cluster.
-const LOOK: Duration = Duration::from_secs(5);
-/// Between two kills.
+/// Pause between two status requests.
+const POLL_EVERY: Duration = Duration::from_secs(5);
+/// Pause between two kills.
 const KILL_EVERY: Duration = Duration::from_secs(15);
-/// After one part in so many of the time what servers have memory for has been touched.
+/// Memory use counts as stable after the drill's duration divided by this number.
 const SETTLES: u32 = 10;
-/// Where servers die the others must have room for what one had.
+/// Default utilization with `--kill`: survivors need room for the data of a killed server.
 const FILLED_WITH_KILLS: f64 = 0.6;
 
 /// Flags of `drill churn`.
@@ -41,10 +41,10 @@ const FILLED_WITH_KILLS: f64 = 0.6;
 #[command(mut_arg("memory", |arg| arg.default_value("128MiB")))]
 #[command(mut_arg("size", |arg| arg.hide(true)))]
 pub(crate) struct ChurnArgs {
-    /// For how long
+    /// Duration of the drill
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = units::duration)]
     time: Duration,
-    /// Share of the memory that could hold objects which does [default: 0.9; 0.6 with --kill]
+    /// Share of the room for objects to fill [default: 0.9; 0.6 with --kill]
     #[arg(long)]
     utilization: Option<f64>,
     /// Kill a server every 15 seconds, and start it again
@@ -58,14 +58,16 @@ pub(crate) struct ChurnArgs {
 }
 
 impl ChurnArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let usual = if self.kill { FILLED_WITH_KILLS } else { 0.9 };
         let share = self.utilization.unwrap_or(usual);
         if !(0.0..=1.0).contains(&share) {
-            return Err(Failure::usage("--utilization: a share from 0 to 1"));
+            return Err(Failure::usage(
+                "--utilization: expected a share from 0 to 1",
+            ));
         }
-        // Others take over what a killed server had: there is room for it as less is loaded.
+        // Any `taken_over` above 0 selects the longer deadline. The room comes from loading less.
         let mut setup = self.common.setup(0, 1)?;
         setup.data = DataSet {
             amount: Amount::Room(share),
@@ -80,7 +82,7 @@ impl ChurnArgs {
         let dropped = dropper.finish().await?;
         if !self.kill && u64::from(seen.most_frames) > seen.frames_bound {
             return Err(Failure::new(format_args!(
-                "{} frames were in use, and {} are enough for all that masters have memory for",
+                "{} frames were in use, but the copies of full masters need at most {}",
                 seen.most_frames, seen.frames_bound
             )));
         }
@@ -90,25 +92,25 @@ impl ChurnArgs {
         stage.end(tally)
     }
 
-    /// Tells how the cluster is, and has servers die.
+    /// Prints the cluster's figures periodically, and kills servers with `--kill`.
     async fn watch(&self, stage: &mut Stage) -> Result<ChurnFigures, Failure> {
         let (began, mut seen) = (Instant::now(), ChurnFigures::default());
         let mut kill_at = KILL_EVERY;
         while began.elapsed() < self.time {
-            tokio::time::sleep(LOOK.min(self.time.saturating_sub(began.elapsed()))).await;
+            tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
             if self.kill && began.elapsed() >= kill_at {
                 let at = (seen.killed % stage.cluster.servers.len() as u64) as usize;
                 let faults = FaultBatch {
                     at_once: vec![DrillFault::Server(at)],
                     ..FaultBatch::default()
                 };
-                stage.suffer(faults).await?;
+                stage.inject(faults).await?;
                 stage.cluster.servers[at].restart().await?;
                 seen.killed += 1;
                 kill_at = began.elapsed() + KILL_EVERY;
             }
             let cluster = &stage.cluster;
-            seen.look(&cluster.led().await?.status);
+            seen.update(&cluster.leader().await?.status);
             seen.anonymous = cluster
                 .servers
                 .iter()
@@ -125,18 +127,17 @@ impl ChurnArgs {
     }
 }
 
-/// What the servers that are up said last.
+/// Sums of the latest reports of the live servers.
 #[derive(Clone, Copy, Debug, Default)]
 struct ChurnFigures {
     used: u64,
     live: u64,
     memory: u64,
     resident: u64,
-    /// Of that log, index and heap, without frames, of which there are never more than `frames_bound`; and the same
-    /// when it had settled.
+    /// Resident bytes of log, index and heap, without frames. `settled` is the first stable value.
     anonymous: u64,
     settled: Option<u64>,
-    /// The most frames that were ever in use, and how many copies of all that masters have memory for would take.
+    /// The peak of frames in use. `frames_bound` is what the copies of full masters need.
     most_frames: u32,
     frames_bound: u64,
     killed: u64,
@@ -145,7 +146,7 @@ struct ChurnFigures {
 }
 
 impl ChurnFigures {
-    fn look(&mut self, status: &ClusterStatus) {
+    fn update(&mut self, status: &ClusterStatus) {
         let up = status.servers.iter();
         let up = up.filter(|one| one.entry.state == ServerState::Up);
         let said: Vec<_> = up.filter_map(|one| one.heartbeat.as_ref()).collect();
@@ -162,7 +163,7 @@ impl ChurnFigures {
         self.frames_bound = self.frames_bound.max(frames_bound(status));
     }
 
-    /// In hundredths: how much more or less memory the processes have than when it had settled, frames apart.
+    /// The change of anonymous memory since it became stable, in percent.
     fn drift_percent(&self) -> f64 {
         let settled = self.settled.unwrap_or(self.anonymous).max(1) as f64;
         ((self.anonymous as f64 / settled - 1.0) * 10_000.0).round() / 100.0
@@ -183,7 +184,7 @@ impl ChurnFigures {
     }
 }
 
-/// Makes tables, fills and drops them. How many.
+/// Creates, fills and drops tables until stopped. Returns their number.
 async fn drop_tables(reach: ClusterAccess, stop: Stop) -> Result<u64, Failure> {
     let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
     let mut dropped = 0;

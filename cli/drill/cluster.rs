@@ -1,8 +1,8 @@
 //! Starts the cluster that a drill breaks.
 //!
 //! # Invariants
-//! 1. Ports are taken from below those that the system gives to outgoing connections: while a
-//!    process is down, its port is not somebody else's by accident.
+//! 1. Ports lie below the ephemeral range, so no outgoing connection takes the port of a process
+//!    that is down.
 
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -13,12 +13,12 @@ use crate::cluster::args::UpArgs;
 use crate::cluster::plan::{ClusterPlan, Host};
 use crate::failure::Failure;
 
-/// Where ports are looked for.
+/// The range to search for free ports.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 /// Ports that a cluster may take from its first one up.
 const PORTS_WIDE: u16 = 96;
 
-/// Starts it on these hosts, or on loopback, and waits until all are in service.
+/// Starts a cluster on `hosts`, or on loopback, and waits until it is in service.
 pub(super) async fn start(
     mut args: UpArgs,
     global: &Global,
@@ -28,7 +28,7 @@ pub(super) async fn start(
     Cluster::start(ClusterPlan::new(&args, global, hosts)?, |_| {}).await
 }
 
-/// The first of enough ports that are free now.
+/// Finds a block of free ports, and returns the first.
 fn free_ports() -> Result<u16, Failure> {
     let mut random = Random::new()?;
     let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();

@@ -1,5 +1,6 @@
 //! `drill cold`: every process is killed at once under a verified workload, and started again with
-//! the directories that it had. All of memory is gone; the frames and the journals are what is left.
+//! the directories that it had. All of memory is gone; the frames and the journals are what is
+//! left.
 
 use std::time::Duration;
 
@@ -14,13 +15,13 @@ use super::stage::{Round, Stage};
 use super::workload::TABLE;
 use crate::failure::Failure;
 
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
-/// The workload runs for as long at most before a kill.
+/// Longest wait before a kill, in milliseconds.
 const LONGEST_BEFORE: u64 = 500;
-/// Objects that are removed before the kill, and must stay so.
+/// Objects that are removed before the kill, and must stay removed.
 const REMOVED: u64 = 1_000;
-/// Of those, in one batch.
+/// Objects per batch.
 const BATCH: usize = 200;
 
 /// Flags of `drill cold`.
@@ -29,7 +30,7 @@ pub(crate) struct ColdArgs {
     /// How often everything is killed
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     kills: u32,
-    /// Kill everything again while tablets are still recovered from the time before
+    /// Kill everything again while the previous recovery still runs
     #[arg(long)]
     during_recovery: bool,
     #[command(flatten)]
@@ -37,7 +38,7 @@ pub(crate) struct ColdArgs {
 }
 
 impl ColdArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         // A master may get more than its share when tablets are given out anew.
         let setup = self.common.setup(SECONDS, self.common.size.0)?;
@@ -58,7 +59,7 @@ impl ColdArgs {
                 while_recovering: vec![DrillFault::Everything; more as usize],
                 ..FaultBatch::default()
             };
-            let recovery = stage.suffer(faults).await?;
+            let recovery = stage.inject(faults).await?;
             all.deaths.extend(recovery.deaths);
             all.restart = all.restart.max(recovery.restart);
         }
@@ -79,7 +80,7 @@ impl ColdArgs {
     }
 }
 
-/// Objects that were removed, with the versions of their removal.
+/// The keys of removed objects, with their last versions.
 struct Removed(Vec<(String, Version)>);
 
 impl Removed {
@@ -98,7 +99,7 @@ impl Removed {
         Ok(Self(all))
     }
 
-    /// How many are back, and how many of those written anew get a version that was used before.
+    /// Counts the objects that exist again, and those that reuse a version when they are written.
     async fn check(&self, table: &Table) -> Result<(u64, u64), Failure> {
         let (mut revived, mut backwards) = (0, 0);
         for some in self.0.chunks(BATCH) {

@@ -15,7 +15,7 @@ use super::stage::{Round, Stage};
 use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
-/// Time for which memory is given to each kill.
+/// Masters get memory for this many seconds of writes per kill.
 const SECONDS_PER_KILL: u64 = 4;
 
 /// Flags of `drill coordinator`.
@@ -24,7 +24,7 @@ pub(crate) struct CoordinatorDrillArgs {
     /// How often the leader is killed
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     kills: u64,
-    /// How long the workload goes on at least
+    /// Minimum duration of the workload
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     seconds: u64,
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub(crate) struct CoordinatorDrillArgs {
 }
 
 impl CoordinatorDrillArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);
         let setup = self.common.setup(seconds, 0)?;
@@ -41,11 +41,11 @@ impl CoordinatorDrillArgs {
         let began = Instant::now();
         let mut elected = Vec::new();
         for _ in 0..self.kills {
-            metadata.goes_on().await?;
+            metadata.progress().await?;
             stage.timeline.begin_picture();
-            elected.push(depose(&mut stage).await?);
+            elected.push(replace_leader(&mut stage).await?);
         }
-        metadata.goes_on().await?;
+        metadata.progress().await?;
         let rest = Duration::from_secs(self.seconds).saturating_sub(began.elapsed());
         tokio::time::sleep(rest).await;
         let ledger = metadata.finish().await?;
@@ -64,15 +64,15 @@ impl CoordinatorDrillArgs {
     }
 }
 
-/// Kills the leader, starts it again when there is another, and waits until it has caught up.
-/// How long nobody led.
-async fn depose(stage: &mut Stage) -> Result<Duration, Failure> {
+/// Kills the leader, restarts it after the election, and waits until it has caught up. Returns the
+/// time without a leader.
+async fn replace_leader(stage: &mut Stage) -> Result<Duration, Failure> {
     let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
-    let leader = cluster.led().await?.status.leader.0;
+    let leader = cluster.leader().await?.status.leader.0;
     let killed = Instant::now();
     cluster.coordinator(leader)?.kill().await?;
     timeline.note(killed, format_args!("leader {leader} killed"));
-    let Some(new) = cluster.led_within(PATIENCE, Some(leader)).await? else {
+    let Some(new) = cluster.leader_within(PATIENCE, Some(leader)).await? else {
         return Err(Failure::new(format_args!(
             "without coordinator {leader} no other leads for {PATIENCE:?}"
         )));

@@ -6,27 +6,27 @@ use parking_lot::Mutex;
 
 use super::report::{Report, facts};
 
-/// Findings told one by one on standard error; the others are only counted.
+/// Findings of each kind that are logged. Further findings are only counted.
 const TOLD: u64 = 20;
 
-/// Counted while tasks run.
+/// Counters that the running tasks share.
 #[derive(Debug, Default)]
 pub(super) struct Counts(Mutex<Tally>);
 
-/// Something that must not be.
+/// A violation that fails the drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
     /// An acknowledged write is not there.
     Lost,
-    /// A read returned what was outdated when it began.
+    /// A read returned a value that was already outdated when the read began.
     Stale,
-    /// A value that nobody wrote, or a condition judged wrongly.
+    /// A read returned a value that was never written, or a condition was evaluated wrongly.
     Wrong,
     /// An operation failed.
     Failed,
 }
 
-/// Counted at one moment.
+/// A snapshot of the counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) operations: u64,
@@ -35,14 +35,14 @@ pub(super) struct Tally {
     pub(super) stale_reads: u64,
     pub(super) wrong_values: u64,
     pub(super) failed: u64,
-    /// Of those, the ones that may have been applied.
+    /// Failed operations that may have been applied.
     pub(super) uncertain: u64,
     pub(super) slowest_read: Duration,
     pub(super) slowest_write: Duration,
 }
 
 impl Counts {
-    /// A read came back, with whatever.
+    /// Counts an answered read.
     pub(super) fn read(&self, took: Duration) {
         let mut tally = self.0.lock();
         tally.operations += 1;
@@ -55,14 +55,14 @@ impl Counts {
         self.answered(took);
     }
 
-    /// A write was answered, acknowledged or refused as it had to be.
+    /// Counts a write that was acknowledged, or rejected as expected.
     pub(super) fn answered(&self, took: Duration) {
         let mut tally = self.0.lock();
         tally.operations += 1;
         tally.slowest_write = tally.slowest_write.max(took);
     }
 
-    /// Notes what must not be.
+    /// Counts and logs a violation.
     pub(super) fn find(&self, finding: Finding, what: impl std::fmt::Display) {
         let mut tally = self.0.lock();
         let count = match finding {
@@ -77,12 +77,12 @@ impl Counts {
         }
     }
 
-    /// Of what failed, one that may have been applied.
+    /// Counts a failed operation that may have been applied.
     pub(super) fn uncertain(&self) {
         self.0.lock().uncertain += 1;
     }
 
-    /// As it stands.
+    /// The current values.
     pub(super) fn tally(&self) -> Tally {
         *self.0.lock()
     }
@@ -94,7 +94,7 @@ pub(super) fn ms(time: Duration) -> f64 {
 }
 
 impl Tally {
-    /// Both together.
+    /// Combines two tallies.
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             operations: self.operations + other.operations,
@@ -109,7 +109,7 @@ impl Tally {
         }
     }
 
-    /// Without what is excused of an other tally: operations that failed, of which some may have been applied.
+    /// Subtracts failures that the drill expects.
     pub(super) fn excuse(self, failed: u64, uncertain: u64) -> Self {
         Self {
             failed: self.failed - failed,
@@ -118,7 +118,7 @@ impl Tally {
         }
     }
 
-    /// Adds it to a report.
+    /// Adds the tally to a report.
     pub(super) fn report(&self, report: &mut Report) {
         report.add(facts! {
             operations: self.operations,

@@ -10,7 +10,7 @@ use super::background::{Background, Times, repeat};
 use super::down::Down;
 use super::faults::{Aftermath, DrillFault, FaultBatch};
 use super::fill::ClusterMemory;
-use super::healing::felt;
+use super::healing::latency_impact;
 use super::puts::Puts;
 use super::report::{Report, facts};
 use super::stage::{DrillSetup, LEAST_MEMORY, Round, Stage};
@@ -20,22 +20,22 @@ use super::{Common, Rounds};
 use crate::failure::Failure;
 use crate::units::Size;
 
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
-/// The moment of a kill is drawn from as many milliseconds.
+/// Longest random wait before a kill, in milliseconds.
 const MOMENTS: u64 = 500;
-/// Between two clients of one loop: as long as a process takes to start, so that these clients take
-/// no more of the machine than `ramkeep put` in as many shells does.
+/// Pause between two clients of one loop. It is about the start time of a process, so a loop causes
+/// the load of `ramkeep put` in a shell loop.
 const CHURN_PACE: Duration = Duration::from_millis(20);
 
-/// What `--help` ends with.
+/// The end of the `--help` text.
 const AFTERWARDS: &str = "\
 When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
-tablets_unserved. Tablets may stay down if what the killed servers had alive does not fit into the memory \
+tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \
 of the others, and `status` says that they are stuck, and why: tablets_down counts those, \
 tablets_unexplained the ones without a reason.";
 
-/// Who is killed.
+/// The kind of process to kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Victims {
     /// Processes with a master and a backup
@@ -49,44 +49,44 @@ enum Victims {
 #[command(mut_arg("size", |arg| arg.default_value("256MiB").help("Data of each master")))]
 #[command(after_help = AFTERWARDS)]
 pub(crate) struct CrashArgs {
-    /// How many are killed in a round, each when the one before is recovered
+    /// Processes to kill in a round, each after the recovery of the previous one
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     kills: u32,
     /// Kill them together
     #[arg(long)]
     at_once: bool,
-    /// Kill each next one while the one before is recovered
+    /// Kill each process during the recovery of the previous one
     #[arg(long, conflicts_with = "at_once")]
     during_recovery: bool,
     /// Kill the leading coordinator during the first recovery
     #[arg(long)]
     coordinator: bool,
-    /// Whom to kill. Backups are started for it, as many as are killed and one more
+    /// The kind of process to kill. With `backup` the drill starts --kills + 1 extra backups
     #[arg(long, value_enum, default_value_t = Victims::Server)]
     role: Victims,
     #[command(flatten)]
     pub(super) rounds: Rounds,
-    /// The workload runs for so long before anybody is killed
+    /// How long the workload runs before the first kill
     #[arg(long, default_value = "2s", value_parser = crate::units::duration)]
     steady: Duration,
     /// Bytes of a loaded value: N or MIN..MAX
     #[arg(long, default_value = "1000", value_name = "MIN..MAX", value_parser = sizes)]
     value_size: RangeInclusive<usize>,
-    /// Load, instead of --size, until this share of the masters' memory is used, as `status` counts it.
-    /// JSON: fits (the others have room for what the killed servers had alive), fullest_before and
-    /// fullest_after (share used where most is), memory_before and memory_after (each master's)
+    /// Instead of --size, load until this share of the masters' memory is used. JSON: fits (the
+    /// survivors have room for the victims' live data), fullest_before and fullest_after (share
+    /// used on the fullest master), memory_before and memory_after (per master)
     #[arg(long, value_name = "SHARE", conflicts_with = "size", value_parser = share)]
     fill: Option<f64>,
-    /// Spread the data over so many tables: half of it is in the first, half in one of each ten
-    /// others, the rest are empty
+    /// Spread the data over this many tables: half in the first table, half in every tenth of the
+    /// others. The rest stay empty
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8_192))]
     tables: u32,
-    /// Beside the whole drill so many loops of: connect, write once, disconnect. JSON: churn_clients
-    /// (how many came and went), churn_failed (of those, who could not write)
+    /// Run N loops during the drill that connect, write once and disconnect. JSON: churn_clients
+    /// (all such clients), churn_failed (those that could not write)
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_024))]
     client_churn: u32,
-    /// Wait until every segment has all its copies again, and compare the latency meanwhile with the
-    /// healthy one. With --role backup it is so always
+    /// Wait until every segment has all its copies again, and compare the latency during that time
+    /// with the normal latency. Always on with --role backup
     #[arg(long)]
     heal: bool,
     #[command(flatten)]
@@ -94,7 +94,7 @@ pub(crate) struct CrashArgs {
 }
 
 impl CrashArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
         let mut stage = Stage::begin("crash", round, &self.common, self.setup()?).await?;
@@ -102,7 +102,7 @@ impl CrashArgs {
         let calm = Instant::now();
         tokio::time::sleep(self.steady).await;
         let victims = self.victims(&mut stage);
-        let before = ClusterMemory::of(&stage.cluster.led().await?.status);
+        let before = ClusterMemory::of(&stage.cluster.leader().await?.status);
         let fits = before.holds(&victims.iter().map(|(_, id)| *id).collect::<Vec<_>>());
 
         let recovery = self.kill(&mut stage, victims, fits).await?;
@@ -118,17 +118,17 @@ impl CrashArgs {
         stage.report.add(facts);
         if let (Some(healing), Some(first)) = (recovery.healing, recovery.deaths.first()) {
             let samples = &stage.workload.shared.samples;
-            let felt = felt(samples, (calm, first.killed), healing);
+            let felt = latency_impact(samples, (calm, first.killed), healing);
             stage.report.add(facts! { healing: felt });
         }
-        self.look_around(&mut stage, &before, fits).await?;
+        self.check_tablets(&mut stage, &before, fits).await?;
         if let Some(mut churn) = churn {
             let clients = churn.finish().await?;
             stage.report.add(facts! { churn_clients: clients.done });
             stage.report.check(facts! { churn_failed: clients.failed });
         }
         let tally = stage.read_back().await?;
-        // What failed on tablets that are down for a reason is excused.
+        // Failures are expected on tablets that stay down for lack of memory.
         let is_excused = |group: &KeyGroup| {
             !fits && !stage.down.is_empty() && stage.cluster.gone.contains(&group.owner.0)
         };
@@ -174,7 +174,7 @@ impl CrashArgs {
         (self.client_churn > 0).then(|| repeat(self.client_churn, CHURN_PACE, come_and_go))
     }
 
-    /// Their places and ids, in the order of their deaths.
+    /// Chooses the victims. Returns their indexes and ids, in the order of the kills.
     fn victims(&self, stage: &mut Stage) -> Vec<(usize, u64)> {
         let wanted = self.role == Victims::Backup;
         let all = stage.cluster.servers.iter().enumerate();
@@ -190,7 +190,7 @@ impl CrashArgs {
         victims
     }
 
-    /// Kills them, as many together as flags say, until all are dead or tablets stay down.
+    /// Kills the victims as the flags say. Stops early if tablets stay down.
     async fn kill(
         &self,
         stage: &mut Stage,
@@ -218,7 +218,7 @@ impl CrashArgs {
             if self.coordinator && all.deaths.is_empty() {
                 faults.while_recovering.push(DrillFault::Leader);
             }
-            let recovery = stage.suffer(faults).await?;
+            let recovery = stage.inject(faults).await?;
             all.deaths.extend(recovery.deaths);
             all.healing = all.healing.or(recovery.healing);
             if !stage.down.is_empty() {
@@ -229,14 +229,14 @@ impl CrashArgs {
     }
 
     /// Writes to every tablet that is served, and reports which are not, and how full memory is.
-    async fn look_around(
+    async fn check_tablets(
         &self,
         stage: &mut Stage,
         before: &ClusterMemory,
         fits: bool,
     ) -> Result<(), Failure> {
         let puts = Puts::everywhere(&stage.reach).await?;
-        let status = stage.cluster.led().await?.status;
+        let status = stage.cluster.leader().await?.status;
         let down = Down::of(&status, &stage.cluster.gone);
         let excused = if fits { 0 } else { down.count() };
         stage
@@ -266,7 +266,7 @@ impl CrashArgs {
         if self.role == Victims::Backup {
             if self.coordinator || self.during_recovery {
                 return Err(Failure::usage(
-                    "--role backup: nothing is recovered that could be disturbed",
+                    "--role backup: there is no recovery for --coordinator or --during-recovery",
                 ));
             }
             if self.common.servers < replicas {
@@ -283,14 +283,14 @@ impl CrashArgs {
         }
         if self.kills > replicas {
             return Err(Failure::usage(
-                "--kills: more servers than there are replicas may not be lost",
+                "--kills: expected at most --replicas; more kills could lose data",
             ));
         }
         Ok(())
     }
 }
 
-/// A share of memory.
+/// Parses a share of memory, for clap.
 fn share(text: &str) -> Result<f64, String> {
     let parsed = text.parse().ok();
     let some = parsed.filter(|share| (0.01..=0.99).contains(share));

@@ -1,4 +1,4 @@
-//! Tablets that nobody serves: what of them is to be expected, and what is not.
+//! Tablets that no server serves, and whether the status explains why.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) struct Down {
 }
 
 impl Down {
-    /// Tablets that no living server serves. `gone`: who was killed.
+    /// Finds the tablets that no live server serves. `gone` has the ids of the killed servers.
     pub(super) fn of(status: &ClusterStatus, gone: &BTreeSet<u64>) -> Self {
         let tablets = status.tables.iter().flat_map(|table| &table.tablets);
         let down = tablets
@@ -27,24 +27,24 @@ impl Down {
         }
     }
 
-    /// How many.
+    /// The number of tablets that are down.
     pub(super) fn count(&self) -> usize {
         self.tablets.len()
     }
 
-    /// Whether all is served.
+    /// Whether all tablets are served.
     pub(super) fn is_empty(&self) -> bool {
         self.tablets.is_empty()
     }
 
-    /// Whether one of them would have this key.
+    /// Whether this key belongs to a tablet that is down.
     pub(super) fn has(&self, hasher: &KeyHasher, table: TableId, key: &str) -> bool {
         let hash = hasher.hash(table, key.as_bytes());
         let mut tablets = self.tablets.iter();
         tablets.any(|one| one.table == table && (one.first..=one.last).contains(&hash))
     }
 
-    /// Those of which `status` does not say that their recovery can't go on, and why.
+    /// Counts the tablets for which the status shows no stuck recovery with a reason.
     pub(super) fn unexplained(&self) -> usize {
         let explained = |tablet: &&Tablet| {
             let mut own = self.recoveries.iter();
@@ -53,7 +53,7 @@ impl Down {
         self.tablets.len() - self.tablets.iter().filter(explained).count()
     }
 
-    /// What `status` says, for people.
+    /// Describes the state of each recovery.
     pub(super) fn reasons(&self) -> String {
         let reasons = self.recoveries.iter().map(|one| {
             let stuck = if one.stuck { "stuck: " } else { "" };

@@ -1,4 +1,4 @@
-//! Faults, and the one watch over their damage: from the first of them until everything is served again.
+//! Injects faults, and watches the recovery until all tablets are served again.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,16 +16,16 @@ use super::report::{Facts, facts};
 use super::stage::Stage;
 use super::steps::RecoverySteps;
 use super::workload::{ClusterAccess, KeyGroup, TABLE};
-use crate::cluster::watch::{ASK_EVERY, Led, PATIENCE, state};
+use crate::cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
 use crate::failure::Failure;
 
-/// How long tablets must have been said to stay down before they are believed to.
+/// How long a recovery must be reported as stuck before the drill stops waiting.
 const STUCK_FOR: Duration = Duration::from_secs(5);
 
 /// What a drill does to a cluster.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DrillFault {
-    /// Kills the server at this place.
+    /// Kills the server with this index.
     Server(usize),
     /// Kills the coordinator that leads; it is started again when all is recovered.
     Leader,
@@ -36,51 +36,51 @@ pub(super) enum DrillFault {
 /// Faults that are recovered together.
 #[derive(Default)]
 pub(super) struct FaultBatch {
-    /// One right after the other.
+    /// Faults to inject without a pause between them.
     pub(super) at_once: Vec<DrillFault>,
-    /// Each while tablets are recovered, the last one first.
+    /// Faults to inject during the recovery, from the last to the first.
     pub(super) while_recovering: Vec<DrillFault>,
-    /// One of the victims that is started again at once, with frames as they were before.
+    /// A victim that restarts at once with older frames.
     pub(super) revival: Option<Revival>,
     /// Wait until every segment has all its copies again.
     pub(super) heal: bool,
-    /// Tablets may stay down, if `status` says that they do, and why: no more is waited for then.
+    /// Stop waiting if the status reports the recovery as stuck, with a reason.
     pub(super) may_stay_down: bool,
 }
 
-/// A victim's place, and what is done to its directory before it is started again.
+/// A victim's index, and a function that changes its directory before the restart.
 pub(super) type Revival = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>);
 
-/// What came of faults.
+/// The measurements of a batch of faults.
 #[derive(Debug, Default)]
 pub(super) struct Aftermath {
     pub(super) deaths: Vec<RecoveredDeath>,
-    /// From killing everything until all processes were there again.
+    /// Time from killing everything until all processes ran again.
     pub(super) restart: Duration,
-    /// From when it was over for clients until every segment had all its copies, if that was waited for.
+    /// From the end of the outage until every segment had all its copies. Only set with `heal`.
     pub(super) healing: Option<(Instant, Instant)>,
 }
 
-/// What came of one death, with times from the kill on.
+/// The measurements of one crash. Durations start at the kill.
 #[derive(Debug)]
 pub(super) struct RecoveredDeath {
     pub(super) id: u64,
     pub(super) killed: Instant,
-    /// Until it was decided crashed.
+    /// Until the crash was decided.
     detect: Duration,
-    /// Until anything of it was served again.
+    /// Until the first read of the server's keys succeeded.
     first_read: Duration,
-    /// Until all of it had new owners, or new copies.
+    /// Until its tablets had new owners or, for a backup, its replicas were replaced.
     recover: Duration,
-    /// Until every tablet was served by somebody, as the leader knows it.
+    /// Until the leader reported every tablet as served.
     served: Duration,
-    /// Until all of it was read again, and every tablet served.
+    /// Until all probe keys were read and every tablet was served.
     unavailable: Duration,
     parts: Vec<Part>,
 }
 
 impl Aftermath {
-    /// The longest of what was measured; parts are those of the longest outage.
+    /// The maximum of each duration, and the parts of the longest outage.
     pub(super) fn facts(&self) -> Facts {
         let longest = |of: fn(&RecoveredDeath) -> Duration| {
             let longest = self.deaths.iter().map(of).max();
@@ -112,27 +112,27 @@ struct WatchedDeath {
     is_backup: bool,
     killed: Instant,
     steps: RecoverySteps,
-    /// When keys of it were served again: any of them, and all of them. Nothing if it owned none.
+    /// Yields when the first and the last probe key was read. Empty if the server owned no keys.
     reads: JoinSet<Result<(Instant, Instant), Failure>>,
 }
 
 struct RecoveryWatch<'a> {
     stage: &'a mut Stage,
     deaths: Vec<WatchedDeath>,
-    /// The last fault.
+    /// The time of the latest fault.
     since: Instant,
-    /// Since when all tablets that are down are said to be so for good.
+    /// Since when the recoveries of all unserved tablets are reported as stuck.
     stuck: Option<Instant>,
     restart: Duration,
 }
 
 impl Stage {
-    /// Does the damage, and watches until all tablets are served again, and the workload goes on.
-    pub(super) async fn suffer(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
+    /// Injects the faults, and waits until all tablets are served and the workload makes progress.
+    pub(super) async fn inject(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
         if !self.down.is_empty() {
             return Err(Failure::new("tablets are down since an earlier fault"));
         }
-        let known = newest_list(&self.cluster.led().await?.status);
+        let known = newest_list(&self.cluster.leader().await?.status);
         self.timeline.begin_picture();
         let mut watch = RecoveryWatch {
             stage: self,
@@ -142,7 +142,7 @@ impl Stage {
             restart: Duration::ZERO,
         };
         for fault in faults.at_once {
-            watch.strike(fault).await?;
+            watch.inject(fault).await?;
         }
         if let Some(revival) = faults.revival {
             watch.revive(revival).await?;
@@ -170,7 +170,7 @@ impl Stage {
         let over = over.max().unwrap_or(served).max(served);
         let gone = &self.cluster.gone;
         let is_whole = |group: &KeyGroup| down.is_empty() || !gone.contains(&group.owner.0);
-        self.workload.goes_on(is_whole).await?;
+        self.workload.progress(is_whole).await?;
         self.down = down;
         Ok(Aftermath {
             deaths,
@@ -181,7 +181,7 @@ impl Stage {
 }
 
 impl RecoveryWatch<'_> {
-    async fn strike(&mut self, fault: DrillFault) -> Result<(), Failure> {
+    async fn inject(&mut self, fault: DrillFault) -> Result<(), Failure> {
         let timeline = self.stage.timeline;
         let shared = self.stage.workload.shared.clone();
         self.since = Instant::now();
@@ -190,10 +190,10 @@ impl RecoveryWatch<'_> {
                 let is_backup = self.stage.cluster.servers[at].is_backup();
                 let id = self.stage.cluster.kill_server(at).await?;
                 timeline.note(self.since, format_args!("server {id} killed"));
-                self.mourn(id, is_backup, shared.of(id));
+                self.watch_death(id, is_backup, shared.of(id));
             }
             DrillFault::Leader => {
-                let leader = self.stage.cluster.led().await?.status.leader;
+                let leader = self.stage.cluster.leader().await?.status.leader;
                 self.since = Instant::now();
                 self.stage.cluster.coordinator(leader.0)?.kill().await?;
                 timeline.note(self.since, format_args!("leader {leader} killed"));
@@ -208,15 +208,15 @@ impl RecoveryWatch<'_> {
                 self.restart = self.restart.max(self.since.elapsed());
                 timeline.note(Instant::now(), "started again");
                 for (at, id) in old.into_iter().enumerate() {
-                    self.mourn(id, false, shared.groups.get(at));
+                    self.watch_death(id, false, shared.groups.get(at));
                 }
             }
         }
         Ok(())
     }
 
-    /// Watches from now on when a dead server's keys are served again.
-    fn mourn(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
+    /// Starts to measure when a killed server's keys are served again.
+    fn watch_death(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
         let mut reads = JoinSet::new();
         if let Some(group) = keys {
             reads.spawn(read_again(self.stage.reach.clone(), group.probes.clone()));
@@ -241,7 +241,7 @@ impl RecoveryWatch<'_> {
         Ok(())
     }
 
-    /// Until every tablet is served, or no more is waited for. When that was, and what is down then.
+    /// Waits until every tablet is served, or gives up. Returns the time and the unserved tablets.
     async fn until_served(
         &mut self,
         mut next: Vec<DrillFault>,
@@ -249,10 +249,10 @@ impl RecoveryWatch<'_> {
     ) -> Result<(Instant, Down), Failure> {
         loop {
             let asked = Instant::now();
-            let led = self.stage.cluster.led().await?;
-            self.follow(&led);
+            let led = self.stage.cluster.leader().await?;
+            self.note_steps(&led);
             if let Some(fault) = next.pop_if(|fault| is_disturbed_by(&led.status, *fault)) {
-                self.strike(fault).await?;
+                self.inject(fault).await?;
                 continue;
             }
             let down = Down::of(&led.status, &self.stage.cluster.gone);
@@ -267,23 +267,23 @@ impl RecoveryWatch<'_> {
                 ));
             }
             if !all_detected && self.since.elapsed() > PATIENCE {
-                let what = format_args!("not in {PATIENCE:?}: a death is decided");
+                let what = format_args!("the crash was not decided within {PATIENCE:?}");
                 return Err(Failure::new(what));
             }
-            // A status of many tablets is work for the leader, which has others to do.
+            // A large status is expensive: use at most half of the leader's time.
             tokio::time::sleep(ASK_EVERY.max(asked.elapsed())).await;
         }
     }
 
-    /// Tells what is new.
-    fn follow(&mut self, led: &Led) {
+    /// Adds new recovery steps to the timeline.
+    fn note_steps(&mut self, led: &LeaderStatus) {
         let timeline = self.stage.timeline;
         let reports = || led.status.recovered.iter().chain(&led.status.recoveries);
         for death in &mut self.deaths {
             let id = death.id;
             let mut news = Vec::new();
             for report in reports().filter(|report| report.master.0 == id) {
-                news.extend(death.steps.follow(led.at, report));
+                news.extend(death.steps.record(led.at, report));
             }
             if state(&led.status, id) == Some(ServerState::Crashed) {
                 news.extend(death.steps.detect(led.at));
@@ -294,7 +294,7 @@ impl RecoveryWatch<'_> {
         }
     }
 
-    /// Whether what is down is waited for no longer.
+    /// Whether to stop waiting for the tablets that are down.
     fn gives_up(&mut self, down: &Down, may_stay_down: bool) -> bool {
         self.stuck = match down.unexplained() {
             0 => self.stuck.or(Some(Instant::now())),
@@ -304,7 +304,7 @@ impl RecoveryWatch<'_> {
         may_stay_down && is_settled || self.since.elapsed() > PATIENCE
     }
 
-    fn tell_served(&self, led: &Led, down: &Down) {
+    fn tell_served(&self, led: &LeaderStatus, down: &Down) {
         let tables = led.status.tables.iter();
         let tablets: usize = tables.map(|table| table.tablets.len()).sum();
         let what = match (down.count(), down.reasons()) {
@@ -314,12 +314,11 @@ impl RecoveryWatch<'_> {
         self.stage.timeline.note(led.at, what);
     }
 
-    /// Waits until every segment has all its copies, as masters see it that know a newer list than
-    /// `known`.
+    /// Waits until all masters have a server list newer than `known` and report no missing copies.
     async fn until_healed(&self, known: u64) -> Result<Instant, Failure> {
         let mut progress = (u32::MAX, Instant::now());
         loop {
-            let led = self.stage.cluster.led().await?;
+            let led = self.stage.cluster.leader().await?;
             let lacking = lacking(&led.status, known).unwrap_or(u32::MAX);
             if lacking == 0 {
                 let what = "replicated anew: every segment has all its copies again";
@@ -338,7 +337,7 @@ impl RecoveryWatch<'_> {
     }
 }
 
-/// Whether a recovery is so far that this fault comes in the middle of it.
+/// Whether this fault would now interrupt a recovery.
 fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
     let mut tablets = status.tables.iter().flat_map(|table| &table.tablets);
     match fault {
@@ -348,7 +347,7 @@ fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
 }
 
 impl WatchedDeath {
-    /// What came of it. `served`: when all tablets were, or when no more was waited for.
+    /// Completes the measurements. `served` is when all tablets were served or the drill gave up.
     async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredDeath, Failure> {
         self.steps.close(served);
         let committed = self.steps.committed().unwrap_or(served);
@@ -373,7 +372,7 @@ impl WatchedDeath {
         })
     }
 
-    /// The same of a process that served nothing: what is recovered are copies.
+    /// Completes the measurements for a backup, which had replicas but no tablets.
     fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredDeath {
         let part = |name: &str, from, to| Part {
             name: name.to_owned(),
@@ -396,7 +395,7 @@ impl WatchedDeath {
     }
 }
 
-/// Reads keys of a dead server until each is served again. When the first was, and the last.
+/// Reads the probe keys of a killed server. Returns when the first and the last read succeeded.
 async fn read_again(
     reach: ClusterAccess,
     probes: Vec<String>,

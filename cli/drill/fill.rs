@@ -1,18 +1,18 @@
-//! How full the masters' memory is, and whether what one had fits into the others.
+//! How full the masters are, and whether the survivors have room for a killed master's data.
 
 use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerState};
 use serde_json::{Value, json};
 
-/// Hashes cut a dead master's objects only about evenly. What fits into the room of the others with so many
-/// percent to spare must be recovered.
+/// Key hashes split a master's objects only roughly evenly. Data that fits into the survivors with
+/// this margin must be recovered.
 const MARGIN_PERCENT: u64 = 5;
 
-/// Of the masters that are up.
+/// The id and the memory figures of each live master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterMemory(Vec<(u64, MasterStats)>);
 
 impl ClusterMemory {
-    /// As the servers reported it last.
+    /// Takes the figures from the servers' latest heartbeats.
     pub(super) fn of(status: &ClusterStatus) -> Self {
         let living = status.servers.iter();
         let living = living.filter(|one| one.entry.state == ServerState::Up);
@@ -23,7 +23,7 @@ impl ClusterMemory {
         Self(reported.collect())
     }
 
-    /// Bytes that are missing until this share of all is used.
+    /// Bytes to write until this share of all memory is used.
     pub(super) fn bytes_to(&self, share: f64) -> u64 {
         let wanted = (self.sum(|one| one.memory) as f64 * share) as u64;
         wanted.saturating_sub(self.sum(|one| one.used))
@@ -34,7 +34,7 @@ impl ClusterMemory {
         self.sum(|one| one.room)
     }
 
-    /// Whether what these servers have alive fits into the memory that the others have free.
+    /// Whether the live data of the `dead` servers fits into the free memory of the others.
     pub(super) fn holds(&self, dead: &[u64]) -> bool {
         let (mut needed, mut free) = (0, 0);
         for (id, one) in &self.0 {
@@ -47,13 +47,13 @@ impl ClusterMemory {
         needed <= free
     }
 
-    /// The share that is used where most is.
+    /// The used share of the fullest master's memory.
     pub(super) fn fullest(&self) -> f64 {
         let shares = self.0.iter().map(|(_, one)| share(one.used, one.memory));
         shares.fold(0.0, f64::max)
     }
 
-    /// For programs.
+    /// The JSON form.
     pub(super) fn json(&self) -> Value {
         let each = self.0.iter().map(|(id, one)| {
             json!({ "server": id, "memory": one.memory, "used": one.used, "live": one.live })
@@ -66,7 +66,7 @@ impl ClusterMemory {
     }
 }
 
-/// In hundredths.
+/// The ratio, rounded to two decimals.
 fn share(part: u64, whole: u64) -> f64 {
     (part as f64 / whole.max(1) as f64 * 100.0).round() / 100.0
 }

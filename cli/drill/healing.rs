@@ -1,4 +1,4 @@
-//! Healing: living masters replicate anew what died with a backup, and what clients feel of it.
+//! Measures healing: the time in which masters replace the replicas of a crashed backup.
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::counts::ms;
 use super::samples::{Samples, percentile};
 
-/// The workload's latency while a death's damage healed, against the time from `calm` until the kill.
-pub(super) fn felt(
+/// Compares the workload's latency during healing with that from `calm` until the kill.
+pub(super) fn latency_impact(
     samples: &Samples,
     (calm, killed): (Instant, Instant),
     (from, to): (Instant, Instant),
@@ -25,7 +25,7 @@ pub(super) fn felt(
     })
 }
 
-/// Of operations that ended in a span of time, with the 99th percentile by itself.
+/// Latency figures of the operations that ended in this interval, and their 99th percentile.
 fn latency(samples: &Samples, from: Instant, to: Instant) -> (Value, Duration) {
     let ended = samples.between(from, to);
     let mut sorted: Vec<Duration> = ended.iter().map(|one| one.took).collect();
@@ -46,7 +46,7 @@ pub(super) fn newest_list(status: &ClusterStatus) -> u64 {
     lists.max().unwrap_or(0)
 }
 
-/// Segments that lack a copy, once every living server has heard of a death after the list `known`.
+/// Counts segments that lack a copy. `None` until all live servers have a list newer than `known`.
 pub(super) fn lacking(status: &ClusterStatus, known: u64) -> Option<u32> {
     let living = status.servers.iter();
     let mut living = living.filter(|one| one.entry.state == ServerState::Up);
@@ -71,11 +71,11 @@ mod tests {
         let from = Instant::now();
         (0..100).for_each(|_| samples.note(0, Duration::from_millis(3)));
         let to = Instant::now();
-        let felt_then = felt(&samples, (calm, killed), (from, to));
+        let felt_then = latency_impact(&samples, (calm, killed), (from, to));
         assert_eq!(felt_then["healthy"]["p99_ms"], 2.0);
         assert_eq!(felt_then["healing"]["p99_ms"], 3.0);
         assert_eq!(felt_then["p99_ratio"], 1.5);
-        let nothing = felt(&samples, (to, to), (to, to));
+        let nothing = latency_impact(&samples, (to, to), (to, to));
         assert_eq!(nothing["healing"]["operations"], 0);
     }
 }

@@ -1,5 +1,4 @@
-//! What must have come of the metadata commands: which tables there are, under which ids, and how
-//! many ids were ever given out.
+//! The expected effects of the metadata commands: the tables, their ids, and the number of ids.
 //!
 //! # Invariants
 //! 1. A name belongs to one task, which issues one command on it at a time.
@@ -13,17 +12,17 @@ use ramkeep_wire::coordinator::MappedTable;
 
 use super::report::{Report, facts};
 
-/// Tables of the metadata load are named so.
+/// The prefix of the names of the metadata load's tables.
 pub(super) const PREFIX: &str = "metadata ";
-/// Findings told one by one on standard error.
+/// Findings of each kind that are logged.
 const TOLD: u64 = 20;
 
-/// What one task knows, or all together.
+/// The expectations of one task, or of all tasks together.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     live: BTreeMap<String, TableId>,
     dropped: BTreeMap<String, TableId>,
-    /// Of names whose last command may or may not have run.
+    /// Names whose last command may or may not have run.
     unknown: BTreeSet<String>,
     /// Ids of the tables that were made.
     ids: BTreeSet<TableId>,
@@ -31,16 +30,16 @@ pub(super) struct Ledger {
     uncertain: u64,
     /// Commands that were answered.
     pub(super) commands: u64,
-    /// Commands that were not.
+    /// Commands that got no answer.
     pub(super) failed: u64,
-    /// Effects that came twice, or after what had undone them.
+    /// Commands that took effect twice, or after a later command.
     pub(super) twice: u64,
-    /// Effects that did not come although they were acknowledged.
+    /// Acknowledged commands that had no effect.
     pub(super) lost: u64,
 }
 
 impl Ledger {
-    /// A table of this name is there, the answer says; this load made it unless it was there.
+    /// Records a successful creation. The table may have existed already.
     pub(super) fn created(&mut self, name: &str, id: TableId) {
         self.commands += 1;
         if let Some(known) = self.live.get(name).copied() {
@@ -55,7 +54,7 @@ impl Ledger {
         self.live.insert(name.to_owned(), id);
     }
 
-    /// The table of this name is gone, the answer says.
+    /// Records a successful drop.
     pub(super) fn dropped(&mut self, name: &str) {
         self.commands += 1;
         if let Some(id) = self.live.remove(name) {
@@ -63,7 +62,7 @@ impl Ledger {
         }
     }
 
-    /// A table that is there was not found.
+    /// Records that a table which must exist was not found.
     pub(super) fn missed(&mut self, name: &str) {
         self.commands += 1;
         self.live.remove(name);
@@ -75,7 +74,7 @@ impl Ledger {
         self.commands += 1;
     }
 
-    /// What may come once came twice.
+    /// Counts and logs a duplicate effect.
     pub(super) fn find_twice(&mut self, what: impl std::fmt::Display) {
         self.twice += 1;
         if self.twice <= TOLD {
@@ -106,7 +105,7 @@ impl Ledger {
         }
     }
 
-    /// Whether nobody knows what this name stands for.
+    /// Whether it is unknown if this table exists.
     pub(super) fn is_unknown(&self, name: &str) -> bool {
         self.unknown.contains(name)
     }
@@ -116,7 +115,7 @@ impl Ledger {
         self.live.iter()
     }
 
-    /// Adds it to a report.
+    /// Adds the counts to a report.
     pub(super) fn report(&self, report: &mut Report) {
         report.add(facts! { metadata_commands: self.commands });
         report.check(facts! {
@@ -126,7 +125,7 @@ impl Ledger {
         });
     }
 
-    /// Takes over what another task knows.
+    /// Merges the ledger of another task.
     pub(super) fn add(&mut self, other: Self) {
         self.live.extend(other.live);
         self.dropped.extend(other.dropped);
@@ -164,7 +163,9 @@ impl Ledger {
             if self.dropped.get(name) == Some(&id) {
                 self.find_lost(format_args!("{name} ({id}) was dropped and is there"));
             } else {
-                self.find_twice(format_args!("{name} ({id}) is there, made by nobody"));
+                self.find_twice(format_args!(
+                    "{name} ({id}) exists, but no command created it"
+                ));
             }
         }
         let given = u64::from(last.0.saturating_sub(first.0).saturating_sub(1));

@@ -1,6 +1,5 @@
-//! `drill load`: nothing is broken. Every core is kept busy for a long time, and nobody may be taken
-//! for dead: neither a server nor the coordinator that leads. With `--kill` a server is killed in the
-//! end, under that load, and must be found dead all the same.
+//! `drill load`: keeps every core busy for a long time. No server may be declared crashed, and the
+//! leader must not change. With `--kill` a real crash must still be detected under that load.
 
 use std::time::{Duration, Instant};
 
@@ -20,9 +19,9 @@ use crate::bench::workload::OperationMix;
 use crate::failure::Failure;
 use crate::units;
 
-/// The table of the clients that only load.
+/// The table of the unverified load.
 const TABLE: &str = "load";
-/// Its keys.
+/// The number of keys in that table.
 const KEYS: u64 = 10_000;
 /// Bytes of its values.
 const VALUE: usize = 100;
@@ -30,26 +29,27 @@ const VALUE: usize = 100;
 const WRITES_PER_SECOND: u64 = 2_000;
 /// Bytes of log that one such write takes, at most.
 const WRITE_TAKES: u64 = 400;
-/// For loading, and for what comes after the load.
+/// Extra seconds for loading and for the end of the drill.
 const SECONDS_AROUND: u64 = 120;
 /// How often the leader is asked.
-const LOOK: Duration = Duration::from_secs(1);
-/// How often the timeline says that the load goes on.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// The number of progress lines in the timeline.
 const REPORTS: u32 = 10;
 
 /// Flags of `drill load`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadDrillArgs {
-    /// For how long
+    /// Duration of the load
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = units::duration)]
     time: Duration,
-    /// Clients that read as fast as they can beside the verified workload, each on a thread of its own
+    /// Clients that read as fast as they can beside the verified workload, each on a thread of its
+    /// own
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
     /// Reads under way on each of their connections
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=4096))]
     depth: u16,
-    /// Kill a server in the end, while the load goes on, and see it found dead
+    /// Kill a server at the end, under load, and check that the crash is detected
     #[arg(long)]
     kill: bool,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) struct LoadDrillArgs {
 }
 
 impl LoadDrillArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.time.as_secs() + SECONDS_AROUND;
         let servers = u64::from(self.common.servers.max(1));
@@ -70,14 +70,14 @@ impl LoadDrillArgs {
         let busy = Busy::now();
         let seen = self.watch(&stage).await?;
         let busy = busy.zip(Busy::now()).map(|(from, to)| to.cores_since(from));
-        stage.workload.goes_on(|_| true).await?;
+        stage.workload.progress(|_| true).await?;
         if self.kill {
             let last = stage.cluster.servers.len() - 1;
             let faults = FaultBatch {
                 at_once: vec![DrillFault::Server(last)],
                 ..FaultBatch::default()
             };
-            let recovery = stage.suffer(faults).await?;
+            let recovery = stage.inject(faults).await?;
             stage.report.add(recovery.facts());
         }
         let mut load = Measured::default();
@@ -137,14 +137,14 @@ impl LoadDrillArgs {
         Ok(clients.collect())
     }
 
-    /// Lets the load run, and keeps an eye on the leader.
+    /// Polls the leader's status while the load runs.
     async fn watch(&self, stage: &Stage) -> Result<DetectorFigures, Failure> {
         let (began, mut told) = (Instant::now(), 0);
         let mut seen = DetectorFigures::default();
         while began.elapsed() < self.time {
-            tokio::time::sleep(LOOK.min(self.time.saturating_sub(began.elapsed()))).await;
-            let led = stage.cluster.led().await?;
-            seen.look(led.ballot, &led.status);
+            tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
+            let led = stage.cluster.leader().await?;
+            seen.update(led.ballot, &led.status);
             if began.elapsed() >= self.time * (told + 1) / REPORTS {
                 told += 1;
                 let (dead, changes) = (seen.declared_dead, seen.leader_changes);
@@ -156,19 +156,19 @@ impl LoadDrillArgs {
     }
 }
 
-/// What was seen of the detector.
+/// Counts of the failure detector.
 #[derive(Clone, Copy, Debug, Default)]
 struct DetectorFigures {
     ballot: Option<Ballot>,
     leader_changes: u64,
     declared_dead: u64,
-    /// Under earlier leaders.
+    /// The counts of earlier leaders.
     before: SuspicionCounts,
     now: SuspicionCounts,
 }
 
 impl DetectorFigures {
-    fn look(&mut self, ballot: Ballot, status: &ClusterStatus) {
+    fn update(&mut self, ballot: Ballot, status: &ClusterStatus) {
         let suspected = status.servers.iter().map(|server| server.suspected);
         let suspected = suspected.fold(SuspicionCounts::default(), SuspicionCounts::and);
         self.count(ballot, suspected);
@@ -177,7 +177,7 @@ impl DetectorFigures {
         self.declared_dead = self.declared_dead.max(dead.count() as u64);
     }
 
-    /// A leader counts from when it began to lead.
+    /// Records the leader's counts. Each new leader starts at zero.
     fn count(&mut self, ballot: Ballot, suspected: SuspicionCounts) {
         if self.ballot.is_some_and(|known| known != ballot) {
             self.leader_changes += 1;
@@ -205,7 +205,7 @@ impl DetectorFigures {
     }
 }
 
-/// How long all cores have been busy, and idle, in the system's ticks.
+/// The busy and the total time of all cores, in clock ticks.
 #[derive(Clone, Copy, Debug)]
 struct Busy {
     busy: u64,
@@ -214,7 +214,7 @@ struct Busy {
 }
 
 impl Busy {
-    /// `None`: the system does not say.
+    /// Returns `None` if `/proc/stat` cannot be read.
     fn now() -> Option<Self> {
         Self::read(&std::fs::read_to_string("/proc/stat").ok()?)
     }

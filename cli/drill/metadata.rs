@@ -1,6 +1,6 @@
-//! Metadata commands, all the while: tables are made, found, dropped and made anew, client leases
-//! taken. Half of the commands go through the client library; the others are in their own words, and
-//! are sent again when they were answered long ago.
+//! A steady load of metadata commands: it creates, lists and drops tables, and opens client leases.
+//! Half of the commands use the client library. The others are raw requests, and each is sent a
+//! second time after its answer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::cluster::watch::PATIENCE;
 use crate::coordinators::parse;
 use crate::failure::Failure;
 
-/// Commands that show that the load goes on.
+/// This many answered commands count as progress.
 const SOME: u64 = 20;
 /// Tasks, each on names of its own.
 const TASKS: usize = 4;
-/// Tables that a task leaves standing.
+/// Tables that a task keeps at a time.
 const STANDING: usize = 6;
 /// How long a command may take with all its retries.
 const DEADLINE: Duration = Duration::from_secs(45);
-/// Between two commands of a task.
+/// Pause between two commands of a task.
 const PACE: Duration = Duration::from_millis(15);
-/// Between two attempts at a command.
+/// Pause between two attempts at a command.
 const RETRY: Duration = Duration::from_millis(5);
-/// Between two renewals of a client lease.
+/// Pause between two renewals of a client lease.
 const RENEW: Duration = Duration::from_secs(10);
 
 /// The running load.
@@ -46,7 +46,7 @@ pub(super) struct Metadata {
 }
 
 impl Metadata {
-    /// Begins.
+    /// Starts the load.
     pub(super) async fn start(addresses: &[String]) -> Result<Self, Failure> {
         let client = connect(addresses).await?;
         let first = client.create_table("before metadata").await?.id();
@@ -73,7 +73,7 @@ impl Metadata {
     }
 
     /// Waits until some more commands were answered.
-    pub(super) async fn goes_on(&self) -> Result<(), Failure> {
+    pub(super) async fn progress(&self) -> Result<(), Failure> {
         let enough = self.answered.load(Relaxed) + SOME;
         let patience = Instant::now() + PATIENCE;
         while self.answered.load(Relaxed) < enough {
@@ -86,7 +86,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Ends it and compares with what is there.
+    /// Stops the load, and compares the ledger with the cluster's tables.
     pub(super) async fn finish(mut self) -> Result<Ledger, Failure> {
         let mut ledger = self.background.finish().await?;
         let last = self.client.create_table("after metadata").await?.id();
@@ -96,11 +96,11 @@ impl Metadata {
     }
 }
 
-/// Who issues commands, on names that nobody else uses.
+/// A task that sends commands for its own table names.
 struct MetadataTask {
     addresses: Vec<String>,
     client: Client,
-    own: OwnWords,
+    own: RawCommands,
     ledger: Ledger,
     answered: Arc<AtomicU64>,
 }
@@ -110,7 +110,7 @@ impl MetadataTask {
         Ok(Self {
             addresses: addresses.to_vec(),
             client: connect(addresses).await?.with_deadline(DEADLINE),
-            own: OwnWords::new(addresses).await?,
+            own: RawCommands::new(addresses).await?,
             ledger: Ledger::default(),
             answered,
         })
@@ -131,8 +131,8 @@ impl MetadataTask {
                 self.create(&name).await;
             }
             if number.is_multiple_of(5) {
-                self.see_all().await;
-                self.own.visit(&mut self.ledger).await;
+                self.check_list().await;
+                self.own.check_lease(&mut self.ledger).await;
             }
             standing.push_back(name);
             if standing.len() > STANDING
@@ -192,8 +192,8 @@ impl MetadataTask {
         tokio::time::sleep(PACE).await;
     }
 
-    /// A new client sees every table.
-    async fn see_all(&mut self) {
+    /// Checks that a new client sees every table.
+    async fn check_list(&mut self) {
         let builder = Client::builder().coordinators(self.addresses.clone());
         let listed = match builder.deadline(DEADLINE).connect().await {
             Ok(visitor) => visitor.tables().await,
@@ -214,8 +214,8 @@ impl MetadataTask {
     }
 }
 
-/// Commands in their own words, each of which is sent again after it was answered.
-struct OwnWords {
+/// Sends raw requests, and repeats each after its answer.
+struct RawCommands {
     coordinators: Coordinators,
     lease: ClientLease,
     renewed: Instant,
@@ -224,7 +224,7 @@ struct OwnWords {
     old: Option<Request>,
 }
 
-impl OwnWords {
+impl RawCommands {
     async fn new(addresses: &[String]) -> Result<Self, Failure> {
         let mut own = Self {
             coordinators: Coordinators::new(&parse(addresses)?, Identity::new(None)),
@@ -254,11 +254,11 @@ impl OwnWords {
     async fn open(&mut self, nonce: [u8; 16]) -> Result<ClientLease, String> {
         match self.ask(&Request::OpenClientLease { nonce }).await? {
             Answer::ClientLease { lease, .. } => Ok(lease),
-            other => Err(format!("to a client lease: {other:?}")),
+            other => Err(format!("unexpected answer to OpenClientLease: {other:?}")),
         }
     }
 
-    /// The next command's number. Results of the last few are not acknowledged yet.
+    /// Numbers the next command. The last few results stay unacknowledged.
     async fn once(&mut self) -> Result<Option<Once>, String> {
         if self.renewed.elapsed() > RENEW {
             let lease = self.lease;
@@ -273,11 +273,11 @@ impl OwnWords {
         }))
     }
 
-    /// Issues a command, and after it an older one again.
+    /// Sends a command, then repeats the previous command.
     async fn issue(&mut self, request: Request) -> Result<Answer, String> {
         let answer = self.ask(&request).await?;
         if let Some(old) = self.old.replace(request) {
-            // It says what it said then, or that its result was received; it does nothing.
+            // The leader must answer the duplicate without executing it.
             self.ask(&old).await?;
         }
         Ok(answer)
@@ -287,7 +287,7 @@ impl OwnWords {
         let (name, once) = (name.to_owned(), self.once().await?);
         match self.issue(Request::CreateTable { name, once }).await? {
             Answer::Table(table) => Ok(table.table),
-            other => Err(format!("to a creation: {other:?}")),
+            other => Err(format!("unexpected answer to CreateTable: {other:?}")),
         }
     }
 
@@ -296,12 +296,12 @@ impl OwnWords {
         match self.issue(Request::DropTable { name, once }).await? {
             Answer::Dropped => Ok(true),
             Answer::Refused(Refused::NoSuchTable) => Ok(false),
-            other => Err(format!("to a drop: {other:?}")),
+            other => Err(format!("unexpected answer to DropTable: {other:?}")),
         }
     }
 
-    /// A lease taken twice with one nonce is one lease; it is given back.
-    async fn visit(&mut self, ledger: &mut Ledger) {
+    /// Checks that two requests with one nonce open the same client lease, then closes the lease.
+    async fn check_lease(&mut self, ledger: &mut Ledger) {
         let Ok(nonce) = nonce() else { return };
         match (self.open(nonce).await, self.open(nonce).await) {
             (Ok(first), Ok(again)) => {

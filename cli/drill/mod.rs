@@ -1,16 +1,15 @@
 //! `ramkeep drill`: breaks a cluster of real processes on purpose, under a workload that checks
 //! every answer.
 //!
-//! A drill sets the stage, lets it suffer faults, and adds what it saw to the report. Whatever drills
-//! have in common is in `stage`, `faults` and `report`.
+//! A drill starts a cluster and a workload (`stage`), injects faults (`faults`), and adds its
+//! findings to a report (`report`).
 //!
 //! # Invariants
-//! 1. Whether a drill has passed depends on a time only where a flag sets one: times are measured and
-//!    shown.
+//! 1. Times are measured and shown. They fail a drill only if a flag sets a limit.
 //! 2. Every key has one writer, so that what a read may return is known (`record`).
 //! 3. No process of a drill outlives it.
-//! 4. Each round has a fresh cluster: none is better or worse for what came before. What is left to
-//!    chance follows from its seed.
+//! 4. Each round has a new cluster, so rounds are independent. The round's seed determines the
+//!    drill's random choices.
 
 mod all;
 mod background;
@@ -63,29 +62,29 @@ use values::Random;
 /// What to break.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DrillArgs {
-    /// Kill servers, and see their tablets served by others with nothing lost
+    /// Kill servers, and check that others recover their tablets without loss
     Crash(crash::CrashArgs),
-    /// Damage copies of a server's segments, kill it, and see the honest copies used and the others named
+    /// Damage a server's replicas, kill it, and check that recovery uses only intact ones
     Corrupt(corrupt::CorruptArgs),
-    /// Kill everything at once, and see it all come back from frames and journals
+    /// Kill all processes at once, and check the restart from frames and journals
     Cold(cold::ColdArgs),
     /// Kill the leading coordinator, again and again, while tables are made and dropped
     Coordinator(coordinator::CoordinatorDrillArgs),
     /// Stop a server beyond its lease, and wake it when it is fenced
     Pause(pause::PauseArgs),
-    /// Have no coordinator for a long time while clients read and write
+    /// Kill all coordinators for a long time while clients read and write
     Outage(outage::OutageArgs),
-    /// Empty a coordinator's disk and see it come back
+    /// Erase a coordinator's disk, and check that it rejoins safely
     Rejoin(rejoin::RejoinArgs),
-    /// Keep every core busy for long, and see nobody taken for dead
+    /// Keep every core busy, and check that no live process is declared crashed
     Load(load::LoadDrillArgs),
-    /// Overwrite, remove and drop while memory is nearly full, and see it last
+    /// Overwrite, remove and drop for a long time while memory is nearly full
     Churn(churn::ChurnArgs),
-    /// Hold very many clients, and see a server join and another recovered
+    /// Keep thousands of clients connected while one server joins and another is recovered
     Clients(clients::ClientsArgs),
-    /// Cut links between processes, in network namespaces, and see everybody go on when they heal
+    /// Cut links between processes, and check that work resumes when the links heal
     Cut(cut::CutArgs),
-    /// Crash, damage and cold start, each several times, and one table of what came of it
+    /// Run the crash, corrupt and cold drills several times, and print one table
     All(all::AllArgs),
 }
 
@@ -115,8 +114,8 @@ pub(crate) struct Common {
     /// Draw throughput, latency and what happened when into this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Servers have memory and frames backed ahead of their use: on a virtual machine the first touch
-    /// of memory may cost more than everything else
+    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
+    /// memory can dominate all measurements
     #[arg(long)]
     prefault: bool,
 }
@@ -127,7 +126,8 @@ pub(crate) struct Rounds {
     /// How many drills in a row, each in a fresh cluster
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Repeats the choice of victims, moments and copies; round N has this seed and N - 1 [default: random]
+    /// Seed for the choice of victims, moments and copies; it grows by 1 each round [default:
+    /// random]
     #[arg(long)]
     seed: Option<u32>,
 }

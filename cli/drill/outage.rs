@@ -1,5 +1,5 @@
-//! `drill outage`: every coordinator is gone for a long time, and nobody who reads and writes
-//! notices; then they come back, and so does what needs them.
+//! `drill outage`: kills all coordinators for a long time. Reads and writes must continue. After
+//! the restart, enlisting, creating tables and replacing backups must work again.
 
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,9 @@ use crate::failure::Failure;
 
 /// Backups beside the servers: two are killed in the end, one is started then.
 const BACKUPS: u32 = 3;
-/// How often the timeline says that the outage goes on.
+/// The number of progress lines in the timeline.
 const REPORTS: u32 = 10;
-/// Added to the outage: loading, and what comes after.
+/// Extra seconds for loading and for the end of the drill.
 const SECONDS_AROUND: u64 = 60;
 
 /// Flags of `drill outage`.
@@ -33,7 +33,7 @@ pub(crate) struct OutageArgs {
 }
 
 impl OutageArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let mut setup = self.common.setup(self.seconds + SECONDS_AROUND, 0)?;
         setup.cluster.backups = BACKUPS;
@@ -52,7 +52,7 @@ impl OutageArgs {
             let (done, failed) = (tally.operations, tally.failed);
             timeline.tell(format_args!("{done} operations, {failed} failed"));
         }
-        stage.workload.goes_on(|_| true).await?;
+        stage.workload.progress(|_| true).await?;
         let resumed = resume(&mut stage, &client).await?;
         stage.report.add(facts! { seconds: self.seconds });
         stage.report.add(resumed);
@@ -77,7 +77,7 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
         Ok::<_, Failure>(began.elapsed())
     });
     cluster.restart_dead_coordinators().await?;
-    let leader = cluster.led().await?.at.duration_since(began);
+    let leader = cluster.leader().await?.at.duration_since(began);
     stage.timeline.note(Instant::now(), "coordinators started");
     let (spare, enlisted) = enlisting.await??;
     let created = creating.await??;
@@ -100,8 +100,8 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
     })
 }
 
-/// Kills the backups one after the other. The longest time until each server acknowledged a write
-/// that was begun after a death.
+/// Kills the backups one after the other. Returns the longest time from a kill until every server
+/// had acknowledged a new write.
 async fn lose_backups(stage: &mut Stage, client: &Client) -> Result<Duration, Failure> {
     let table = client.table(TABLE).await?;
     let mut longest = Duration::ZERO;

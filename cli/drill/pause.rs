@@ -1,5 +1,5 @@
-//! `drill pause`: a server is stopped for longer than its lease, decided crashed, and woken. It
-//! must not answer as the owner that it was.
+//! `drill pause`: pauses a server until it is decided crashed, then resumes it. The server must no
+//! longer answer as the owner of its tablets.
 
 use std::time::{Duration, Instant};
 
@@ -19,13 +19,13 @@ use super::zombie::OldMap;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
-/// Questions to the stopped server, which find it when it wakes.
+/// Pairs of requests that wait for the paused server.
 const QUESTIONS: u32 = 20;
-/// For how long the woken server is asked.
+/// How long the resumed server gets further requests.
 const ASKED_FOR: Duration = Duration::from_secs(2);
-/// Between two questions to it.
+/// Pause between these requests.
 const ASKED_EVERY: Duration = Duration::from_millis(10);
 
 /// Flags of `drill pause`.
@@ -39,7 +39,7 @@ pub(crate) struct PauseArgs {
 }
 
 impl PauseArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self
             .common
@@ -50,7 +50,7 @@ impl PauseArgs {
         let elsewhere = |group: &KeyGroup| group.owner != victim;
         let mut old = old_map(&stage, victim).await?;
 
-        let known = newest_list(&stage.cluster.led().await?.status);
+        let known = newest_list(&stage.cluster.leader().await?.status);
         let stopped = Instant::now();
         stage.cluster.servers[0].signal(Signal::STOP)?;
         timeline.note(stopped, format_args!("server {victim} stopped"));
@@ -62,13 +62,13 @@ impl PauseArgs {
         timeline.note(Instant::now(), what);
         (0..QUESTIONS).for_each(|_| old.ask());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
-        stage.workload.goes_on(elsewhere).await?;
+        stage.workload.progress(elsewhere).await?;
 
         stage.cluster.servers[0].signal(Signal::CONT)?;
         let waiting = 2 * QUESTIONS;
         let what = format!("woken: {waiting} questions of an old map wait for it");
         timeline.note(Instant::now(), what);
-        let answers = ask_on(&mut old).await;
+        let answers = keep_asking(&mut old).await;
         let back = come_back(&stage.cluster, victim).await?;
         timeline.note(Instant::now(), format_args!("back as server {back}"));
         stage.cluster.gone.insert(victim.0);
@@ -79,7 +79,7 @@ impl PauseArgs {
             .until("others have its tablets", is_served)
             .await?;
         let down = Down::of(&status, gone).count();
-        stage.workload.goes_on(|_| true).await?;
+        stage.workload.progress(|_| true).await?;
 
         let tally = stage.read_back().await?;
         let others = stage.workload.shared.tally(elsewhere);
@@ -107,8 +107,7 @@ async fn old_map(stage: &Stage, victim: ServerId) -> Result<OldMap, Failure> {
     OldMap::connect(&address, victim, (shared.table(), probe)).await
 }
 
-/// Waits until every living server has a newer list than `known`, in which the crash is decided, and one
-/// lease more.
+/// Waits until every live server has a list newer than `known`, then for one master lease.
 async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
     let is_known = |status: &ClusterStatus| {
         let living = status.servers.iter();
@@ -122,9 +121,8 @@ async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks the woken server again and again. How often it answered as an owner, from the first
-/// question on.
-async fn ask_on(old: &mut OldMap) -> u64 {
+/// Keeps sending requests to the resumed server. Counts all that it answered as an owner.
+async fn keep_asking(old: &mut OldMap) -> u64 {
     let until = Instant::now() + ASKED_FOR;
     while Instant::now() < until {
         old.ask();
@@ -134,7 +132,7 @@ async fn ask_on(old: &mut OldMap) -> u64 {
     old.served(ASKED_FOR).await
 }
 
-/// The new server that the woken process became.
+/// Waits until the resumed process has enlisted again, and returns its new id.
 async fn come_back(cluster: &Cluster, victim: ServerId) -> Result<ServerId, Failure> {
     let address = cluster.servers[0].address();
     let mut new = None;

@@ -1,4 +1,4 @@
-//! Whether writes work everywhere: some to each tablet that is served.
+//! Checks that every served tablet accepts writes.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use crate::failure::Failure;
 
 /// Writes to each tablet.
 const PUTS_PER_TABLET: usize = 4;
-/// Bytes of each.
+/// Bytes of each value.
 const VALUE: usize = 1_000;
-/// How long one may take when nothing is recovered any more.
+/// Timeout of a write. No recovery runs at this time.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Under way at the same time.
+/// Writes in flight at most.
 const AT_ONCE: usize = 64;
-/// After so many failures the rest is not tried, and counts as failed.
+/// After this many failures the rest is not tried, and counts as failed.
 const ENOUGH: usize = 256;
 
-/// What came of them.
+/// Counts of these writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Puts {
     pub(super) wanted: usize,
@@ -63,7 +63,7 @@ impl Puts {
 
     fn count(&mut self, ended: Option<Put>) -> Result<(), Failure> {
         if let Some(Err(error)) = ended.transpose()? {
-            tracing::warn!(%error, "a write after the recovery");
+            tracing::warn!(%error, "a write after the recovery failed");
             self.failed += 1;
         }
         Ok(())

@@ -1,18 +1,17 @@
-//! What is known of one object, and how a read of it is judged.
+//! Tracks the writes of one object, and checks reads against them.
 //!
 //! # Invariants
 //! 1. One task alone writes an object, one write at a time, with growing sequence numbers.
 //! 2. A read returns at least what was acknowledged, or returned by another read, before it began,
 //!    and at most what was attempted before it ended: with one writer that is linearizability.
-//! 3. Which writes of an object are removals follows from their sequence numbers, so that an absent
-//!    one is judged, too.
+//! 3. The sequence number determines whether a write is a removal, so absence can be checked too.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-/// Of an object's writes, one in so many is a removal.
+/// Every write whose sequence number is a multiple of this is a removal.
 const REMOVAL_EVERY: u64 = 8;
 
-/// Whether the write of this sequence number is a removal. Not of a counter.
+/// Whether the write with this sequence number is a removal. Does not apply to counters.
 pub(super) fn removes(sequence: u64) -> bool {
     sequence.is_multiple_of(REMOVAL_EVERY)
 }
@@ -35,18 +34,18 @@ pub(super) enum ReadValue {
     Absent,
     /// A counter's value.
     Sum(u64),
-    /// What nobody wrote.
+    /// A value that was never written.
     Foreign,
 }
 
-/// What a read shows.
+/// The result of checking a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadVerdict {
-    /// What it may.
+    /// The value is allowed.
     Fine,
-    /// Something older than was acknowledged or seen before it began.
+    /// The value is older than one that was acknowledged or read before this read began.
     Stale,
-    /// What nobody wrote.
+    /// The value was never written.
     Wrong,
 }
 
@@ -71,7 +70,7 @@ impl TrackedObject {
         self.attempted.load(SeqCst)
     }
 
-    /// The least that a read may return that begins now.
+    /// The lowest sequence number that a read which begins now may return.
     pub(super) fn floor(&self) -> u64 {
         self.acknowledged().max(self.seen.load(SeqCst))
     }
@@ -95,7 +94,7 @@ impl TrackedObject {
         }
     }
 
-    /// The first removal that explains that there is nothing, or the last one there may have been.
+    /// The first attempted removal at or after `floor`, or else the last removal before `floor`.
     fn removal(&self, floor: u64) -> u64 {
         let next = floor.next_multiple_of(REMOVAL_EVERY);
         if next <= self.attempted() {

@@ -1,5 +1,5 @@
-//! `drill rejoin`: a coordinator loses its disk. It must not vote as if it remembered; it comes
-//! back as a new incarnation, and nothing decided is lost whoever is killed after.
+//! `drill rejoin`: erases a coordinator's disk. The coordinator must not vote until it has rejoined
+//! as a new incarnation. Afterwards the crash of any other member must lose no decided command.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ use crate::failure::Failure;
 
 /// Tables made before the disk is lost.
 const TABLES: usize = 10;
-/// How long one member and the wiped one are alone. Many elections long.
+/// How long the erased member runs with only a minority. Enough for many elections.
 const ALONE: Duration = Duration::from_secs(3);
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
 
 /// Flags of `drill rejoin`.
@@ -28,7 +28,7 @@ pub(crate) struct RejoinArgs {
 }
 
 impl RejoinArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(SECONDS, 0)?;
         let mut stage = Stage::begin("rejoin", round, &self.common, setup).await?;
@@ -49,7 +49,7 @@ impl RejoinArgs {
         timeline.note(Instant::now(), "a member again: the others are back");
         let mut missing = 0;
         for other in &others {
-            metadata.goes_on().await?;
+            metadata.progress().await?;
             let lost = missing_without(&mut stage.cluster, *other, &names).await?;
             timeline.tell(format_args!(
                 "without coordinator {other} {lost} of {TABLES} tables are missing"
@@ -83,12 +83,12 @@ async fn roles(cluster: &Cluster) -> Result<(u32, Vec<u32>), Failure> {
     Ok((wiped, followers))
 }
 
-/// Kills the member, removes its files, and starts it with so few others that only its vote could
-/// make a leader. How many leaders there were. The members that are needed for one are killed.
+/// Erases a member, and restarts it with so few others that a majority would need its vote. Returns
+/// 1 if a leader was elected, or else 0.
 async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64, Failure> {
     let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
     let quorum = cluster.coordinators.len() / 2 + 1;
-    // With the leader among them, so that a new one must be elected.
+    // The leader is killed too, so that an election is needed.
     for dead in [wiped].iter().chain(&others[quorum - 1..]) {
         cluster.coordinator(*dead)?.kill().await?;
     }
@@ -109,10 +109,10 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
             "disk of {wiped} emptied: it is alone with {alone:?}, one vote short of a leader"
         ),
     );
-    let led = cluster.led_within(ALONE, None).await?;
+    let led = cluster.leader_within(ALONE, None).await?;
     timeline.tell(match &led {
         Some(led) => format!(
-            "coordinator {} leads by the vote of one who remembers nothing",
+            "coordinator {} leads with the vote of the erased coordinator",
             led.status.leader
         ),
         None => format!("nobody leads for {ALONE:?}"),
@@ -120,14 +120,14 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
     Ok(u64::from(led.is_some()))
 }
 
-/// Kills a member, looks for the tables, and starts it again. How many are missing.
+/// Kills a member, counts the missing tables, and restarts the member.
 async fn missing_without(
     cluster: &mut Cluster,
     member: u32,
     names: &[String],
 ) -> Result<u64, Failure> {
     cluster.coordinator(member)?.kill().await?;
-    let tables = cluster.led().await?.status.tables;
+    let tables = cluster.leader().await?.status.tables;
     let is_there = |name: &&String| tables.iter().any(|table| table.name == **name);
     let there = names.iter().filter(is_there).count();
     cluster.restart_dead_coordinators().await?;

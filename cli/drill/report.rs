@@ -1,4 +1,4 @@
-//! What a drill found: names with values. People and programs read the same ones.
+//! The findings of a drill as named values. Text and JSON output show the same values.
 
 use std::borrow::Borrow;
 use std::fmt::Write;
@@ -44,12 +44,12 @@ pub(super) struct Report {
     drill: &'static str,
     /// Facts that belong together.
     lines: Vec<Facts>,
-    /// Names of those that must be 0.
+    /// Names of the facts that must be 0.
     checks: Vec<&'static str>,
 }
 
 impl Report {
-    /// Of the drill with this name, which has found nothing yet.
+    /// An empty report for the drill with this name.
     pub(super) fn new(drill: &'static str) -> Self {
         Self {
             drill,
@@ -68,7 +68,7 @@ impl Report {
         self.lines.push(facts);
     }
 
-    /// Adds counts of what must not be: any but 0 spoils the drill.
+    /// Adds counts of violations. Any count other than 0 fails the drill.
     pub(super) fn check(&mut self, counts: Facts) {
         self.checks.extend(counts.iter().map(|(name, _)| *name));
         self.add(counts);
@@ -87,8 +87,8 @@ impl Report {
         self.get(name).and_then(Value::as_f64).unwrap_or(0.0)
     }
 
-    /// What was found of what must not be.
-    fn spoilt(&self) -> Vec<String> {
+    /// The checks that failed, with their counts.
+    fn failed_checks(&self) -> Vec<String> {
         let found = self.checks.iter().filter_map(|name| {
             let count = self.get(name)?;
             (*count != 0).then(|| format!("{name} {count}"))
@@ -96,26 +96,26 @@ impl Report {
         found.collect()
     }
 
-    /// For programs.
+    /// The JSON form.
     pub(super) fn json(&self) -> Map<String, Value> {
         let mut json = Map::new();
         json.insert("drill".to_owned(), self.drill.into());
         let facts = self.lines.iter().flatten();
         json.extend(facts.map(|(name, value)| ((*name).to_owned(), value.clone())));
         if self.get("skipped").is_none() {
-            json.insert("passed".to_owned(), self.spoilt().is_empty().into());
+            json.insert("passed".to_owned(), self.failed_checks().is_empty().into());
         }
         json
     }
 
-    /// For people.
+    /// The text form.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for facts in &self.lines {
             // Writing to a string cannot fail.
             let _ = writeln!(text, "{}", line(facts));
         }
-        let word = match (self.get("skipped"), self.spoilt().is_empty()) {
+        let word = match (self.get("skipped"), self.failed_checks().is_empty()) {
             (Some(_), _) => "skipped",
             (None, true) => "passed",
             (None, false) => "FAILED",
@@ -123,21 +123,21 @@ impl Report {
         text + self.drill + ": " + word
     }
 
-    /// Tells all of it. A failure if it has what must not be.
+    /// Prints the report. Returns a failure if a check failed.
     pub(super) fn end(&self, table: &str, output: Printer) -> Result<(), Failure> {
         output.line(table.to_owned() + &self.text(), &Value::Object(self.json()))?;
-        let found = self.spoilt();
+        let found = self.failed_checks();
         if found.is_empty() {
             return Ok(());
         }
         Err(Failure::new(format_args!(
-            "the drill found what must not be: {}",
+            "the drill failed these checks: {}",
             found.join(", ")
         )))
     }
 
-    /// Of several rounds: sums of what is counted, the longest of what is measured, of all else what
-    /// the worst round has. And a table of them, if there are several.
+    /// Combines rounds: sums of counts, maxima of times, and the other facts of the round with the
+    /// longest outage. Also returns a table if there are several rounds.
     pub(super) fn of_rounds(seed: u64, rounds: &[Self]) -> (Self, String) {
         let outage = |round: &&Self| round.ms("unavailable_ms");
         let worst = rounds.iter().max_by(|a, b| outage(a).total_cmp(&outage(b)));
@@ -239,9 +239,9 @@ mod tests {
 
     #[test]
     fn one_finding_spoils_a_drill() {
-        assert!(round(1.0, 0).spoilt().is_empty());
+        assert!(round(1.0, 0).failed_checks().is_empty());
         assert_eq!(round(1.0, 0).json()["passed"], true);
-        assert_eq!(round(1.0, 2).spoilt(), ["lost_writes 2"]);
+        assert_eq!(round(1.0, 2).failed_checks(), ["lost_writes 2"]);
         assert_eq!(round(1.0, 2).json()["passed"], false);
     }
 

@@ -10,15 +10,15 @@ const MAX_SAMPLES: usize = 2 << 20;
 /// One operation that was answered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LatencySample {
-    /// When.
+    /// When the answer arrived.
     pub(super) at: Instant,
-    /// After how long.
+    /// The latency.
     pub(super) took: Duration,
-    /// The place of the key's group.
+    /// The index of the key's group.
     pub(super) group: u16,
 }
 
-/// All of them, in the order in which they ended.
+/// All samples, ordered by the time of the answer.
 #[derive(Debug, Default)]
 pub(super) struct Samples(Mutex<Vec<LatencySample>>);
 
@@ -35,7 +35,7 @@ impl Samples {
         }
     }
 
-    /// Those that ended between these two.
+    /// The samples that ended in this interval.
     pub(super) fn between(&self, from: Instant, to: Instant) -> Vec<LatencySample> {
         let all = self.0.lock();
         let first = all.partition_point(|sample| sample.at < from);
@@ -44,7 +44,7 @@ impl Samples {
     }
 }
 
-/// The value of `sorted` that so many percent of them do not exceed; nothing of nothing.
+/// The nearest-rank percentile of `sorted`, or zero if it is empty.
 pub(super) fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     let at = (sorted.len() * percent).div_ceil(100).max(1) - 1;
     sorted.get(at).copied().unwrap_or_default()

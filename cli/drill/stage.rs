@@ -25,7 +25,7 @@ use crate::units::Size;
 const LOAD_TAKES: u64 = 2;
 /// Bytes of log that the workload writes to one master in a second, at most.
 const WRITES_PER_SECOND: u64 = 256 << 10;
-/// Memory that a master has in any case.
+/// Minimum memory of a master.
 pub(super) const LEAST_MEMORY: u64 = 128 << 20;
 
 /// One round of a drill.
@@ -33,7 +33,7 @@ pub(super) const LEAST_MEMORY: u64 = 128 << 20;
 pub(super) struct Round<'a> {
     pub(super) global: &'a Global,
     pub(super) timeline: Timeline,
-    /// Repeats what is left to chance.
+    /// The seed of the drill's random choices.
     pub(super) seed: u64,
 }
 
@@ -48,13 +48,13 @@ pub(super) struct DrillSetup {
     pub(super) sets_one_aside: bool,
     /// Where the processes run; without any, on loopback.
     pub(super) hosts: Vec<Host>,
-    /// Where clients run, and how they prove themselves.
+    /// The namespace and the credentials of the clients.
     pub(super) clients: ClusterAccess,
 }
 
 impl Common {
-    /// With memory for `seconds` of writes, and for as many bytes as one master may take over from dead
-    /// ones; 0 where no master dies.
+    /// A setup in which each master has memory for `seconds` of writes, and for `taken_over` bytes
+    /// from crashed masters. `taken_over` is 0 if no master is killed.
     pub(super) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
         if self.coordinators < 3 {
             return Err(Failure::usage(
@@ -92,7 +92,7 @@ pub(super) struct Stage {
     pub(super) timeline: Timeline,
     pub(super) random: Random,
     pub(super) report: Report,
-    /// What nobody serves after the last fault.
+    /// The tablets that are down after the last fault.
     pub(super) down: Down,
     /// How clients reach the cluster.
     pub(super) reach: ClusterAccess,
@@ -134,10 +134,10 @@ impl Stage {
         })
     }
 
-    /// Ends the workload, and reads back every key that is served. What was found of all keys.
+    /// Stops the workload, reads back every served key, and returns the tally of all keys.
     pub(super) async fn read_back(&mut self) -> Result<Tally, Failure> {
         if self.svg.is_some() {
-            // A picture has something of the time after.
+            // The picture also shows some time after the last event.
             tokio::time::sleep(picture::AFTER).await;
         }
         self.workload.finish().await?;

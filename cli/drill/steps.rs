@@ -1,4 +1,4 @@
-//! A recovery step by step: when each step of it came, and what it took.
+//! The times and durations of the steps of a recovery.
 //!
 //! # Invariants
 //! 1. The parts of an outage add up to it: no step counts as earlier than the one before, and none
@@ -10,9 +10,9 @@ use ramkeep_wire::coordinator::RecoveryReport;
 
 use super::picture::Part;
 
-/// Steps that the coordinator tells of.
+/// The number of steps that the coordinator reports.
 const STEPS: usize = 6;
-/// What comes before each step, and before the end.
+/// The names of the intervals before each step, and before the end.
 const PARTS: [&str; STEPS + 1] = [
     "detect",
     "fence",
@@ -22,7 +22,7 @@ const PARTS: [&str; STEPS + 1] = [
     "commit",
     "first_read",
 ];
-/// What a step's coming means.
+/// The timeline's text for each step.
 const TEXTS: [&str; STEPS] = [
     "detected: it is decided crashed",
     "fenced: every backup refuses it and shows what it holds",
@@ -37,8 +37,8 @@ const TEXTS: [&str; STEPS] = [
 pub(super) struct RecoverySteps([Option<Instant>; STEPS]);
 
 impl RecoverySteps {
-    /// Takes what a status of the moment `at` says. Returns what is new, and when it came.
-    pub(super) fn follow(
+    /// Records a report that arrived at `at`. Returns the new steps with their times.
+    pub(super) fn record(
         &mut self,
         at: Instant,
         report: &RecoveryReport,
@@ -64,19 +64,20 @@ impl RecoverySteps {
         news
     }
 
-    /// Its crash was decided at this moment, unless that is known: a new leader begins to count later.
+    /// Records when the crash was decided. Keeps the first time, as a new leader reports a later
+    /// one.
     pub(super) fn detect(&mut self, at: Instant) -> Option<(Instant, &'static str)> {
         let is_new = self.0[0].is_none();
         self.0[0].get_or_insert(at);
         is_new.then_some((at, TEXTS[0]))
     }
 
-    /// Everything was served at `at`: that it is committed is known now, if not before.
+    /// Records `at` as the time of the commit, unless that time is known.
     pub(super) fn close(&mut self, at: Instant) {
         self.0[STEPS - 1].get_or_insert(at);
     }
 
-    /// When it was decided crashed.
+    /// When the crash was decided.
     pub(super) fn detected(&self) -> Option<Instant> {
         self.0[0]
     }
@@ -86,7 +87,7 @@ impl RecoverySteps {
         self.0[STEPS - 1]
     }
 
-    /// What took how long from the kill until everything was `read` again.
+    /// Splits the time from the kill until the last `read` into one part per step.
     pub(super) fn parts(&self, killed: Instant, read: Instant) -> Vec<Part> {
         let mut from = killed;
         let ends = self.0.iter().copied().chain([Some(read)]);
@@ -128,7 +129,7 @@ mod tests {
             fenced_us: Some(5_000),
             ..<_>::default()
         };
-        let news = steps.follow(after(110), &report(10_000, moments));
+        let news = steps.record(after(110), &report(10_000, moments));
         assert_eq!(news.len(), 2, "{news:?}");
         let moments = RecoveryMoments {
             fenced_us: Some(5_000),
@@ -137,7 +138,7 @@ mod tests {
             committed_us: Some(200_000),
             ..<_>::default()
         };
-        let news = steps.follow(after(300), &report(200_000, moments));
+        let news = steps.record(after(300), &report(200_000, moments));
         assert_eq!(news.len(), 3, "{news:?}");
         let parts = steps.parts(killed, after(250));
         let took: Vec<_> = parts
@@ -154,9 +155,9 @@ mod tests {
     fn a_new_leader_does_not_make_the_crash_younger() {
         let at = Instant::now() + Duration::from_secs(9);
         let mut steps = RecoverySteps::default();
-        steps.follow(at, &report(1_000_000, RecoveryMoments::default()));
+        steps.record(at, &report(1_000_000, RecoveryMoments::default()));
         let detected = steps.detected();
-        steps.follow(
+        steps.record(
             at + Duration::from_secs(1),
             &report(7_000, RecoveryMoments::default()),
         );

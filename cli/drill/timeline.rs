@@ -1,4 +1,4 @@
-//! What happened when, told while it happens (not with `--json`), and drawn in the end.
+//! Prints a drill's events as they happen (except with `--json`), and draws them at the end.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::workload::{KeyGroup, WorkloadState};
 use crate::failure::Failure;
 use crate::output::Printer;
 
-/// Tells of a drill from its start on.
+/// The events of a drill since its start.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeline {
     start: Instant,
@@ -32,7 +32,7 @@ struct Story {
 }
 
 impl Timeline {
-    /// It starts now.
+    /// A timeline that starts now.
     pub(super) fn new(output: Printer) -> Self {
         Self {
             start: Instant::now(),
@@ -41,19 +41,19 @@ impl Timeline {
         }
     }
 
-    /// Tells people something.
+    /// Prints a line with the time since the start.
     pub(super) fn tell(self, what: impl Display) {
         if !self.output.is_json() {
             let at = self.start.elapsed().as_secs_f64();
-            // With its reader gone, the drill still comes to its end.
+            // The drill continues when standard output is closed.
             let _ = self
                 .output
                 .line(format!("{at:8.3} s  {what}"), &Value::Null);
         }
     }
 
-    /// Tells what happened at `at`, and how long after the first such thing. What stands before a colon
-    /// names it in the picture.
+    /// Records and prints an event, with the time since the first event. The text before a colon is
+    /// its label in the picture.
     pub(super) fn note(self, at: Instant, what: impl Display) {
         let what = what.to_string();
         let name = what.split(':').next().unwrap_or_default().to_owned();
@@ -64,20 +64,20 @@ impl Timeline {
         self.tell(format_args!("{:8.1} ms  {what}", ms(after)));
     }
 
-    /// Something for the picture took from one moment to another.
+    /// Adds an interval to the picture.
     pub(super) fn part(self, part: Part) {
         self.story.lock().parts.push(part);
     }
 
-    /// What was noted before is drawn no more.
+    /// Removes all earlier events and intervals from the picture.
     pub(super) fn begin_picture(self) {
         let mut story = self.story.lock();
         story.marks.clear();
         story.parts.clear();
     }
 
-    /// Draws what was noted, unless an earlier round with a longer outage is drawn. `hurt`: whose keys
-    /// the drill hurts.
+    /// Draws the picture, unless an earlier round drew a longer outage. `hurt` selects the key
+    /// groups of killed servers.
     pub(super) fn draw(
         self,
         path: &Path,

@@ -1,5 +1,5 @@
-//! Values that say what they are: table, key and sequence number, and a filling that follows from
-//! them, so that no byte of a value can be another's without being noticed.
+//! Self-checking values. Each holds its table, key and sequence number, and filler derived from
+//! them, so a reader notices any wrong byte.
 //!
 //! ```text
 //!  0       4     12         20
@@ -36,7 +36,7 @@ pub(super) fn value(table: TableId, number: u64, sequence: u64, len: usize) -> V
     bytes
 }
 
-/// The sequence number of a value, if it is whole and that object's.
+/// The sequence number of a value, if the value is intact and belongs to this object.
 pub(super) fn sequence_of(table: TableId, number: u64, found: &[u8]) -> Option<u64> {
     let bytes = found.get(12..MIN_VALUE)?;
     let sequence = u64::from_le_bytes(bytes.try_into().ok()?);
@@ -55,7 +55,7 @@ pub(super) fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
     }
 }
 
-/// A length as likely in each octave as in any other.
+/// A random length with a log-uniform distribution.
 pub(super) fn length(sizes: &RangeInclusive<usize>, random: &mut Random) -> usize {
     let (least, most) = (*sizes.start() as f64, *sizes.end() as f64);
     let share = random.next() as f64 / u64::MAX as f64;
@@ -77,7 +77,7 @@ pub(super) fn mean(sizes: &RangeInclusive<usize>) -> f64 {
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
-    /// Others each time.
+    /// A generator with a random seed.
     pub(super) fn new() -> Result<Self, Failure> {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed)?;
@@ -92,7 +92,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// One of them. `among` is not empty.
+    /// A random element. `among` must not be empty.
     pub(super) fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
         &among[(self.next() % among.len() as u64) as usize]
     }

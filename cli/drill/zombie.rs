@@ -1,5 +1,5 @@
-//! A client whose map is old: it goes on to ask a server that was decided crashed, and counts what
-//! that one still answers as the owner that it was.
+//! A client with an outdated tablet map. It sends requests to a server that was decided crashed,
+//! and counts how many the server still answers as the owner.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::connect::link_to_server;
 use crate::failure::Failure;
 
-/// How long an answer may take; a stopped process takes as long as it is stopped.
+/// Timeout for an answer. Long, because the server is paused.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The client. It knows one key of the server's.
@@ -24,13 +24,13 @@ pub(super) struct OldMap {
     server: ServerId,
     table: TableId,
     key: String,
-    /// Made while the server was in service.
+    /// A connection that was opened before the pause.
     caller: Caller,
     asked: JoinSet<bool>,
 }
 
 impl OldMap {
-    /// Connects to a server that owns `key`, and sees it answer.
+    /// Connects to the server that owns `key`, and checks that it answers.
     pub(super) async fn connect(
         address: &str,
         server: ServerId,
@@ -38,7 +38,7 @@ impl OldMap {
     ) -> Result<Self, Failure> {
         let address: Address = address.parse().map_err(Failure::new)?;
         let link = open(&address, server).await;
-        let caller = link.ok_or_else(|| Failure::new("a server takes no connection"))?;
+        let caller = link.ok_or_else(|| Failure::new("cannot connect to the server"))?;
         let client = Self {
             address,
             server,
@@ -67,7 +67,7 @@ impl OldMap {
         }
     }
 
-    /// The same on a new connection to whoever listens there now.
+    /// Sends a read and a write on a new connection to the same address.
     pub(super) fn ask_anew(&mut self) {
         let (address, server) = (self.address.clone(), self.server);
         let requests = [Op::Read, Op::Write].map(|op| self.request(op));
@@ -83,8 +83,7 @@ impl OldMap {
         });
     }
 
-    /// How many of the questions were answered as by an owner, of those that come to an end within
-    /// `patience`.
+    /// Waits up to `patience`, and counts the requests that the server answered as the owner.
     pub(super) async fn served(&mut self, patience: Duration) -> u64 {
         let mut served = 0;
         let until = tokio::time::Instant::now() + patience;

@@ -107,8 +107,7 @@ fn segments(inventory: &[ReplicaInfo]) -> BTreeSet<SegmentId> {
     inventory.iter().map(|replica| replica.segment).collect()
 }
 
-/// What a backup holds of `master`, asked in that master's name: anybody else's question would
-/// fence it.
+/// The replicas of `master` on a backup. Asks as that master: any other sender would fence it.
 async fn inventory(backup: &Member, master: ServerId) -> Vec<ReplicaInfo> {
     let identity = Identity::new(None).with_party(Party::server(master));
     let link = backup.link(&identity).await;

@@ -98,7 +98,7 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     let tablets = cluster.json(&["status"])["tablets"].clone();
     let servers: Vec<Member> = cluster.of_role("server").into_iter().cloned().collect();
 
-    // More than one, so more than the copies that there are, and with all that they held.
+    // Kill more servers than there are copies, and erase their frames.
     let (dead, left) = servers.split_at(3);
     let commands: Vec<_> = dead.iter().map(|one| arguments_of(one.pid)).collect();
     dead.iter().for_each(|one| send(one.pid, Signal::KILL));

@@ -1,4 +1,4 @@
-//! Thousands who connect and never say who they are.
+//! Thousands of connections that never send a hello.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Connections that are opened between two looks.
 const AT_A_LOOK: usize = 50;
 
-/// Keeps connections to a process open that say nothing: for each that is closed it opens another.
+/// Keeps silent connections to a process open, and replaces each that the process closes.
 struct Silent {
     opened: Arc<AtomicUsize>,
     over: Arc<AtomicBool>,

@@ -91,8 +91,7 @@ fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
     assert!(svg.starts_with("<svg") && svg.contains("replayed"));
 }
 
-/// The report of drills with copies that are not to be trusted. Not every copy is looked at: so many
-/// rounds that some damaged one is.
+/// Runs `drill corrupt` for enough rounds that recovery reads at least one damaged replica.
 fn corrupt(copies: &str, rounds: &str) -> Value {
     let flags = ["corrupt", "--copies", copies, "--rounds", rounds];
     let report = drill_of(&[&flags[..], &["--size", "24MiB"]].concat());
@@ -243,7 +242,7 @@ fn while_many_clients_are_connected_servers_come_and_die_and_the_status_is_told(
     }
 }
 
-/// Where no network namespaces can be made the drill says so, and that is all there is to see.
+/// Without permission to create network namespaces the drill only reports that it was skipped.
 #[test]
 fn a_link_that_was_cut_for_a_second_is_used_again() {
     let flags = [

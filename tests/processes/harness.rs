@@ -1,4 +1,4 @@
-//! Starts `ramkeep` and looks at what it says.
+//! Runs `ramkeep` and checks its output.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -30,7 +30,7 @@ pub(crate) fn ramkeep() -> Command {
     command
 }
 
-/// Runs it to its end.
+/// Runs `ramkeep` to its end.
 pub(crate) fn run(arguments: &[&str]) -> Done {
     Done(
         ramkeep()
@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &[&str]) -> Done {
     )
 }
 
-/// What a finished run left.
+/// The output and exit status of a finished command.
 #[derive(Debug)]
 pub(crate) struct Done(pub(crate) Output);
 
@@ -94,7 +94,7 @@ impl Member {
         }
     }
 
-    /// As it is called in envelopes.
+    /// The process's name in envelopes.
     pub(crate) fn party(&self) -> Party {
         match self.role.as_str() {
             "coordinator" => Party::coordinator(PeerId(self.id.try_into().unwrap())),
@@ -102,7 +102,7 @@ impl Member {
         }
     }
 
-    /// A connection to it, past the client library; of which cluster it is, its refusal says.
+    /// Connects without the client library. The first refusal provides the cluster id.
     pub(crate) async fn link(&self, identity: &Identity) -> Link {
         let address = self.address.parse().unwrap();
         let connect = || Link::connect(&address, identity, self.party(), PollMode::Never);
@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    /// The next thing that `up` tells.
+    /// The next event that `up` prints.
     pub(crate) fn next_event(&self) -> Value {
         self.events.recv_timeout(PATIENCE).unwrap()
     }
@@ -309,12 +309,12 @@ pub(crate) fn is_gone(pid: i32) -> bool {
         return true;
     };
     let state = stat.rsplit(')').next().unwrap_or_default();
-    // The first thread may be through while others still hold files.
+    // The main thread may have ended while other threads still hold files.
     let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
     state.trim_start().starts_with('Z') && threads <= 1
 }
 
-/// Waits until it is so.
+/// Waits until the condition holds.
 pub(crate) fn await_that(what: &str, mut so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !so() {

@@ -1,4 +1,4 @@
-//! Copied directories, lost coordinators, and who is of which cluster.
+//! Copied directories, lost coordinators, and cluster membership.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
     );
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
     running.json(&["put", "t", "k", "w"]);
-    // Alone it goes on, from what it was a copy of.
+    // Started alone, the copy continues from the copied state.
     drop(running);
     let alone = Cluster::start(&flags);
     assert_eq!(alone.json(&["get", "t", "k"])["value"], "v");
@@ -290,7 +290,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     let running = cluster(&data);
     let coordinators = running.of_role("coordinator");
     let flags: Vec<_> = coordinators.iter().map(|one| flags(one.pid)).collect();
-    // Two of three stop, and one of those goes on elsewhere.
+    // Two of three coordinators stop, and one of them restarts at another address.
     coordinators[1].kill();
     coordinators[2].kill();
     let (from, to) = (running.addresses[2].clone(), free_address());
@@ -321,7 +321,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     };
     await_that("the group has its address", || recorded(&running));
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
-    // Who was told nothing finds it, too; so do servers and clients.
+    // A coordinator without the new address finds it too, and so do servers and clients.
     let _untold = start(&flags[1]);
     drop(told.process.kill());
     drop(told.process.wait());

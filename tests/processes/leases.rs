@@ -1,4 +1,4 @@
-//! Who may answer, with real processes: one that slept, and one that nobody vouches for.
+//! Master leases with real processes: a paused master, and a master whose backups are silent.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -112,7 +112,7 @@ async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_anoth
     assert!(before.values().any(|status| *status == Status::Ok));
 
     put_to_sleep(sleeper.pid);
-    // It finds this when it wakes up.
+    // The server receives this when it resumes.
     ask(&link, id, &keys(), 1_000);
     await_that("the sleeper is decided crashed", || {
         server(&cluster, sleeper.id).is_none_or(|server| server["state"] == "crashed")

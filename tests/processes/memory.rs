@@ -1,4 +1,4 @@
-//! Memory that is full, as clients meet it.
+//! How clients see a master whose memory is full.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use ramkeep_client::{Client, Error, Table};
 
 use crate::harness::Cluster;
 
-/// Little is full soon with these.
+/// Values of this size fill a small master quickly.
 const VALUE: [u8; 16 << 10] = [7; 16 << 10];
 /// Objects of one batch.
 const BATCH: u32 = 64;

@@ -35,7 +35,7 @@ fn certify(directory: &Path, who: &[(&str, &str)]) {
     }
 }
 
-/// Everybody in it needs a certificate.
+/// Starts a cluster in which every process and client needs a certificate.
 struct Guarded<'a> {
     cluster: Cluster,
     directory: &'a Path,
@@ -110,7 +110,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
     guarded.may("bob", "get orders k");
     guarded.may_not("bob", "put orders k x");
     guarded.may_not("alice", "table drop orders");
-    // Who administers a table says what others may do with it, and with no other.
+    // A table's administrator grants rights on that table only.
     guarded.may("olga", "table create stock");
     guarded.may("olga", "grant admin --user bob --table stock");
     guarded.may("bob", "grant write --user alice --table stock");

@@ -1,4 +1,4 @@
-//! Many clients at once, each with connections and a lease of its own, that stay.
+//! Many long-lived clients, each with its own connections and client lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -15,14 +15,13 @@ use crate::process;
 
 /// Clients that connect, or write, at the same time.
 const AT_ONCE: usize = 64;
-/// After so many refusals no more is tried: the rest counts as refused.
+/// After this many refusals the remaining clients count as refused without trying.
 const ENOUGH: u64 = 128;
-/// How long one may take to connect, and to write.
+/// Timeout for connecting and for each write.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Between two looks at whether the crowd is there, or is to go.
-const LOOK: Duration = Duration::from_millis(20);
-/// Files that each client has open in this process: to a coordinator, to another when the leader is
-/// looked for, and to a server.
+/// Pause between two checks of whether all clients have connected.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// Open files per client: two connections to coordinators, and one to a server.
 const FILES_EACH: u64 = 3;
 /// Files for everything else.
 const FILES_BESIDE: u64 = 512;
@@ -35,7 +34,7 @@ pub(super) struct Crowd {
     seen: Arc<CrowdFigures>,
 }
 
-/// What is seen of them from outside while they come.
+/// Progress of the clients while they connect.
 #[derive(Debug, Default)]
 struct CrowdFigures {
     connected: AtomicU64,
@@ -43,7 +42,7 @@ struct CrowdFigures {
 }
 
 impl Crowd {
-    /// So many begin to connect.
+    /// Starts to connect this many clients.
     pub(super) fn start(addresses: &[String], clients: u64) -> Self {
         let seen = Arc::new(CrowdFigures::default());
         let (addresses, counted) = (addresses.to_vec(), seen.clone());
@@ -53,7 +52,12 @@ impl Crowd {
             let mut all = JoinSet::new();
             for number in 0..clients {
                 let turns = (coming.clone(), going.clone());
-                all.spawn(stay(addresses.clone(), number, counted.clone(), turns));
+                all.spawn(run_client(
+                    addresses.clone(),
+                    number,
+                    counted.clone(),
+                    turns,
+                ));
             }
             stop.wait().await;
             going.add_permits(AT_ONCE);
@@ -74,7 +78,7 @@ impl Crowd {
         }
     }
 
-    /// Waits until all have connected or were refused. How many of each.
+    /// Waits until all clients have tried to connect. Returns (connected, refused).
     pub(super) async fn complete(&self) -> (u64, u64) {
         loop {
             let read = |count: &AtomicU64| count.load(Relaxed);
@@ -82,19 +86,19 @@ impl Crowd {
             if connected + refused >= self.clients {
                 return (connected, refused);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
-    /// Has each write once more, and go. What came of those writes.
+    /// Tells each client to write once more and disconnect. Returns the counts of these writes.
     pub(super) async fn finish(&mut self) -> Result<Times, Failure> {
         self.background.finish().await
     }
 }
 
-/// Connects and writes once, when it is its turn: from then on it has a lease, and a connection to a server.
-/// Writes once more when it is its turn to go. How long that took, if it could; `None` if it was refused.
-async fn stay(
+/// Runs one client. Its first write gives it a lease and a connection to a server. Returns the
+/// duration of its last write, `Some(None)` if that failed, or `None` if it could not connect.
+async fn run_client(
     addresses: Vec<String>,
     number: u64,
     seen: Arc<CrowdFigures>,
@@ -102,7 +106,7 @@ async fn stay(
 ) -> Option<Option<Duration>> {
     let turn = coming.acquire().await;
     let came = match seen.refused.load(Relaxed) {
-        ..ENOUGH => come(addresses, number).await,
+        ..ENOUGH => connect(addresses, number).await,
         _ => Err(Failure::new("too many were refused")),
     };
     let table = match came {
@@ -120,12 +124,12 @@ async fn stay(
     let began = Instant::now();
     let written = table.write(format!("crowd {number}"), b"goes").await;
     if let Err(error) = &written {
-        tracing::warn!(%error, "a write of the crowd");
+        tracing::warn!(%error, "a client's last write failed");
     }
     Some(written.is_ok().then(|| began.elapsed()))
 }
 
-async fn come(addresses: Vec<String>, number: u64) -> Result<Table, Failure> {
+async fn connect(addresses: Vec<String>, number: u64) -> Result<Table, Failure> {
     let builder = Client::builder().coordinators(addresses).deadline(DEADLINE);
     let client = builder.poll_mode(PollMode::Never).connect().await?;
     let table = client.table(TABLE).await?;
@@ -133,8 +137,7 @@ async fn come(addresses: Vec<String>, number: u64) -> Result<Table, Failure> {
     Ok(table)
 }
 
-/// Raises this process's limit of open files, which its children inherit. How many of so many clients it is
-/// enough for.
+/// Raises the limit of open files, and returns how many of `clients` the limit allows.
 pub(super) fn make_room(clients: u64) -> Result<u64, Failure> {
     let allowed = process::allow_files()?;
     Ok(clients.min(allowed.saturating_sub(FILES_BESIDE) / FILES_EACH))

@@ -1,5 +1,5 @@
-//! `drill clients`: very many clients stay connected. Meanwhile a server joins, another is killed and
-//! its tablets are recovered, and whoever asks for the status gets it.
+//! `drill clients`: keeps thousands of clients connected while one server joins and another is
+//! killed and recovered. Status requests must succeed all the time.
 
 mod crowd;
 
@@ -18,9 +18,9 @@ use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crowd::{Crowd, make_room};
 
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 240;
-/// Between two questions for the status.
+/// Pause between two status requests.
 const ASKED_EVERY: Duration = Duration::from_millis(100);
 
 /// Flags of `drill clients`.
@@ -33,7 +33,7 @@ enough. JSON: clients (held), clients_refused (could not connect), clients_faile
 the end), connect_ms, status_asked, status_failed, status_slowest_ms, join_ms, joins_failed, detect_ms, \
 recover_ms, unavailable_ms, recoveries_failed.")]
 pub(crate) struct ClientsArgs {
-    /// How many are connected, each by itself: connections and lease of its own
+    /// Clients to keep connected, each with its own connections and lease
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     clients: u64,
     #[command(flatten)]
@@ -41,13 +41,13 @@ pub(crate) struct ClientsArgs {
 }
 
 impl ClientsArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let timeline = round.timeline;
         let clients = make_room(self.clients)?;
         if clients < self.clients {
             timeline.tell(format_args!(
-                "this process may not open files enough: {clients} clients instead of {}; raise its \
+                "the limit of open files is too low: {clients} clients instead of {}; raise its \
                  hard limit (ulimit -Hn)",
                 self.clients
             ));
@@ -64,7 +64,7 @@ impl ClientsArgs {
             "{held} clients are connected, {refused} could not"
         ));
 
-        // A new connection each time, as the command does.
+        // Connect for each request, as `ramkeep status` does.
         let addresses = stage.cluster.addresses.clone();
         let mut asker = repeat(1, ASKED_EVERY, move |_| {
             let asked = CoordinatorClient::new(&addresses, ramkeep_rpc::Identity::new(None));
@@ -75,7 +75,7 @@ impl ClientsArgs {
             at_once: vec![DrillFault::Server(0)],
             ..FaultBatch::default()
         };
-        let recovery = stage.suffer(faults).await;
+        let recovery = stage.inject(faults).await;
         for failure in [joined.as_ref().err(), recovery.as_ref().err()] {
             failure.into_iter().for_each(|why| timeline.tell(why));
         }
@@ -105,7 +105,7 @@ impl ClientsArgs {
     }
 }
 
-/// Starts the server that was set aside. How long until it is in service.
+/// Restarts the server that was set aside. Returns the time until it is in service.
 async fn join(stage: &mut Stage) -> Result<Duration, Failure> {
     let began = Instant::now();
     if let Some(spare) = stage.cluster.servers.last_mut() {

@@ -1,8 +1,8 @@
-//! Frames of a backup that runs, through its file: the mapping is shared, so that what is written to
-//! the file is what the backup has.
+//! Reads and changes the frame file of a running backup. The backup maps the file as shared memory,
+//! so it sees every change.
 //!
 //! # Invariants
-//! 1. Only bytes under a certificate are damaged: others prove nothing, and may yet be written.
+//! 1. Only certified bytes are damaged. Other bytes are not checked and may still be overwritten.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -33,7 +33,7 @@ pub(super) struct FramedReplica {
     slot: CertificateSlot,
 }
 
-/// A frame as it was once, header page and contents.
+/// A saved copy of a frame: header page and contents.
 #[derive(Debug)]
 pub(super) struct SavedFrame {
     frame: u32,
@@ -55,7 +55,7 @@ impl FramedReplica {
 }
 
 impl FrameFile {
-    /// Of the backup with this directory.
+    /// Opens the frame file in a backup's directory.
     pub(super) fn open(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(FRAME_FILE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
@@ -85,7 +85,7 @@ impl FrameFile {
 
     /// Flips a few bits of a replica.
     pub(super) fn damage(&self, held: &FramedReplica, random: &mut Random) -> Result<(), Failure> {
-        // The same bit twice would be none.
+        // Each flip has its own part: two flips of one bit would cancel out.
         let part = u64::from(held.slot.length) / FLIPS;
         for flip in 0..FLIPS.min(u64::from(held.slot.length)) {
             let offset = flip * part + random.next() % part.max(1);
@@ -102,7 +102,7 @@ impl FrameFile {
     pub(super) fn save(&self, held: &FramedReplica) -> Result<SavedFrame, Failure> {
         let mut bytes = vec![0; self.geometry.frame_len()];
         self.file.read_exact_at(&mut bytes, self.at(held.frame))?;
-        // Both slots were perhaps rewritten meanwhile; what counts is what the copy says.
+        // The backup may have rewritten both slots meanwhile, so check the header of the copy.
         let header = FrameHeader::read(&bytes[..HEADER], self.geometry.segment_size());
         if header.state.is_none() {
             return Err(Failure::new("a frame was freed while it was copied"));
@@ -113,7 +113,7 @@ impl FrameFile {
         })
     }
 
-    /// Makes a frame what it was.
+    /// Restores a frame from its saved copy.
     pub(super) fn bring_back(&self, saved: &SavedFrame) -> Result<(), Failure> {
         Ok(self.file.write_all_at(&saved.bytes, self.at(saved.frame))?)
     }

@@ -1,10 +1,10 @@
-//! `drill corrupt`: copies of a server's segments are not what they should be when it is killed. One
-//! honest copy of each is enough, and whoever holds one that is not is named.
+//! `drill corrupt`: damages replicas of a server's segments, then kills the server. One intact
+//! replica per segment must be enough, and `status` must name the damaged replicas that were read.
 //!
 //! # Invariants
-//! 1. Of each segment one copy at least is left as it is.
-//! 2. What is damaged is damaged before the kill, and nothing is written over it by the drill after.
-//! 3. Who is to leave one copy of each segment is stopped first: which copies count stays as it is.
+//! 1. At least one replica of each segment stays intact.
+//! 2. The drill damages replicas before the kill, and does not write to them afterwards.
+//! 3. With `one` and `all-but-one` the victim is paused first, so that it cannot change backups.
 
 mod frames;
 
@@ -30,33 +30,32 @@ use crate::cluster::Cluster;
 use crate::failure::Failure;
 use frames::{FrameFile, FramedReplica, SavedFrame};
 
-/// For which masters get memory.
+/// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
-/// Of so many damaged replicas one at least is met: each is what recovery reads of its segment with a
-/// chance of one half or so.
+/// With this many damaged replicas, recovery must notice at least one. It reads each with a
+/// probability of about one half.
 const MANY: usize = 12;
 /// How much older a stale copy is than the kill.
 const AGE: Duration = Duration::from_millis(500);
 
-/// Longest wait until a living master has read back all its replicas: so long in any case, and a second
-/// more for as many bytes of copies. It reads twice as many.
+/// Timeout for a live master to verify all its replicas: `HEALING`, plus one second per `READ_BACK`
+/// bytes. Masters read at twice that rate.
 const HEALING: Duration = Duration::from_secs(60);
 const READ_BACK: u64 = 2 << 20;
-/// Between two looks at that.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Pause between two status requests.
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Which copies are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum CopiesToDamage {
-    /// All that one backup has of the victim
+    /// All copies of the victim's segments on one backup
     One,
     /// Of each of the victim's segments, all but one
     AllButOne,
-    /// All closed ones that one backup has, while the victim lives: it must find them and replicate anew
-    /// before it is killed together with who holds most of the honest copies
+    /// All closed copies on one backup. The victim must find and replace them. Then it is killed
+    /// together with the backup that holds most of the intact copies
     Healed,
-    /// None is damaged: one backup dies with the victim and is back with frames that are a little older,
-    /// each of them whole and under its certificate
+    /// None: one backup dies with the victim and restarts with older, but valid, frames
     Stale,
 }
 
@@ -65,7 +64,7 @@ enum CopiesToDamage {
 #[command(mut_arg("servers", |arg| arg.default_value("5")))]
 #[command(mut_arg("size", |arg| arg.default_value("128MiB").help("Data of each master")))]
 pub(crate) struct CorruptArgs {
-    /// Which copies are not what they should be
+    /// Which copies to damage
     #[arg(long, value_enum, default_value_t = CopiesToDamage::One)]
     copies: CopiesToDamage,
     #[command(flatten)]
@@ -76,7 +75,7 @@ pub(crate) struct CorruptArgs {
 
 /// A copy of one of the victim's segments.
 struct VictimReplica {
-    /// The place in the cluster of who holds it.
+    /// The backup's index among the cluster's servers.
     at: usize,
     backup: ServerId,
     file: Rc<FrameFile>,
@@ -84,14 +83,14 @@ struct VictimReplica {
 }
 
 impl CorruptArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
         let mut stage = Stage::begin("corrupt", round, &self.common, self.setup()?).await?;
         let victim = (stage.random.next() % stage.cluster.servers.len() as u64) as usize;
         let dead = ServerId(stage.cluster.servers[victim].announcement.id);
         if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {
-            // From here to its death it changes no backups: the copy that is left would not count.
+            // A change of backups could outdate the intact replica. A paused victim changes none.
             stage.cluster.servers[victim].signal(Signal::STOP)?;
         }
         let replicas = replicas(&stage.cluster, dead)?;
@@ -144,7 +143,7 @@ impl CorruptArgs {
         self.kill(stage, &victims, revival, &damaged).await
     }
 
-    /// Kills them, and compares what `status` names with what is damaged.
+    /// Kills the victims, and compares the replicas that `status` names with the damaged ones.
     async fn kill(
         &self,
         mut stage: Stage,
@@ -157,18 +156,18 @@ impl CorruptArgs {
             revival,
             ..FaultBatch::default()
         };
-        let mut facts = stage.suffer(faults).await?.facts();
+        let mut facts = stage.inject(faults).await?.facts();
         let lost = self.common.size.0 * victims.len() as u64;
         facts.extend(facts! { kills: victims.len(), bytes_recovered: lost });
         stage.report.add(facts);
-        let named = named(&stage.cluster.led().await?.status);
+        let named = named(&stage.cluster.leader().await?.status);
         judge(damaged, &named, &mut stage.report);
         let tally = stage.read_back().await?;
         stage.end(tally)
     }
 
-    /// Every copy of each segment but one. Segments whose backups are just being changed are left alone:
-    /// which of their copies count is not seen from here.
+    /// Chooses all replicas of each segment except one. Skips segments whose backups are changing,
+    /// because the drill cannot tell which of their replicas are current.
     fn all_but_one<'a>(
         &self,
         replicas: &'a [VictimReplica],
@@ -189,7 +188,7 @@ impl CorruptArgs {
         chosen
     }
 
-    /// Waits until all that is damaged is named, and no segment lacks a copy.
+    /// Waits until `status` names every damaged replica, and no segment lacks a copy.
     async fn until_healed(
         &self,
         stage: &Stage,
@@ -199,7 +198,7 @@ impl CorruptArgs {
         let copies = self.common.size.0 * u64::from(self.common.replicas);
         let longest = HEALING + Duration::from_secs(copies / READ_BACK);
         loop {
-            let status = stage.cluster.led().await?.status;
+            let status = stage.cluster.leader().await?.status;
             let found = damaged.intersection(&named(&status)).count();
             if found == damaged.len() && lacking(&status, 0) == Some(0) {
                 let took = ms(began.elapsed());
@@ -213,7 +212,7 @@ impl CorruptArgs {
                     damaged.len()
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
@@ -238,7 +237,7 @@ impl CorruptArgs {
         let replicas = u32::from(self.common.replicas);
         if replicas < 2 {
             return Err(Failure::usage(
-                "--replicas: with fewer than 2 no honest copy would be left",
+                "--replicas: with fewer than 2 no intact copy would be left",
             ));
         }
         let needed = match self.copies {
@@ -254,7 +253,7 @@ impl CorruptArgs {
     }
 }
 
-/// All that backups have of the victim.
+/// Finds all replicas of the victim's segments.
 fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<VictimReplica>, Failure> {
     let mut replicas = Vec::new();
     for (at, member) in cluster.servers.iter().enumerate() {
@@ -270,7 +269,7 @@ fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<VictimReplica>, F
     Ok(replicas)
 }
 
-/// The place of somebody who has a replica of that kind.
+/// The index of a random backup that holds a wanted replica.
 fn holder(
     replicas: &[VictimReplica],
     is_wanted: impl Fn(&FramedReplica) -> bool,
@@ -286,7 +285,7 @@ fn holder(
     Ok(*random.pick(&holders))
 }
 
-/// The place of who holds most of the other copies of what is chosen.
+/// The index of the backup that holds most of the other replicas of the chosen segments.
 fn honest(replicas: &[VictimReplica], chosen: &[&VictimReplica]) -> usize {
     let mut held: BTreeMap<usize, usize> = BTreeMap::new();
     for one in replicas {
@@ -298,12 +297,12 @@ fn honest(replicas: &[VictimReplica], chosen: &[&VictimReplica]) -> usize {
     most.map_or(0, |(at, _)| at)
 }
 
-/// Who has these replicas.
+/// The ids of the backups that hold these replicas.
 fn backups(replicas: &BTreeSet<DamagedReplica>) -> BTreeSet<u64> {
     replicas.iter().map(|one| one.backup.0).collect()
 }
 
-/// Starts a backup again with those of its frames as they were, each whole and under its certificate.
+/// Plans the restart of a backup with its saved, older frames.
 fn revive(at: usize, stale: Vec<SavedFrame>) -> Revival {
     let prepare = move |directory: &Path| {
         let file = FrameFile::open(directory)?;
@@ -312,13 +311,13 @@ fn revive(at: usize, stale: Vec<SavedFrame>) -> Revival {
     (at, Box::new(prepare))
 }
 
-/// What status names.
+/// The replicas that the status lists as damaged.
 fn named(status: &ClusterStatus) -> BTreeSet<DamagedReplica> {
     status.damaged.iter().copied().collect()
 }
 
-/// Reports what was damaged, and what was named. Not all that is damaged is ever looked at; but if nothing
-/// is named of many, or anything that is whole, something is wrong.
+/// Compares damaged and named replicas. Recovery does not read every replica. The drill fails if
+/// none of many damaged replicas is named, or if an intact replica is named.
 fn judge(
     damaged: &BTreeSet<DamagedReplica>,
     named: &BTreeSet<DamagedReplica>,

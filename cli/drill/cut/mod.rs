@@ -1,4 +1,4 @@
-//! `drill cut`: links between processes are cut, and heal again; nobody may take long to go on.
+//! `drill cut`: cuts and heals links between processes, and measures how soon work resumes.
 
 mod network;
 mod sides;
@@ -20,12 +20,12 @@ use crate::cluster::watch::PATIENCE;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::units;
-use network::{HostPair, LOOK, NamespaceNetwork, Pinger};
+use network::{HostPair, NamespaceNetwork, POLL_EVERY, Pinger};
 use sides::CutSide;
 
-/// From when everything goes on until the next cut.
+/// Pause before the next cut, after all work has resumed.
 const CALM: Duration = Duration::from_secs(2);
-/// For loading, for each cut beside its length, and for the end: masters get memory for it.
+/// Masters get memory for this many extra seconds of writes per cut, and once more for loading.
 const SECONDS: u64 = 60;
 
 /// Which link is cut.
@@ -33,20 +33,20 @@ const SECONDS: u64 = 60;
 enum CutLink {
     /// Between the clients and one server
     Client,
-    /// Between two servers
+    /// Pause between two servers
     Server,
-    /// Between the leading coordinator and everybody else
+    /// Between the leading coordinator and all other hosts
     Coordinator,
 }
 
-/// In which direction.
+/// The direction of a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum CutDirection {
     /// Nothing gets through
     Both,
-    /// Only what the client, the first server or the coordinator sends is dropped
+    /// Drop only packets from the client, the first server or the coordinator
     Out,
-    /// Only what is sent to it is dropped
+    /// Drop only packets to the client, the first server or the coordinator
     In,
 }
 
@@ -56,9 +56,9 @@ enum CutDirection {
 #[command(mut_arg("size", |arg| arg.default_value("16MiB")))]
 #[command(after_help = "\
 Needs root and iproute2: each process runs in a network namespace that the drill makes, and nothing of \
-that is left behind. Where it may not make any the drill does nothing, says why (JSON: skipped) and exits \
-with 0. With as many servers as a write needs, the default, what two servers can't say to each other \
-holds up both; more are not held up for so long. JSON: cuts (of each: first_packet_ms after it healed; \
+that is left behind. Without that permission the drill does nothing, says why (JSON: skipped) and exits \
+with 0. With as many servers as a write needs, the default, a cut between two servers \
+blocks both; with more servers the wait is shorter. JSON: cuts (of each: first_packet_ms after it healed; \
 sides, each with first_ms and all_ms from that packet until one operation and one of every task was \
 answered; failed_meanwhile), goes_on_ms (the longest all_ms), sides_stuck (did not go on in a minute), \
 sides_late (later than --within).")]
@@ -81,12 +81,11 @@ pub(crate) struct CutArgs {
         default_value = "both,out,in"
     )]
     way: Vec<CutDirection>,
-    /// For how long
+    /// How long each cut lasts
     #[arg(long = "for", value_delimiter = ',', value_name = "TIMES", default_value = "3s,40s",
           value_parser = units::duration)]
     times: Vec<Duration>,
-    /// Fail if anybody goes on later than so long after the first packet that gets through; without
-    /// it that time is only shown
+    /// Fail if work resumes later than this after the first packet passes again [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     within: Option<Duration>,
     #[command(flatten)]
@@ -101,18 +100,18 @@ struct Cut {
     time: Duration,
 }
 
-/// What a cut does, and who must go on after it.
+/// The links that a cut breaks, and the activities that must resume afterwards.
 struct Damage {
     directions: Vec<HostPair>,
-    /// Servers whose keys are hurt.
+    /// Servers whose keys the cut affects.
     servers: Vec<u64>,
     sides: Vec<CutSide>,
-    /// What runs for those sides.
+    /// The background loops of `sides`.
     beside: Vec<Background<Times>>,
 }
 
 impl CutArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let hosts = 1 + self.common.coordinators + self.common.servers;
         let mut network = match NamespaceNetwork::make(hosts as usize) {
@@ -168,7 +167,7 @@ impl CutArgs {
         cuts
     }
 
-    /// Each process on a host of its own, and so the clients; all of them with certificates.
+    /// Gives each process, and the clients, a separate host and a certificate.
     fn setup(
         &self,
         network: &NamespaceNetwork,
@@ -198,7 +197,7 @@ impl CutArgs {
 }
 
 impl Cut {
-    /// Cuts, waits, heals, and watches everybody go on. What is reported of it.
+    /// Cuts, waits, heals, and waits until all activities resume. Returns the report of this cut.
     async fn run(
         self,
         network: &mut NamespaceNetwork,
@@ -221,8 +220,8 @@ impl Cut {
         stage.timeline.note(healed, "healed");
         let passed = pinger.until_through().await?;
         while passed.elapsed() < PATIENCE && sides.iter().any(|side| side.all.is_none()) {
-            sides.iter_mut().for_each(CutSide::look);
-            tokio::time::sleep(LOOK).await;
+            sides.iter_mut().for_each(CutSide::update);
+            tokio::time::sleep(POLL_EVERY).await;
         }
         let after = tally();
         let mut commands_failed = 0;
@@ -252,15 +251,15 @@ impl Cut {
     /// Waits as long as the cut lasts. Nothing may get through.
     async fn last(self, pinger: &Pinger) -> Result<(), Failure> {
         let until = Instant::now() + self.time;
-        // What was on its way has come by then.
-        tokio::time::sleep(LOOK).await;
+        // Let packets arrive that were sent before the cut.
+        tokio::time::sleep(POLL_EVERY).await;
         pinger.ping();
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_EVERY).await;
         while Instant::now() < until {
             if pinger.ping() {
                 return Err(Failure::new("a packet gets through a link that is cut"));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     }
@@ -282,7 +281,7 @@ impl Cut {
             CutLink::Client => (0, vec![first_server]),
             CutLink::Server => (first_server, vec![first_server + 1]),
             CutLink::Coordinator => {
-                let leader = u64::from(cluster.led().await?.status.leader.0);
+                let leader = u64::from(cluster.leader().await?.status.leader.0);
                 let mut members = cluster.coordinators.iter();
                 let place = members.position(|one| one.announcement.id == leader);
                 let host = 1 + place.unwrap_or_default();

@@ -1,11 +1,11 @@
-//! The drill's network: a namespace for each host, all joined by one in the middle, in which the drill
-//! itself is.
+//! The drill's network: one namespace per host, joined by a router namespace (the middle). The
+//! drill runs in the middle.
 //!
 //! # Invariants
-//! 1. The middle passes packets on between hosts, and no link leads out of it: no traffic leaves.
-//! 2. Nothing has a name outside: all of it ends with the drill's process, however that ends.
-//! 3. A cut drops packets in the middle without a word, in one direction between two hosts. The drill
-//!    itself reaches every host at all times.
+//! 1. The middle forwards packets between hosts and has no link to the outside.
+//! 2. No namespace has a name, so the network disappears with the drill's process.
+//! 3. A cut silently drops packets in one direction between two hosts. The drill can always reach
+//!    every host.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -17,13 +17,13 @@ use crate::cluster::plan::Host;
 use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
-/// Where the middle is told to pass packets on.
+/// The kernel setting that enables packet forwarding.
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Where pings are sent to.
 const PING_PORT: u16 = 9;
-/// Between two looks at what goes on, and two packets.
-pub(super) const LOOK: Duration = Duration::from_millis(5);
-/// Hosts that there may be.
+/// Pause between two pings, and between two checks of progress.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(5);
+/// Maximum number of hosts.
 const MAX_HOSTS: usize = 200;
 
 /// The network.
@@ -31,12 +31,12 @@ const MAX_HOSTS: usize = 200;
 pub(super) struct NamespaceNetwork {
     middle: Namespace,
     pub(super) hosts: Vec<Host>,
-    /// What undoes the cuts that are made.
+    /// The `ip` commands that remove the current cuts.
     undo: Vec<String>,
 }
 
 impl NamespaceNetwork {
-    /// With so many hosts. Moves this thread into its middle.
+    /// Creates a network with this many hosts, and moves this thread into its middle.
     pub(super) fn make(hosts: usize) -> Result<Self, Failure> {
         if hosts > MAX_HOSTS {
             return Err(Failure::usage(format_args!(
@@ -48,7 +48,7 @@ impl NamespaceNetwork {
         ip(["link set lo up".to_owned()])?;
         std::fs::write(FORWARD, "1").map_err(|error| {
             Failure::new(format_args!(
-                "cannot have packets passed on ({FORWARD}): {error}"
+                "cannot enable packet forwarding ({FORWARD}): {error}"
             ))
         })?;
         let mut network = Self {
@@ -90,7 +90,7 @@ impl NamespaceNetwork {
         })
     }
 
-    /// Drops what is sent in each of these directions, from now on.
+    /// Drops all packets in these directions from now on.
     pub(super) fn cut(&mut self, directions: &[HostPair]) -> Result<(), Failure> {
         let rule = |direction: &HostPair| {
             let [from, to] = direction.map(|host| self.hosts[host].ip);
@@ -103,13 +103,13 @@ impl NamespaceNetwork {
             .within(|| ip(rules.iter().map(|rule| format!("rule add {rule}"))))?
     }
 
-    /// Drops nothing any more.
+    /// Removes all cuts.
     pub(super) fn heal(&mut self) -> Result<(), Failure> {
         let undo = std::mem::take(&mut self.undo);
         self.middle.within(|| ip(undo))?
     }
 
-    /// Something that sends packets in this direction.
+    /// Creates a pinger for this direction.
     pub(super) fn pinger(&self, direction: HostPair) -> Result<Pinger, Failure> {
         let socket = |host: &Host, port| {
             let bind = || {
@@ -131,7 +131,7 @@ impl NamespaceNetwork {
     }
 }
 
-/// From one host to another, by their places.
+/// A direction: the indexes of the sending and the receiving host.
 pub(super) type HostPair = [usize; 2];
 
 /// Sends packets in one direction, and sees whether any gets through.
@@ -142,21 +142,23 @@ pub(super) struct Pinger {
 }
 
 impl Pinger {
-    /// Waits for a packet. When it came.
+    /// Pings until a packet arrives, and returns the time of arrival.
     pub(super) async fn until_through(&self) -> Result<Instant, Failure> {
         let began = Instant::now();
         while began.elapsed() < PATIENCE {
             if self.ping() {
                 return Ok(Instant::now());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
-        Err(Failure::new("no packet gets through a link that is whole"))
+        Err(Failure::new(
+            "no packet gets through a link that is not cut",
+        ))
     }
 
-    /// Sends one, and says whether one has come since it was last asked.
+    /// Sends a packet. Returns whether any packet has arrived since the last call.
     pub(super) fn ping(&self) -> bool {
-        // One that can't be sent does not come.
+        // A failed send counts as a lost packet.
         if let Ok(to) = self.to.local_addr() {
             drop(self.from.send_to(b"ping", to));
         }
@@ -168,7 +170,7 @@ impl Pinger {
     }
 }
 
-/// Has `ip` carry out these commands in this thread's namespace, all at once.
+/// Runs these `ip` commands as one batch in this thread's namespace.
 fn ip(commands: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     let why = |error: &str| Failure::new(format_args!("ip (of iproute2): {error}"));
     let mut child = Command::new("ip")
@@ -181,7 +183,7 @@ fn ip(commands: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     let mut words = commands.into_iter().collect::<Vec<_>>().join("\n");
     words.push('\n');
     if let Some(mut input) = child.stdin.take() {
-        // If it takes nothing it says why.
+        // If this write fails, `ip` has ended and explains why on standard error.
         let _ = input.write_all(words.as_bytes());
     }
     let done = child.wait_with_output()?;

@@ -1,5 +1,5 @@
-//! What is to go on after a cut: tasks of the workload, commands to the coordinators, a coordinator
-//! that was cut off. Each is counters that grow as long as it goes on.
+//! The activities that must resume after a cut: workload tasks, commands to the coordinators, and a
+//! coordinator that was cut off. Each has counters that grow while it makes progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use ramkeep_wire::coordinator::{Answer, Request};
 use tokio::sync::OnceCell;
 
-use crate::cluster::watch::is_there;
+use crate::cluster::watch::has_caught_up;
 use crate::coordinators::CoordinatorClient;
 use crate::drill::background::{Background, Times, repeat};
 use crate::drill::workload::{ClusterAccess, WorkloadState};
 use crate::failure::Failure;
 
-/// Between two looks at a coordinator, and between two commands.
+/// Pause between two status requests, and between two commands.
 const PACE: Duration = Duration::from_millis(10);
 
-/// One of them.
+/// One activity that a cut interrupts.
 pub(super) struct CutSide {
-    /// For people.
+    /// The name in the report.
     pub(super) name: String,
     read: Box<dyn Fn() -> Vec<u64>>,
-    /// As the counters were when the cut had healed.
+    /// The counters at the end of the cut.
     before: Vec<u64>,
-    /// When the first of them went on, and when the last.
+    /// When the first counter grew again. `all` is when the last counter did.
     pub(super) first: Option<Instant>,
     pub(super) all: Option<Instant>,
 }
@@ -51,13 +51,13 @@ impl CutSide {
         Ok(Self::new(format!("work on server {owner}"), read))
     }
 
-    /// From now on it is to go on.
+    /// Saves the counters at the end of the cut.
     pub(super) fn begin(&mut self) {
         self.before = (self.read)();
     }
 
-    /// Looks whether it does.
-    pub(super) fn look(&mut self) {
+    /// Checks which counters have grown since the end of the cut.
+    pub(super) fn update(&mut self) {
         let (now, read) = (Instant::now(), (self.read)());
         let mut went_on = self
             .before
@@ -73,7 +73,7 @@ impl CutSide {
     }
 }
 
-/// Makes a table and drops it, again and again, where clients are.
+/// Repeatedly creates and drops a table from the clients' host.
 pub(super) fn commands(reach: &ClusterAccess) -> (CutSide, Background<Times>) {
     let done = Arc::new(AtomicU64::new(0));
     let (reach, client, counted) = (reach.clone(), Arc::new(OnceCell::new()), done.clone());
@@ -93,7 +93,7 @@ pub(super) fn commands(reach: &ClusterAccess) -> (CutSide, Background<Times>) {
     (CutSide::new("commands".to_owned(), read), running)
 }
 
-/// Asks for the status again and again, and counts while a coordinator is there and knows what is decided.
+/// Polls the status, and counts the answers in which coordinator `id` is alive and has caught up.
 pub(super) fn coordinator(
     reach: &ClusterAccess,
     id: u64,
@@ -105,12 +105,12 @@ pub(super) fn coordinator(
     let running = repeat(1, PACE, move |_| {
         let (asked, decided, counted) = (asked.clone(), decided.clone(), counted.clone());
         async move {
-            // While nobody leads it is not there.
+            // Without a leader there is no progress to count.
             if let Ok(response) = asked.ask(&Request::Status).await
                 && let Answer::Status(status) = response.answer
             {
                 let before = decided.swap(status.decided, Relaxed);
-                counted.fetch_add(is_there(&status, id, before).into(), Relaxed);
+                counted.fetch_add(has_caught_up(&status, id, before).into(), Relaxed);
             }
             Ok(())
         }

@@ -1,6 +1,6 @@
-//! From values to pixels, and where the ticks are.
+//! Maps values to pixels, and chooses the ticks of an axis.
 
-/// A straight or logarithmic scale.
+/// A linear or logarithmic scale.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scale {
     from: f64,
@@ -70,7 +70,7 @@ pub(super) fn ticks(first: f64, last: f64, count: u32) -> Vec<(f64, String)> {
         .collect()
 }
 
-/// Powers of ten of milliseconds that hold `least` and `most`.
+/// The powers of ten that enclose `least` and `most`, with their labels.
 pub(super) fn decades(least: f64, most: f64) -> Vec<(f64, String)> {
     let from = least.max(1e-3).log10().floor() as i32;
     let to = most.max(1e-3).log10().ceil() as i32;

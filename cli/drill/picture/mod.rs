@@ -30,17 +30,17 @@ const RIGHT: f64 = 880.0;
 const LABELS: f64 = 176.0;
 const PANEL: f64 = 170.0;
 const GAP: f64 = 34.0;
-/// Between the feet of two labels.
+/// Minimum distance between two labels.
 const LABEL_APART: f64 = 15.0;
 
-/// Something that happened.
+/// An event on the timeline.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
     pub(super) at: Instant,
     pub(super) name: String,
 }
 
-/// What took a while.
+/// An interval on the timeline.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     pub(super) name: String,
@@ -54,13 +54,13 @@ pub(super) struct Scene<'a> {
     pub(super) title: &'a str,
     pub(super) marks: &'a [Mark],
     pub(super) parts: &'a [Part],
-    /// Those between [`span`]'s two moments.
+    /// The samples within [`span`].
     pub(super) samples: &'a [LatencySample],
-    /// Whether a group's keys are those that are hurt.
+    /// For each key group, whether its server was killed.
     pub(super) hurt: &'a [bool],
 }
 
-/// From when to when a picture with these marks reaches. `None`: nothing is marked.
+/// The interval that a picture of these marks covers. `None` if there are no marks.
 pub(super) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
     let first = marks.iter().map(|mark| mark.at).min()?;
     let last = marks.iter().map(|mark| mark.at).max()?;
@@ -74,7 +74,7 @@ pub(super) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format_args!("--svg {}: {error}", path.display())))
 }
 
-/// Where the time axis is, in seconds from the first mark.
+/// Maps times to pixels. Zero is the first mark.
 struct TimeAxis {
     time: Scale,
     zero: Instant,

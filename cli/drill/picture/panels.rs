@@ -6,7 +6,7 @@ use super::axes::{Scale, decades, ticks};
 use super::windows::{Window, Windows};
 use super::{LEFT, RIGHT, TimeAxis};
 
-/// The axis of throughput goes so far above the most, for the names of the lines.
+/// The throughput axis exceeds the maximum by this factor, to leave room for the legend.
 const HEAD_ROOM: f64 = 1.2;
 
 /// Operations a second.
@@ -84,7 +84,7 @@ fn axis_title(svg: &mut String, text: &str, (top, bottom): (f64, f64)) {
     );
 }
 
-/// A line with a gap, or a dot where there is no neighbour, for each point that is not known.
+/// Draws a line with gaps at missing points. An isolated point becomes a dot.
 fn path(svg: &mut String, class: &str, points: impl Iterator<Item = Option<(f64, f64)>>) {
     let mut data = String::new();
     let mut pen = 'M';

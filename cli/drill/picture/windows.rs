@@ -8,15 +8,15 @@ use crate::drill::samples::percentile;
 /// Longest span that is drawn in the narrow windows.
 const NARROW_UP_TO: Duration = Duration::from_secs(12);
 const NARROW: Duration = Duration::from_millis(50);
-/// Windows of a picture at most, beyond which they are wider.
+/// Maximum number of windows. Longer pictures get wider windows.
 const MAX_WINDOWS: u32 = 400;
 
-/// What ended in one window.
+/// Figures of the operations that ended in one window.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Window {
     /// Its middle.
     pub(super) at: Instant,
-    /// Operations a second, on all keys and on those that are hurt.
+    /// Operations a second on all keys. `hurt` counts only the keys of killed servers.
     pub(super) all: f64,
     pub(super) hurt: f64,
     /// Milliseconds: median, 99th percentile, longest. `None`: nothing ended in it.
@@ -38,7 +38,7 @@ pub(super) fn windows(scene: &Scene<'_>, from: Instant, to: Instant) -> Windows 
         2 * NARROW
     };
     width = width.max(span / MAX_WINDOWS);
-    // Whole ones only: the last would seem slow.
+    // Drop a partial last window: its throughput would look too low.
     let count = (span.as_secs_f64() / width.as_secs_f64() + 1e-6).floor() as u32;
     let mut samples = scene.samples.iter().peekable();
     let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! What a read may find, and what must be there in the end.
+//! Checks reads during the workload, and all keys at its end.
 
 use super::{BATCH, ClusterAccess, KeyGroup, WorkloadState};
 use crate::drill::counts::Finding;
@@ -8,7 +8,7 @@ use crate::drill::values::{key, sequence_of};
 use crate::failure::Failure;
 use ramkeep_client::{Object, Table};
 
-/// What a read of an object shows.
+/// Decodes the result of reading an object.
 pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>) -> ReadValue {
     match found {
         None => ReadValue::Absent,
@@ -19,7 +19,7 @@ pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>
     }
 }
 
-/// What a read of a counter shows.
+/// Decodes the result of reading a counter.
 pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     let Some(object) = found else {
         return ReadValue::Sum(0);
@@ -48,7 +48,7 @@ pub(super) fn judge(
     group.counts.find(finding, what);
 }
 
-/// Reads back every key but those that nobody serves, and counts what is lost. How many objects that are.
+/// Reads back every served key and counts lost writes. Returns the number of objects read.
 pub(in crate::drill) async fn read_back(
     reach: &ClusterAccess,
     shared: &WorkloadState,
@@ -79,7 +79,7 @@ pub(in crate::drill) async fn read_back(
     Ok(read)
 }
 
-/// Reads objects of one table that nobody writes meanwhile.
+/// Checks objects of one table that are not being written.
 pub(super) async fn objects_kept(
     shared: &WorkloadState,
     group: &KeyGroup,
@@ -98,7 +98,7 @@ pub(super) async fn objects_kept(
     }
 }
 
-/// Nobody writes it meanwhile: what was acknowledged is there, or one more that may have run.
+/// Checks that an idle key has its last acknowledged write, or a later attempted write.
 fn is_kept(group: &KeyGroup, record: &TrackedObject, name: &str, found: ReadValue) {
     let (least, most) = (record.acknowledged(), record.attempted());
     let finding = match record.judge(least, found) {

@@ -1,4 +1,4 @@
-//! Loading: the objects, and whose they are.
+//! Loads the objects, and groups their keys by owner.
 
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
@@ -19,14 +19,14 @@ use crate::failure::Failure;
 const LOADERS: u64 = 4;
 /// Keys of a server that show when it is served again.
 const PROBES: usize = 8;
-/// What is loaded at once at least while memory fills, in bytes of values.
+/// Minimum bytes of values in one step of filling the memory.
 const LEAST_PART: u64 = 1 << 20;
 /// Bytes that an object takes beside its value, its place in the index included.
 const BESIDE_VALUE: f64 = 50.0;
-/// After which every server has reported what it uses.
+/// Time after which every server has reported its memory use.
 const REPORTED: Duration = Duration::from_millis(250);
 
-/// What loading writes through and to.
+/// The client and the tables to load.
 pub(super) struct Loader<'a> {
     pub(super) client: &'a Client,
     pub(super) spread: &'a Spread,
@@ -53,7 +53,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Loads until this share of memory is used: each time half of what is missing.
+    /// Loads until this share of memory is used. Each step loads half of the missing bytes.
     async fn fill(&self, share: f64, data: &DataSet) -> Result<LoadedData, Failure> {
         let mut loaded = Vec::new();
         loop {

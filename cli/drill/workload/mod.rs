@@ -1,11 +1,11 @@
 //! The verified workload: writers and readers that know what must be found.
 //!
 //! # Invariants
-//! 1. Keys are apart by the server that owned them at the start: what one server's trouble does to
-//!    its own keys is never counted for another's.
-//! 2. A key whose last write may or may not have run is written no more: a late write could not be
-//!    told from a lost one.
-//! 3. It never stops: writes, removals, conditional ones, increments and reads go on until it is told.
+//! 1. Keys are grouped by their first owner, so the effects of a fault are counted per server.
+//! 2. A key is not written again after a write with an unknown outcome: a late write would look
+//!    like a lost write.
+//! 3. Writes, removals, conditional writes, increments and reads continue until the drill ends
+//!    them.
 
 mod check;
 mod load;
@@ -37,9 +37,9 @@ use spread::Spread;
 pub(super) const TABLE: &str = "drill";
 /// Bytes of a loaded value.
 pub(super) const LOADED_VALUE: usize = 1_000;
-/// How long an operation may wait where nobody's death is waited for.
+/// Deadline of an operation in drills that kill no master.
 pub(super) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
-/// How long one may wait while data is loaded; many tables take long to be made.
+/// Deadline of an operation during loading. Creating many tables is slow.
 const LOAD_DEADLINE: Duration = Duration::from_secs(60);
 /// How long an operation may wait for its tablet to be recovered.
 pub(super) const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
@@ -47,9 +47,9 @@ pub(super) const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
 const BATCH: usize = 64;
 /// Writers of each server's keys, and as many readers.
 const TASKS_PER_SERVER: u64 = 2;
-/// Operations on one server that show that the workload goes on.
+/// This many operations on one server count as progress.
 const SOME: u64 = 20;
-/// Between two operations of one task. The machine is shared with the cluster.
+/// Pause between two operations of one task. The machine is shared with the cluster.
 const PACE: Duration = Duration::from_millis(3);
 
 /// What is loaded before the workload begins.
@@ -59,10 +59,9 @@ pub(super) struct DataSet {
     pub(super) amount: Amount,
     /// Bytes of each value, each doubling as likely as any other.
     pub(super) sizes: RangeInclusive<usize>,
-    /// Tables that it is spread over: half of it is in the first, the other half in one of each ten of
-    /// the others, the rest are empty.
+    /// The number of tables. Half of the data is in the first, half in every tenth of the others.
     pub(super) tables: u32,
-    /// Writers overwrite many objects at once, with values of such sizes, as fast as they can.
+    /// Whether writers overwrite batches of objects as fast as they can.
     pub(super) churns: bool,
 }
 
@@ -73,12 +72,12 @@ pub(super) enum Amount {
     Bytes(u64),
     /// Until this share of the masters' memory is used.
     Fill(f64),
-    /// So many that this share of the room for objects is taken.
+    /// Enough objects to fill this share of the room for objects.
     Room(f64),
 }
 
 impl DataSet {
-    /// So many bytes in one table.
+    /// This many bytes in one table.
     pub(super) fn of(bytes: u64) -> Self {
         Self {
             amount: Amount::Bytes(bytes),
@@ -88,7 +87,7 @@ impl DataSet {
         }
     }
 
-    /// Objects with so many bytes of values.
+    /// The number of objects whose values add up to `bytes`.
     fn objects(&self, bytes: u64) -> u64 {
         (bytes as f64 / mean(&self.sizes)).max(1.0) as u64
     }
@@ -101,18 +100,18 @@ pub(super) struct KeyGroup {
     pub(super) owner: ServerId,
     /// Numbers of its objects.
     pub(super) keys: Vec<u64>,
-    /// Keys of that server that the workload leaves alone, far apart in its tablets.
+    /// Keys that the workload does not use. Reading them shows when the tablets are served again.
     pub(super) probes: Vec<String>,
     /// Its counters, one for each writer.
     counters: Vec<(String, TrackedObject)>,
-    /// What happened.
+    /// Operations and findings on these keys.
     pub(super) counts: Counts,
-    /// Operations that each of its tasks had answered.
+    /// Completed operations per task.
     done: [AtomicU64; 2 * TASKS_PER_SERVER as usize],
 }
 
 impl KeyGroup {
-    /// How many operations each of its tasks has had answered.
+    /// Completed operations per task.
     pub(super) fn done(&self) -> Vec<u64> {
         self.done.iter().map(|count| count.load(Relaxed)).collect()
     }
@@ -123,10 +122,10 @@ impl KeyGroup {
 pub(super) struct WorkloadState {
     spread: Spread,
     data: DataSet,
-    /// Loaded, in values.
+    /// Bytes of loaded values.
     pub(super) bytes: u64,
     records: Vec<(TrackedObject, Version)>,
-    /// By owner.
+    /// The keys, grouped by their first owner.
     pub(super) groups: Vec<KeyGroup>,
     /// How long operations took, for the picture.
     pub(super) samples: Samples,
@@ -148,7 +147,7 @@ impl WorkloadState {
         self.groups.iter().find(|group| group.owner.0 == owner)
     }
 
-    /// What happened to the keys of these groups.
+    /// The combined tally of the wanted groups.
     pub(super) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
         let groups = self.groups.iter().filter(|group| wanted(group));
         groups.fold(Tally::default(), |tally, group| {
@@ -160,7 +159,7 @@ impl WorkloadState {
 /// The running workload.
 #[derive(Debug)]
 pub(super) struct VerifiedWorkload {
-    /// What is known.
+    /// The state that the tasks share.
     pub(super) shared: Arc<WorkloadState>,
     background: Background<()>,
 }
@@ -197,12 +196,12 @@ impl VerifiedWorkload {
         let (reach, running) = (reach.clone(), shared.clone());
         let background = Background::start(move |stop| tasks::run(reach, running, deadline, stop));
         let workload = Self { shared, background };
-        workload.goes_on(|_| true).await?;
+        workload.progress(|_| true).await?;
         Ok(workload)
     }
 
-    /// Waits until each of these groups has done some more.
-    pub(super) async fn goes_on(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Result<(), Failure> {
+    /// Waits until each wanted group has completed more operations.
+    pub(super) async fn progress(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Result<(), Failure> {
         let done = |group: &KeyGroup| group.counts.tally().operations;
         let groups = self.shared.groups.iter().filter(|group| wanted(group));
         let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
@@ -212,7 +211,7 @@ impl VerifiedWorkload {
             .any(|(group, count)| done(group) < count + SOME)
         {
             if Instant::now() > patience {
-                let what = format_args!("the workload does nothing for {PATIENCE:?}");
+                let what = format_args!("the workload made no progress for {PATIENCE:?}");
                 return Err(Failure::new(what));
             }
             tokio::time::sleep(PACE).await;
@@ -220,7 +219,7 @@ impl VerifiedWorkload {
         Ok(())
     }
 
-    /// Ends it.
+    /// Stops the workload.
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         self.background.finish().await
     }
@@ -229,11 +228,11 @@ impl VerifiedWorkload {
 /// How clients reach a cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterAccess {
-    /// Of the coordinators.
+    /// The addresses of the coordinators.
     pub(super) addresses: Vec<String>,
-    /// With what clients prove themselves.
+    /// The clients' credentials.
     pub(super) credentials: CredentialArgs,
-    /// Where the workload runs, if not where the drill does.
+    /// The workload's network namespace. `None` for that of the drill.
     pub(super) namespace: Option<Namespace>,
 }
 
@@ -247,7 +246,7 @@ impl From<&[String]> for ClusterAccess {
 }
 
 impl ClusterAccess {
-    /// A client of the cluster, on this thread, which moves to where clients run.
+    /// Moves this thread into the clients' namespace, and connects.
     pub(super) async fn enter_and_connect(&self) -> Result<Client, Failure> {
         if let Some(namespace) = &self.namespace {
             namespace.enter()?;

@@ -1,4 +1,4 @@
-//! Which table an object is in: one alone, or many of which most are empty.
+//! Assigns objects to tables: to a single table, or to a few among many empty tables.
 
 use ramkeep_client::{Client, Table, TableId};
 use tokio::task::JoinSet;
@@ -6,11 +6,11 @@ use tokio::task::JoinSet;
 use super::{ClusterAccess, LOAD_DEADLINE, TABLE};
 use crate::failure::Failure;
 
-/// Of the further tables one in so many has objects.
+/// After the first table, one table in this many gets objects.
 const FILLED_EVERY: u32 = 10;
 /// Objects with neighbouring numbers that are in one table.
 const RUN: u64 = 32;
-/// Clients that make tables, each one after the other.
+/// Clients that create tables in parallel.
 const MAKERS: u32 = 8;
 
 /// The tables that have objects: the first has half of them or all, the others share the rest.
@@ -18,7 +18,7 @@ const MAKERS: u32 = 8;
 pub(super) struct Spread(Vec<TableId>);
 
 impl Spread {
-    /// Makes so many tables, and opens those that are to have objects.
+    /// Creates the tables, and opens those that get objects.
     pub(super) async fn make(
         reach: &ClusterAccess,
         client: &Client,
@@ -27,7 +27,7 @@ impl Spread {
         let tables = tables.max(1);
         let mut makers = JoinSet::new();
         for first in 0..MAKERS.min(tables) {
-            // Results of one client are kept until it has all before them.
+            // One client each: coordinators keep a result until its client has all earlier results.
             let maker = reach.connect().await?.with_deadline(LOAD_DEADLINE);
             makers.spawn(async move {
                 for number in (first..tables).step_by(MAKERS as usize) {
@@ -50,12 +50,12 @@ impl Spread {
         open(client, filled.take(self.0.len())).await
     }
 
-    /// Their ids.
+    /// The ids of the tables that have objects.
     pub(super) fn ids(&self) -> &[TableId] {
         &self.0
     }
 
-    /// The place among them of the table that has this object.
+    /// The index of the table that has this object.
     pub(super) fn place(&self, number: u64) -> usize {
         let others = self.0.len() as u64 - 1;
         let run = number / RUN;

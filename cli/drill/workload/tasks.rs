@@ -17,7 +17,7 @@ use crate::failure::Failure;
 
 /// Bytes of a value written later. Short: a drill may write for long.
 const WRITTEN_VALUE: usize = 100;
-/// Of the batches of a writer that churns, one in so many is read before it is written.
+/// A churning writer checks one in this many batches before it writes the batch.
 const READ_EVERY: u64 = 4;
 /// Clients that the tasks share.
 const CLIENTS: usize = 2;
@@ -63,12 +63,12 @@ pub(super) async fn run(
 
 /// One writer or reader.
 struct WorkloadTask {
-    /// Those that have objects.
+    /// The tables that have objects.
     tables: Arc<[Table]>,
     shared: Arc<WorkloadState>,
     group: usize,
     part: u64,
-    /// Among the tasks of its group.
+    /// The index among the tasks of its group.
     number: u64,
     random: Random,
     stop: Stop,
@@ -77,7 +77,7 @@ struct WorkloadTask {
 /// What a writer knows of one of its keys.
 #[derive(Clone, Copy)]
 struct KnownKey {
-    /// The version of the last write; that of a removed object if there is none.
+    /// The version of the last write, also after a removal.
     version: Version,
     exists: bool,
 }
@@ -164,7 +164,7 @@ impl WorkloadTask {
         }
     }
 
-    /// The next write of each, which is a removal now and then. Those of which nobody knows whether it ran.
+    /// Writes or removes each object. Returns the objects whose outcome is unknown.
     async fn overwrite(&mut self, table: &Table, some: &[u64]) -> Vec<u64> {
         let (shared, began) = (self.shared.clone(), Instant::now());
         let record = |number: u64| &shared.records[number as usize].0;
@@ -205,7 +205,7 @@ impl WorkloadTask {
         doubtful
     }
 
-    /// The key's next write, which is a removal now and then.
+    /// Writes or removes the object. Returns its new state, or `None` if that is unknown.
     async fn change(&self, number: u64, known: KnownKey, conditional: bool) -> Option<KnownKey> {
         let record = &self.shared.records[number as usize].0;
         let sequence = record.begin();
@@ -268,7 +268,7 @@ impl WorkloadTask {
         })
     }
 
-    /// A write that must be refused, with the version that is known.
+    /// Checks that a conditional write is rejected with the known version.
     async fn refused(&self, number: u64, known: KnownKey) {
         let counts = &self.group().counts;
         let rule = match known.exists {
@@ -290,7 +290,7 @@ impl WorkloadTask {
         }
     }
 
-    /// Whether it is known that it ran.
+    /// Increments this task's counter. Returns whether the increment was acknowledged.
     async fn increment(&self) -> bool {
         let group = self.group();
         let Some((name, record)) = group.counters.get(self.part as usize) else {
