@@ -1,8 +1,6 @@
-//! The commands, and the flags that all of them have. A command's own flags stand beside it.
+//! The commands. A command's own flags stand beside it.
 
-use std::path::PathBuf;
-
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use crate::access::{ChangeArgs, UserArgs};
 use crate::bench::BenchArgs;
@@ -11,6 +9,7 @@ use crate::cluster::args::UpArgs;
 use crate::coordinator::CoordinatorArgs;
 use crate::data::{GetArgs, IncrArgs, PutArgs, RmArgs};
 use crate::drill::DrillArgs;
+use crate::global::Global;
 use crate::load::LoadArgs;
 use crate::recovery::RecoveryArgs;
 use crate::scan::ScanArgs;
@@ -35,37 +34,6 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: CliCommand,
-}
-
-/// Flags of every command.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Global {
-    /// JSON on standard output, one object a line, and nothing else there
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
-    /// TOML file with flags under their own names
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Say more on standard error
-    #[arg(long, short, global = true)]
-    pub(crate) verbose: bool,
-    /// What to say on standard error, as in info,ramkeep_master=debug
-    #[arg(long, global = true, value_name = "FILTER")]
-    pub(crate) trace: Option<String>,
-    /// Let the system dump the memory of processes that fail, with data and keys in it
-    #[arg(long, global = true)]
-    pub(crate) core_dumps: bool,
-}
-
-impl Global {
-    /// For the processes of a drill: what it does to their cluster is in its report already.
-    pub(crate) fn of_drill(&self) -> Self {
-        let mut global = self.clone();
-        if !global.verbose {
-            global.trace.get_or_insert_with(|| "warn".to_owned());
-        }
-        global
-    }
 }
 
 /// What to do.

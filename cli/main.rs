@@ -19,6 +19,7 @@ mod credentials;
 mod data;
 mod drill;
 mod failure;
+mod global;
 mod load;
 mod output;
 mod process;

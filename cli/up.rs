@@ -3,11 +3,11 @@
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::args::Global;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::ClusterPlan;
 use crate::cluster::{Cluster, ClusterEvent};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Printer;
 use crate::process::{self, StopSignals};
 use crate::runtime;

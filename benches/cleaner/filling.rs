@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use ramkeep_benches::store::Random;
 
+use super::filled::Filled;
 use super::others::{Kind, Other};
 use super::world::CleanedStore;
 
@@ -43,18 +44,6 @@ const WORKLOADS: [FillingPattern; 8] = [
 
 /// The share of memory that objects of the first size fill.
 const BEFORE: f64 = 0.5;
-
-/// A system that the benchmark fills.
-pub(crate) trait Filled {
-    /// Writes an object; false if there is no memory for it.
-    fn put(&mut self, number: u64, len: usize) -> bool;
-    /// Removes an object whose value has this length.
-    fn remove(&mut self, number: u64, len: usize);
-    /// Live keys and values as a share of the memory limit.
-    fn payload(&mut self) -> f64;
-    /// Live keys and values as a share of the memory in use.
-    fn share(&mut self) -> f64;
-}
 
 impl Filled for CleanedStore {
     fn put(&mut self, number: u64, len: usize) -> bool {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
+mod filled;
 mod filling;
 mod others;
 mod overwriting;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use ramkeep_benches::process::{Child, Cores, connect, find, free_address, resident};
 
-use super::filling::Filled;
+use super::filled::Filled;
 
 /// Operations sent in one go.
 const BATCH: u64 = 256;

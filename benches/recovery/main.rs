@@ -5,25 +5,20 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
+mod crashed;
 mod pipeline;
 mod replay;
 
 use ramkeep_benches::store::size_of_run;
-use ramkeep_wire::ServerId;
-use ramkeep_wire::certificate::CertificateKey;
 
 const OBJECTS: u64 = 2_000_000;
 /// The size under `cargo test`.
 const OBJECTS_IN_TESTS: u64 = 20_000;
 const KEY: usize = 20;
-const VALUE: [u8; 100] = [7; 100];
-const DEAD: ServerId = ServerId(1);
-/// The key that certifies the crashed master's replicas.
-const DEAD_KEY: CertificateKey = CertificateKey([3; 32]);
 
 fn main() {
     let objects = size_of_run(OBJECTS, OBJECTS_IN_TESTS);
-    let value = VALUE.len();
+    let value = crashed::VALUE.len();
     println!("{objects} objects of {KEY}-byte keys and {value}-byte values, one thread\n");
     replay::report(objects);
     pipeline::report(objects);

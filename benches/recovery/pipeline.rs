@@ -30,7 +30,7 @@ use ramkeep_wire::{
     ServerId, postcards,
 };
 
-use super::{DEAD, DEAD_KEY, VALUE};
+use super::crashed::{DEAD, DEAD_KEY, VALUE};
 
 const BACKUPS: [ServerId; 2] = [ServerId(1_001), ServerId(1_002)];
 const ROUNDS: u64 = 3;

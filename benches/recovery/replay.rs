@@ -8,7 +8,7 @@ use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
 use ramkeep_wire::{Certificate, LogPosition, ServerId};
 
-use super::{DEAD, DEAD_KEY, VALUE};
+use super::crashed::{DEAD, DEAD_KEY, VALUE};
 
 const ROUNDS: usize = 3;
 const SEGMENT_SIZE: u32 = 8 << 20;

@@ -9,6 +9,7 @@ mod protocol;
 mod ramkeep;
 mod report;
 mod resp;
+mod setting;
 mod systems;
 mod workload;
 
@@ -24,7 +25,7 @@ use crate::engine::Wait;
 use crate::measure::{Effort, REPLICATED, SINGLE, Sample, Test};
 use crate::protocol::MeasuredOp;
 use crate::report::Comparison;
-use crate::systems::Setting;
+use crate::setting::Setting;
 
 /// Copies beside the server's own in the durable tests.
 const COPIES: usize = 2;

@@ -20,7 +20,7 @@ use serde::Deserialize as _;
 
 use crate::engine::{ProtocolConnection, Wait};
 use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, unexpected};
-use crate::systems::Setting;
+use crate::setting::Setting;
 use crate::workload::{KeysInFlight, check, key, value};
 
 /// Memory of the server: room for everything that the write tests append. All of it is made

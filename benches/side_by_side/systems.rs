@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ramkeep_benches::process::{Child, Cores, connect, eventually, free_address, installed};
+use ramkeep_benches::process::{Child, connect, eventually, free_address, installed};
 use ramkeep_benches::{BenchResult, System};
 
 use crate::echo::{EchoProtocol, EchoSizes};
@@ -12,25 +12,13 @@ use crate::memcache::Memcache;
 use crate::protocol::Protocol;
 use crate::ramkeep::Ramkeep;
 use crate::resp::Resp;
+use crate::setting::Setting;
 
 /// What `--only` takes.
 pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
 
 /// Any of the systems that are compared.
 pub(crate) type AnySystem = dyn System<Connection = ProtocolConnection>;
-
-/// The settings with which all systems start.
-#[derive(Clone, Copy)]
-pub(crate) struct Setting {
-    /// Where processes run.
-    pub(crate) cores: Cores,
-    /// The echo's sizes.
-    pub(crate) sizes: EchoSizes,
-    /// Copies beside the server's own.
-    pub(crate) replicas: usize,
-    /// How the client waits.
-    pub(crate) wait: Wait,
-}
 
 /// Starts the systems in `only` (all if it is empty) that support this number of copies.
 pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<AnySystem>>> {

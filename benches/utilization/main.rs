@@ -4,40 +4,18 @@
 //! `cargo build --release && cargo run --release -p ramkeep-benches --bin utilization -- --help`
 #![forbid(unsafe_code)]
 
+mod args;
 mod plot;
 mod reads;
 mod series;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser as _;
 use ramkeep_benches::{BenchResult, end};
 
+use args::UtilizationArgs;
 use series::{SERIES, Series};
-
-/// Measures overwriting at 30 to 95 per cent of what fits in memory.
-#[derive(Debug, clap::Parser)]
-struct UtilizationArgs {
-    /// Memory of the master
-    #[arg(long, default_value = "128MiB")]
-    memory: String,
-    /// Seconds of each measurement
-    #[arg(long, default_value_t = 5)]
-    seconds: u64,
-    /// How often all of it is measured; medians are printed
-    #[arg(long, default_value_t = 1)]
-    rounds: usize,
-    /// Only series with this in their names, as in "2 copies, 100"
-    #[arg(long, default_value = "")]
-    only: String,
-    /// Draw the ratios into this SVG file
-    #[arg(long)]
-    plot: Option<PathBuf>,
-    /// Measure only the latency of reads
-    #[arg(long)]
-    reads: bool,
-}
 
 fn main() -> ExitCode {
     end("utilization", measure(&UtilizationArgs::parse()))

@@ -2,7 +2,7 @@
 
 use ramkeep_benches::{BenchResult, median};
 
-use crate::UtilizationArgs;
+use crate::args::UtilizationArgs;
 use crate::series::Own;
 
 /// Operations a second, half of them reads: far from saturated.

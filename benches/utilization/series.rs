@@ -7,7 +7,7 @@ use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, median};
 use serde_json::Value;
 
-use crate::UtilizationArgs;
+use crate::args::UtilizationArgs;
 
 /// Utilizations in percent.
 const FILLED: [u64; 7] = [30, 50, 60, 70, 80, 90, 95];

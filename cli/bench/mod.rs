@@ -11,12 +11,12 @@ use clap::Args;
 use indicatif::ProgressBar;
 use ramkeep_client::Client;
 
-use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::ClusterPlan;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Printer;
 use crate::process::StopSignals;
 use crate::units::{self, Size};

@@ -19,10 +19,10 @@ use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 use super::args::UpArgs;
 use super::namespace::Namespace;
 use super::place::ClusterDirectory;
-use crate::args::Global;
 use crate::cert;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::process::ProcessRole;
 
 /// Distance from the first coordinator's port to the first server's port.

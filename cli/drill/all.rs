@@ -3,13 +3,13 @@
 //! # Invariants
 //! 1. After a failed drill the others still run, and `drill all` fails at the end.
 
-use clap::{Args, Command, FromArgMatches, Subcommand};
+use clap::{Args, Parser};
 use serde_json::Value;
 
-use super::DrillArgs;
 use super::report::{Report, facts, table};
 use super::stage::Round;
 use super::timeline::Timeline;
+use super::{cold, corrupt, crash};
 use crate::failure::Failure;
 use crate::output::Printer;
 use crate::units::Size;
@@ -48,6 +48,14 @@ const DRILLS: [&str; 10] = [
     "cold",
 ];
 
+/// A parsed line of [`DRILLS`].
+#[derive(Parser)]
+enum SingleDrill {
+    Crash(crash::CrashArgs),
+    Corrupt(corrupt::CorruptArgs),
+    Cold(cold::ColdArgs),
+}
+
 /// The columns of the table.
 const SHOWN: [&str; 9] = [
     "command",
@@ -82,7 +90,7 @@ impl AllArgs {
                     seed,
                     ..round
                 };
-                match Box::pin(self.parse(words)?.round(one)).await {
+                match Box::pin(self.run_one(words, one)).await {
                     Ok(report) => done.push(report),
                     Err(why) => round
                         .timeline
@@ -114,18 +122,15 @@ impl AllArgs {
         Ok(report)
     }
 
-    fn parse(&self, words: &str) -> Result<DrillArgs, Failure> {
+    async fn run_one(&self, words: &str, round: Round<'_>) -> Result<Report, Failure> {
         let servers = u64::from(self.servers);
         // `cold` takes the size of all data, the others that of each master's.
-        let size = if words == "cold" {
-            self.size.0 * servers
-        } else {
-            self.size.0
-        };
+        let size = self.size.0 * if words == "cold" { servers } else { 1 };
         let flags = format!("drill {words} --servers {servers} --size {size}");
-        let command = DrillArgs::augment_subcommands(Command::new("drill"));
-        let matches = command.try_get_matches_from(flags.split(' '));
-        let parsed = matches.and_then(|matches| DrillArgs::from_arg_matches(&matches));
-        parsed.map_err(Failure::new)
+        match SingleDrill::try_parse_from(flags.split(' ')).map_err(Failure::new)? {
+            SingleDrill::Crash(args) => args.run(round).await,
+            SingleDrill::Corrupt(args) => args.run(round).await,
+            SingleDrill::Cold(args) => args.run(round).await,
+        }
     }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 
-use super::Common;
 use super::background::{Background, Stop};
+use super::common::Common;
 use super::faults::{DrillFault, FaultBatch};
 use super::report::{Facts, Report, facts, line};
 use super::stage::{Round, Stage};

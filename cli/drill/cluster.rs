@@ -7,11 +7,11 @@
 use std::net::{Ipv4Addr, TcpListener};
 
 use super::values::Random;
-use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::{ClusterPlan, Host};
 use crate::failure::Failure;
+use crate::global::Global;
 
 /// The range to search for free ports.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;

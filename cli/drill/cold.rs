@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use ramkeep_client::{Table, Version};
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::faults::{Aftermath, DrillFault, FaultBatch};
 use super::report::{Report, facts};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::metadata::Metadata;
 use super::picture::Part;
@@ -37,7 +37,7 @@ impl CoordinatorDrillArgs {
         let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);
         let setup = self.common.setup(seconds, 0)?;
         let mut stage = Stage::begin("coordinator", round, &self.common, setup).await?;
-        let metadata = Metadata::start(&stage.cluster.addresses).await?;
+        let metadata = Metadata::start(&stage.reach).await?;
         let began = Instant::now();
         let mut elected = Vec::new();
         for _ in 0..self.kills {

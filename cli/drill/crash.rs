@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use ramkeep_client::{Client, PollMode};
 
 use super::background::{Background, Times, repeat};
+use super::common::{Common, Rounds};
 use super::down::Down;
 use super::faults::{Aftermath, DrillFault, FaultBatch};
 use super::fill::ClusterMemory;
@@ -16,7 +17,6 @@ use super::report::{Report, facts};
 use super::stage::{DrillSetup, LEAST_MEMORY, Round, Stage};
 use super::values::sizes;
 use super::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
-use super::{Common, Rounds};
 use crate::failure::Failure;
 use crate::units::Size;
 

@@ -7,8 +7,8 @@ use clap::Args;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
 
-use super::Common;
 use super::background::Background;
+use super::common::Common;
 use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::background::{Background, Stop};
 use super::ledger::{Ledger, PREFIX};
-use super::workload::connect;
+use super::workload::ClusterAccess;
 use crate::cluster::watch::PATIENCE;
 use crate::coordinators::parse;
 use crate::failure::Failure;
@@ -47,15 +47,15 @@ pub(super) struct Metadata {
 
 impl Metadata {
     /// Starts the load.
-    pub(super) async fn start(addresses: &[String]) -> Result<Self, Failure> {
-        let client = connect(addresses).await?;
+    pub(super) async fn start(reach: &ClusterAccess) -> Result<Self, Failure> {
+        let client = reach.connect().await?;
         let first = client.create_table("before metadata").await?.id();
         let answered = Arc::new(AtomicU64::new(0));
-        let (addresses, count) = (addresses.to_vec(), answered.clone());
+        let (reach, count) = (reach.clone(), answered.clone());
         let background = Background::start(move |stop| async move {
             let mut tasks = JoinSet::new();
             for number in 0..TASKS {
-                let task = MetadataTask::new(&addresses, count.clone()).await?;
+                let task = MetadataTask::new(&reach, count.clone()).await?;
                 tasks.spawn(task.run(format!("{PREFIX}{number}"), stop.clone()));
             }
             let mut all = Ledger::default();
@@ -106,11 +106,11 @@ struct MetadataTask {
 }
 
 impl MetadataTask {
-    async fn new(addresses: &[String], answered: Arc<AtomicU64>) -> Result<Self, Failure> {
+    async fn new(reach: &ClusterAccess, answered: Arc<AtomicU64>) -> Result<Self, Failure> {
         Ok(Self {
-            addresses: addresses.to_vec(),
-            client: connect(addresses).await?.with_deadline(DEADLINE),
-            own: RawCommands::new(addresses).await?,
+            addresses: reach.addresses.clone(),
+            client: reach.connect().await?.with_deadline(DEADLINE),
+            own: RawCommands::new(reach).await?,
             ledger: Ledger::default(),
             answered,
         })
@@ -225,9 +225,9 @@ struct RawCommands {
 }
 
 impl RawCommands {
-    async fn new(addresses: &[String]) -> Result<Self, Failure> {
+    async fn new(reach: &ClusterAccess) -> Result<Self, Failure> {
         let mut own = Self {
-            coordinators: Coordinators::new(&parse(addresses)?, Identity::new(None)),
+            coordinators: Coordinators::new(&parse(&reach.addresses)?, Identity::new(None)),
             lease: ClientLease::NONE,
             renewed: Instant::now(),
             sequence: 0,

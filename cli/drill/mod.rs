@@ -17,6 +17,7 @@ mod churn;
 mod clients;
 mod cluster;
 mod cold;
+mod common;
 mod coordinator;
 mod corrupt;
 mod counts;
@@ -44,16 +45,13 @@ mod values;
 mod workload;
 mod zombie;
 
-use std::path::PathBuf;
+use clap::Subcommand;
 
-use clap::{Args, Subcommand};
-
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Printer;
 use crate::process::StopSignals;
 use crate::runtime;
-use crate::units::Size;
 use report::Report;
 use stage::Round;
 use timeline::Timeline;
@@ -86,50 +84,6 @@ pub(crate) enum DrillArgs {
     Cut(cut::CutArgs),
     /// Run the crash, corrupt and cold drills several times, and print one table
     All(all::AllArgs),
-}
-
-/// Flags of every drill.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Common {
-    /// Coordinators: 3 or 5
-    #[arg(
-        long,
-        default_value_t = 3,
-        env = "RAMKEEP_DRILL_COORDINATORS",
-        hide_env = true
-    )]
-    coordinators: u32,
-    /// Processes with a master and a backup each
-    #[arg(long, default_value_t = 4)]
-    servers: u32,
-    /// Copies of each write beside the master's own
-    #[arg(long, default_value_t = 2)]
-    replicas: u8,
-    /// Data to load, in values of 1,000 bytes
-    #[arg(long, default_value = "64MiB")]
-    size: Size,
-    /// Memory of each master [default: what loading and writing take]
-    #[arg(long)]
-    memory: Option<Size>,
-    /// Draw throughput, latency and what happened when into this SVG file
-    #[arg(long, value_name = "FILE")]
-    svg: Option<PathBuf>,
-    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
-    /// memory can dominate all measurements
-    #[arg(long)]
-    prefault: bool,
-}
-
-/// Flags of drills that may run several times in a row.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Rounds {
-    /// How many drills in a row, each in a fresh cluster
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// Seed for the choice of victims, moments and copies; it grows by 1 each round [default:
-    /// random]
-    #[arg(long)]
-    seed: Option<u32>,
 }
 
 /// Runs a drill to its end, or until a signal.

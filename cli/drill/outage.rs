@@ -7,7 +7,7 @@ use clap::Args;
 use ramkeep_client::Client;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState};
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::report::{Facts, Report, facts};
 use super::stage::{Round, Stage};

@@ -8,7 +8,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use rustix::process::Signal;
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::down::Down;
 use super::healing::newest_list;

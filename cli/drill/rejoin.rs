@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::metadata::Metadata;
 use super::report::{Report, facts};
@@ -37,7 +37,7 @@ impl RejoinArgs {
         for name in &names {
             client.create_table(name).await?;
         }
-        let metadata = Metadata::start(&stage.cluster.addresses).await?;
+        let metadata = Metadata::start(&stage.reach).await?;
 
         let (wiped, others) = roles(&stage.cluster).await?;
         let voted = lose_disk(&mut stage, wiped, &others).await?;

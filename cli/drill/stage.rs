@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Common;
 use super::cluster;
+use super::common::Common;
 use super::counts::{Tally, ms};
 use super::down::Down;
 use super::picture;
@@ -14,11 +14,11 @@ use super::values::Random;
 use super::workload::{
     ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
 };
-use crate::args::Global;
 use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::Host;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::units::Size;
 
 /// Bytes of log that loaded data takes at most for each of its bytes, with keys and headers.

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ramkeep_wire::coordinator::Request;
 
-use super::Common;
 use super::background::repeat;
+use super::common::Common;
 use super::counts::ms;
 use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};

@@ -18,6 +18,7 @@ use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
 use ramkeep_wire::{SegmentId, ServerId};
 use rustix::process::Signal;
 
+use super::common::{Common, Rounds};
 use super::counts::ms;
 use super::faults::{DrillFault, FaultBatch, Revival};
 use super::healing::lacking;
@@ -25,7 +26,6 @@ use super::report::{Report, facts};
 use super::stage::{DrillSetup, Round, Stage};
 use super::values::Random;
 use super::workload::DataSet;
-use super::{Common, Rounds};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use frames::{FrameFile, FramedReplica, SavedFrame};

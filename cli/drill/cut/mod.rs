@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::Common;
 use super::background::{Background, Times};
+use super::common::Common;
 use super::counts::ms;
 use super::report::{Report, facts, table};
 use super::stage::{DrillSetup, Round, Stage};

@@ -1,5 +1,7 @@
 //! Maps values to pixels, and chooses the ticks of an axis.
 
+use std::time::Instant;
+
 /// A linear or logarithmic scale.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scale {
@@ -81,6 +83,29 @@ pub(super) fn decades(least: f64, most: f64) -> Vec<(f64, String)> {
             (value, format!("{value:.digits$}"))
         })
         .collect()
+}
+
+/// The ends of the time axis, in pixels.
+pub(super) const LEFT: f64 = 64.0;
+pub(super) const RIGHT: f64 = 880.0;
+
+/// Maps times to pixels. Zero is the first mark.
+pub(super) struct TimeAxis {
+    pub(super) time: Scale,
+    pub(super) zero: Instant,
+}
+
+impl TimeAxis {
+    pub(super) fn seconds(&self, at: Instant) -> f64 {
+        match at.checked_duration_since(self.zero) {
+            Some(after) => after.as_secs_f64(),
+            None => -self.zero.duration_since(at).as_secs_f64(),
+        }
+    }
+
+    pub(super) fn x(&self, at: Instant) -> f64 {
+        self.time.place(self.seconds(at))
+    }
 }
 
 #[cfg(test)]

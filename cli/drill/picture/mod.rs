@@ -7,15 +7,16 @@
 
 mod axes;
 mod panels;
+mod scene;
 mod windows;
 
 use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::samples::LatencySample;
 use crate::failure::Failure;
-use axes::{Scale, ticks};
+use axes::{LEFT, RIGHT, Scale, TimeAxis, ticks};
+pub(super) use scene::{Mark, Part, Scene};
 use windows::windows;
 
 /// Shown before the first mark.
@@ -25,40 +26,11 @@ pub(super) const AFTER: Duration = Duration::from_secs(2);
 
 /// Pixels.
 const WIDTH: f64 = 900.0;
-const LEFT: f64 = 64.0;
-const RIGHT: f64 = 880.0;
 const LABELS: f64 = 176.0;
 const PANEL: f64 = 170.0;
 const GAP: f64 = 34.0;
 /// Minimum distance between two labels.
 const LABEL_APART: f64 = 15.0;
-
-/// An event on the timeline.
-#[derive(Clone, Debug)]
-pub(super) struct Mark {
-    pub(super) at: Instant,
-    pub(super) name: String,
-}
-
-/// An interval on the timeline.
-#[derive(Clone, Debug)]
-pub(super) struct Part {
-    pub(super) name: String,
-    pub(super) from: Instant,
-    pub(super) to: Instant,
-}
-
-/// What a picture shows.
-#[derive(Debug)]
-pub(super) struct Scene<'a> {
-    pub(super) title: &'a str,
-    pub(super) marks: &'a [Mark],
-    pub(super) parts: &'a [Part],
-    /// The samples within [`span`].
-    pub(super) samples: &'a [LatencySample],
-    /// For each key group, whether its server was killed.
-    pub(super) hurt: &'a [bool],
-}
 
 /// The interval that a picture of these marks covers. `None` if there are no marks.
 pub(super) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
@@ -72,25 +44,6 @@ pub(super) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
     let svg = draw(scene).ok_or_else(|| Failure::new("nothing was marked to be drawn"))?;
     std::fs::write(path, svg)
         .map_err(|error| Failure::new(format_args!("--svg {}: {error}", path.display())))
-}
-
-/// Maps times to pixels. Zero is the first mark.
-struct TimeAxis {
-    time: Scale,
-    zero: Instant,
-}
-
-impl TimeAxis {
-    fn seconds(&self, at: Instant) -> f64 {
-        match at.checked_duration_since(self.zero) {
-            Some(after) => after.as_secs_f64(),
-            None => -self.zero.duration_since(at).as_secs_f64(),
-        }
-    }
-
-    fn x(&self, at: Instant) -> f64 {
-        self.time.place(self.seconds(at))
-    }
 }
 
 fn draw(scene: &Scene<'_>) -> Option<String> {
@@ -245,6 +198,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::drill::samples::LatencySample;
 
     #[test]
     fn labels_keep_their_distance_within_the_picture() {

@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 
-use super::axes::{Scale, decades, ticks};
+use super::axes::{LEFT, RIGHT, Scale, TimeAxis, decades, ticks};
 use super::windows::{Window, Windows};
-use super::{LEFT, RIGHT, TimeAxis};
 
 /// The throughput axis exceeds the maximum by this factor, to leave room for the legend.
 const HEAD_ROOM: f64 = 1.2;

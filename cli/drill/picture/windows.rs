@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Scene;
+use super::scene::Scene;
 use crate::drill::samples::percentile;
 
 /// Longest span that is drawn in the narrow windows.

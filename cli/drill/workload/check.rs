@@ -1,6 +1,7 @@
 //! Checks reads during the workload, and all keys at its end.
 
-use super::{BATCH, ClusterAccess, KeyGroup, WorkloadState};
+use super::access::ClusterAccess;
+use super::state::{BATCH, KeyGroup, WorkloadState};
 use crate::drill::counts::Finding;
 use crate::drill::down::Down;
 use crate::drill::record::{ReadValue, ReadVerdict, TrackedObject};

@@ -8,7 +8,7 @@ use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{ClusterStatus, Tablet};
 
 use super::spread::Spread;
-use super::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
+use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
 use crate::drill::counts::Counts;
 use crate::drill::fill::ClusterMemory;
 use crate::drill::record::TrackedObject;

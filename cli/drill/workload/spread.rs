@@ -3,7 +3,7 @@
 use ramkeep_client::{Client, Table, TableId};
 use tokio::task::JoinSet;
 
-use super::{ClusterAccess, LOAD_DEADLINE, TABLE};
+use super::access::{ClusterAccess, LOAD_DEADLINE, TABLE};
 use crate::failure::Failure;
 
 /// After the first table, one table in this many gets objects.

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use ramkeep_client::{Error, Object, Reject, Table, Version};
 use tokio::task::JoinSet;
 
-use super::{BATCH, ClusterAccess, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState, check};
+use super::access::ClusterAccess;
+use super::check;
+use super::state::{BATCH, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState};
 use crate::drill::background::Stop;
 use crate::drill::counts::Finding;
 use crate::drill::record::{TrackedObject, removes};

@@ -1,0 +1,51 @@
+//! The flags that drills share.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::units::Size;
+
+/// Flags of every drill.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Common {
+    /// Coordinators: 3 or 5
+    #[arg(
+        long,
+        default_value_t = 3,
+        env = "RAMKEEP_DRILL_COORDINATORS",
+        hide_env = true
+    )]
+    pub(super) coordinators: u32,
+    /// Processes with a master and a backup each
+    #[arg(long, default_value_t = 4)]
+    pub(super) servers: u32,
+    /// Copies of each write beside the master's own
+    #[arg(long, default_value_t = 2)]
+    pub(super) replicas: u8,
+    /// Data to load, in values of 1,000 bytes
+    #[arg(long, default_value = "64MiB")]
+    pub(super) size: Size,
+    /// Memory of each master [default: what loading and writing take]
+    #[arg(long)]
+    pub(super) memory: Option<Size>,
+    /// Draw throughput, latency and what happened when into this SVG file
+    #[arg(long, value_name = "FILE")]
+    pub(super) svg: Option<PathBuf>,
+    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
+    /// memory can dominate all measurements
+    #[arg(long)]
+    pub(super) prefault: bool,
+}
+
+/// Flags of drills that may run several times in a row.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Rounds {
+    /// How many drills in a row, each in a fresh cluster
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub(super) rounds: u32,
+    /// Seed for the choice of victims, moments and copies; it grows by 1 each round [default:
+    /// random]
+    #[arg(long)]
+    pub(super) seed: Option<u32>,
+}
