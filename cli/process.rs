@@ -4,11 +4,11 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+pub(crate) use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
-use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
@@ -128,97 +128,9 @@ impl StopSignals {
     }
 }
 
-/// What a process of a cluster does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProcessRole {
-    /// Knows who owns what.
-    Coordinator,
-    /// A master, with a backup or without.
-    Server,
-    /// Holds replicas only.
-    Backup,
-}
-
-impl ProcessRole {
-    const ALL: [Self; 3] = [Self::Coordinator, Self::Server, Self::Backup];
-
-    /// As it is printed.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Coordinator => "coordinator",
-            Self::Server => "server",
-            Self::Backup => "backup",
-        }
-    }
-}
-
-/// The line by which a process says that it is there: the first on its standard output.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Announcement {
-    /// What it does.
-    pub(crate) role: ProcessRole,
-    /// Its ServerId or PeerId.
-    pub(crate) id: u64,
-    /// Its process id.
-    pub(crate) pid: u32,
-    /// Where it listens.
-    pub(crate) address: String,
-}
-
-impl Announcement {
-    /// For people.
-    pub(crate) fn text(&self) -> String {
-        let Self {
-            role,
-            id,
-            pid,
-            address,
-        } = self;
-        format!("{:<11} {id:>3}  pid {pid:<8} {address}", role.name())
-    }
-
-    /// For programs.
-    pub(crate) fn json(&self) -> Value {
-        json!({
-            "event": "process",
-            "role": self.role.name(),
-            "id": self.id,
-            "pid": self.pid,
-            "address": self.address,
-        })
-    }
-
-    /// Reads what [`Self::json`] wrote.
-    pub(crate) fn parse(line: &str) -> Option<Self> {
-        let value: Value = serde_json::from_str(line).ok()?;
-        let role = value["role"].as_str()?;
-        Some(Self {
-            role: ProcessRole::ALL
-                .into_iter()
-                .find(|known| known.name() == role)?,
-            id: value["id"].as_u64()?,
-            pid: value["pid"].as_u64()?.try_into().ok()?,
-            address: value["address"].as_str()?.to_owned(),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_parent_reads_what_its_child_announces() {
-        let announcement = Announcement {
-            role: ProcessRole::Backup,
-            id: 5,
-            pid: 4711,
-            address: "127.0.0.1:7114".to_owned(),
-        };
-        let line = announcement.json().to_string();
-        assert_eq!(Announcement::parse(&line), Some(announcement));
-        assert_eq!(Announcement::parse("listening"), None);
-    }
 
     #[test]
     fn a_process_of_another_parent_refuses_to_go_on() {

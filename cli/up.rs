@@ -1,11 +1,11 @@
 //! `ramkeep up`: a whole cluster of real processes on loopback.
 
+use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::ClusterPlan;
-use crate::cluster::{Cluster, ClusterEvent};
+use crate::cluster::plan::plan_cluster;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Printer;
@@ -19,7 +19,7 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
         process::die_with(parent, Signal::TERM)?;
     }
     let output = Printer::new(global.json);
-    let plan = ClusterPlan::new(args, global, &[])?;
+    let plan = plan_cluster(args, global, &[])?;
     // On the main thread: children die with the thread that started them.
     runtime::current_thread()?.block_on(supervise(plan, output))
 }
@@ -46,28 +46,18 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
 }
 
 fn tell(output: Printer, event: &ClusterEvent) {
-    let (text, json) = match event {
-        ClusterEvent::Process(announcement) => (announcement.text(), announcement.json()),
-        ClusterEvent::Ready { coordinators } => (
-            format!("cluster ready, coordinators {}", coordinators.join(",")),
-            json!({ "event": "ready", "coordinators": coordinators }),
-        ),
-        ClusterEvent::Exited { process, status } => (
-            format!(
-                "{} {} (pid {}) ended: {status}",
-                process.role.name(),
-                process.id,
-                process.pid
-            ),
-            json!({
-                "event": "exited",
-                "role": process.role.name(),
-                "id": process.id,
-                "pid": process.pid,
-                "status": status,
-            }),
-        ),
+    let text = match event {
+        ClusterEvent::Process(announcement) => announcement.text(),
+        ClusterEvent::Ready { coordinators } => {
+            format!("cluster ready, coordinators {}", coordinators.join(","))
+        }
+        ClusterEvent::Exited {
+            role,
+            id,
+            pid,
+            status,
+        } => format!("{} {id} (pid {pid}) ended: {status}", role.name()),
     };
     // The cluster keeps running when standard output is closed.
-    let _ = output.line(text, &json);
+    let _ = output.line(text, &json!(event));
 }

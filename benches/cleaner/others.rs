@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use ramkeep_benches::process::{Child, Cores, connect, find, free_address, resident};
+use ramkeep_benches::process::{Cores, connect, find, free_address, resident, spawn};
+use ramkeep_cluster::blocking::Supervised;
 
 use super::filled::Filled;
 
@@ -26,7 +27,7 @@ pub(crate) enum Kind {
 /// A server that refuses what does not fit.
 pub(crate) struct Other {
     kind: Kind,
-    child: Child,
+    child: Supervised,
     stream: BufReader<TcpStream>,
     memory: u64,
     /// For each unsent command, the change in live bytes.
@@ -57,7 +58,7 @@ impl Other {
             ),
         };
         let cores = Cores::choose(false).unwrap();
-        let child = Child::start(cores, &find(program)?, &args).unwrap();
+        let child = spawn(cores, &find(program)?, &args).unwrap();
         Some(Self {
             kind,
             child,

@@ -41,7 +41,7 @@ fn compare() -> BenchResult<()> {
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));
-    let coordinator = cluster.coordinators[0].to_string();
+    let coordinator = cluster.coordinators[0].clone();
     println!("on a current-thread runtime");
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(measure(&coordinator, echo_at, rounds, turns))?;

@@ -5,8 +5,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::time::Duration;
 
-use ramkeep_benches::process::{Child, Cores, eventually, free_address, installed};
+use ramkeep_benches::process::{Cores, free_address, installed, spawn};
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::blocking::{Supervised, eventually};
 use tokio::runtime::Runtime;
 
 use crate::engine::{CommandIssuer, ConsensusGroup, NewWorker, Syncs, fresh_bytes};
@@ -18,7 +19,7 @@ const METRICS_WITHIN: Duration = Duration::from_secs(5);
 
 /// A running group.
 pub(crate) struct Etcd<'r> {
-    members: Vec<Child>,
+    members: Vec<Supervised>,
     leader: SocketAddr,
     runtime: &'r Runtime,
 }
@@ -45,7 +46,7 @@ impl<'r> Etcd<'r> {
                  --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
                  --initial-cluster {cluster} --initial-cluster-state new"
             );
-            children.push(Child::start(Cores::choose(false)?, &program, &args)?);
+            children.push(spawn(Cores::choose(false)?, &program, &args)?);
         }
         let leads = |at: &&SocketAddr| metrics(**at, ["etcd_server_is_leader"]).ok() == Some([1.0]);
         let leader = eventually("an etcd member to lead", || clients.iter().find(leads))?;
@@ -65,7 +66,7 @@ impl System for Etcd<'_> {
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.members.iter().map(Child::pid).collect()
+        self.members.iter().map(Supervised::pid).collect()
     }
 
     fn connect(&self) -> BenchResult<NewWorker> {

@@ -2,7 +2,6 @@
 //!
 //! Opening and closing are each one small Paxos command. Together they leave no state behind.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A running group, with one server that has nothing to do.
 pub(crate) struct RamkeepGroup<'r> {
     cluster: BenchCluster,
-    leader: SocketAddr,
+    leader: String,
     poll: PollMode,
     runtime: &'r Runtime,
 }
@@ -40,7 +39,7 @@ impl<'r> RamkeepGroup<'r> {
         let leader = all.find(|one| one["leader"] == true);
         let leader = leader.and_then(|leader| leader["address"].as_str());
         Ok(Self {
-            leader: leader.ok_or("no coordinator leads")?.parse()?,
+            leader: leader.ok_or("no coordinator leads")?.to_owned(),
             cluster,
             poll,
             runtime,
@@ -48,8 +47,8 @@ impl<'r> RamkeepGroup<'r> {
     }
 
     /// A connection to a coordinator, with what it has counted so far.
-    fn open(&self, address: SocketAddr) -> BenchResult<(Direct, GroupCounters)> {
-        let direct = Direct::new(address.to_string().parse()?, Identity::new(None));
+    fn open(&self, address: &str) -> BenchResult<(Direct, GroupCounters)> {
+        let direct = Direct::new(address.parse()?, Identity::new(None));
         let mut direct = direct.waiting(self.poll, PATIENCE);
         let response = self.runtime.block_on(direct.ask(&Request::Counters))?;
         match response.answer {
@@ -71,7 +70,7 @@ impl System for RamkeepGroup<'_> {
     }
 
     fn connect(&self) -> BenchResult<NewWorker> {
-        let (leader, _) = self.open(self.leader)?;
+        let (leader, _) = self.open(&self.leader)?;
         Ok(Box::new(move || Box::new(Leaser::new(leader.clone()))))
     }
 }
@@ -79,7 +78,7 @@ impl System for RamkeepGroup<'_> {
 impl ConsensusGroup for RamkeepGroup<'_> {
     fn counters(&self) -> BenchResult<Vec<GroupCounters>> {
         let all = self.cluster.coordinators.iter();
-        all.map(|address| Ok(self.open(*address)?.1)).collect()
+        all.map(|address| Ok(self.open(address)?.1)).collect()
     }
 }
 

@@ -8,8 +8,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{connect, eventually, resident};
+use ramkeep_benches::process::{connect, resident};
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::blocking::eventually;
 use ramkeep_rpc::{Handshake, Identity, Opened, Proved};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Item, RejectRules, ResponseItem, Status};
@@ -60,7 +61,7 @@ impl Ramkeep {
         let address = addresses.find_map(|address| address.as_str()?.parse().ok());
         // Servers accept only clients that know the cluster id. A coordinator provides it.
         let identity = Identity::new(None);
-        let (_, coordinator) = open(cluster.coordinators[0], Party::NONE, &identity)?;
+        let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
         identity.join(coordinator.cluster);
         Ok(Self {
             cluster,

@@ -3,8 +3,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ramkeep_benches::process::{Child, connect, eventually, free_address, installed};
+use ramkeep_benches::process::{connect, free_address, installed, spawn};
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::blocking::{Supervised, eventually};
 
 use crate::echo::{EchoProtocol, EchoSizes};
 use crate::engine::{ProtocolConnection, Wait};
@@ -43,7 +44,7 @@ pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<An
 /// A system whose connections need no handshake.
 struct Rival {
     name: &'static str,
-    processes: Vec<Child>,
+    processes: Vec<Supervised>,
     address: SocketAddr,
     wait: Wait,
     protocol: Box<dyn Fn() -> Box<dyn Protocol>>,
@@ -57,7 +58,7 @@ impl System for Rival {
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::pid).collect()
+        self.processes.iter().map(Supervised::pid).collect()
     }
 
     fn connect(&self) -> BenchResult<ProtocolConnection> {
@@ -71,7 +72,7 @@ fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Rival> 
     let EchoSizes { request, response } = sizes;
     let way = if wait == Wait::Spin { "spin" } else { "yield" };
     let args = format!("echo-server {way} --echo-request {request} --echo-response {response}");
-    let mut child = Child::start(setting.cores, &std::env::current_exe()?, &args)?;
+    let child = spawn(setting.cores, &std::env::current_exe()?, &args)?;
     Ok(Rival {
         name,
         address: child.line()?.trim().parse()?,
@@ -99,7 +100,7 @@ fn redis(setting: Setting) -> BenchResult<Rival> {
              --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
              --repl-diskless-load on-empty-db {replicates}--save "
         );
-        processes.push(Child::start(setting.cores, &program, &args)?);
+        processes.push(spawn(setting.cores, &program, &args)?);
     }
     let is_whole = |answer: &String| answer.matches("state=online").count() == setting.replicas;
     eventually("redis to have its replicas", || {
@@ -131,11 +132,7 @@ fn memcached(setting: Setting) -> BenchResult<Rival> {
     let args = format!("-l 127.0.0.1 -p {port} -U 0 -t 1 -m 256 -R 1000 -u root");
     Ok(Rival {
         name: "memcached",
-        processes: vec![Child::start(
-            setting.cores,
-            &installed("memcached")?,
-            &args,
-        )?],
+        processes: vec![spawn(setting.cores, &installed("memcached")?, &args)?],
         address,
         wait: setting.wait,
         protocol: Box::new(|| Box::new(Memcache::default())),

@@ -1,29 +1,21 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use serde::Deserialize;
+use ramkeep_cluster::Announcement;
+use ramkeep_cluster::blocking::Supervised;
 use serde_json::Value;
 
 use crate::BenchResult;
-use crate::process::{Child, Cores, find};
-
-/// A line of `ramkeep up --json`.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "event", rename_all = "lowercase")]
-enum UpLine {
-    Process { role: String, pid: u32 },
-    Ready { coordinators: Vec<SocketAddr> },
-}
+use crate::process::{Cores, find, spawn};
 
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
-    up: Child,
-    processes: Vec<(String, u32)>,
+    _up: Supervised,
+    processes: Vec<Announcement>,
     /// Where its coordinators listen.
-    pub coordinators: Vec<SocketAddr>,
+    pub coordinators: Vec<String>,
 }
 
 impl BenchCluster {
@@ -32,26 +24,20 @@ impl BenchCluster {
     /// # Errors
     /// If there is no such program, or it ends before that.
     pub fn start(cores: Cores, flags: &str) -> BenchResult<Self> {
-        let up = format!("up --json --port 0 {flags}");
-        let mut cluster = Self {
-            up: Child::start(cores, &program()?, &up)?,
-            processes: Vec::new(),
-            coordinators: Vec::new(),
-        };
-        while cluster.coordinators.is_empty() {
-            match serde_json::from_str(&cluster.up.line()?)? {
-                UpLine::Process { role, pid } => cluster.processes.push((role, pid)),
-                UpLine::Ready { coordinators } => cluster.coordinators = coordinators,
-            }
-        }
-        Ok(cluster)
+        let up = spawn(cores, &program()?, &format!("up --json --port 0 {flags}"))?;
+        let (processes, coordinators) = up.until_ready()?;
+        Ok(Self {
+            _up: up,
+            processes,
+            coordinators,
+        })
     }
 
     /// The process ids of all `"coordinator"`, `"server"` or `"backup"` processes.
     #[must_use]
     pub fn pids(&self, role: &str) -> Vec<u32> {
-        let of_role = self.processes.iter().filter(|(known, _)| known == role);
-        of_role.map(|(_, pid)| *pid).collect()
+        let of_role = self.processes.iter().filter(|one| one.role.name() == role);
+        of_role.map(|one| one.pid).collect()
     }
 
     /// What a `ramkeep` command prints as JSON when it is run on this cluster.
@@ -59,10 +45,9 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let coordinators: Vec<_> = self.coordinators.iter().map(ToString::to_string).collect();
         let done = Command::new(program()?)
             .args(command.split_whitespace())
-            .args(["--json", "--coordinators", &coordinators.join(",")])
+            .args(["--json", "--coordinators", &self.coordinators.join(",")])
             .stderr(Stdio::inherit())
             .output()?;
         if !done.status.success() {

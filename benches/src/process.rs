@@ -1,27 +1,18 @@
 //! Finds programs, starts them on chosen cores, and measures their processor time and memory.
 //!
 //! # Invariants
-//! 1. A [`Child`] that is dropped has ended, and so has its process group.
-//! 2. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
+//! 1. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
 
-use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use ramkeep_cluster::blocking::{Supervised, eventually};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::BenchResult;
-
-/// How long a system may take to be ready.
-const START: Duration = Duration::from_secs(30);
-/// How long a server may take to stop when asked to.
-const STOP: Duration = Duration::from_secs(5);
-/// Between two looks at a condition of another process.
-const LOOK: Duration = Duration::from_millis(10);
 
 /// Finds a program on `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
@@ -46,21 +37,8 @@ pub fn free_address() -> BenchResult<SocketAddr> {
 
 /// Connects as soon as something listens there.
 pub fn connect(address: SocketAddr) -> BenchResult<TcpStream> {
-    eventually("a server to listen", || TcpStream::connect(address).ok())
-}
-
-/// Asks until there is an answer, for at most [`START`].
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> BenchResult<T> {
-    let begin = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return Ok(answer);
-        }
-        if begin.elapsed() > START {
-            return Err(format!("waited {START:?} in vain for {what}").into());
-        }
-        std::thread::sleep(LOOK);
-    }
+    let attempt = || TcpStream::connect(address).ok();
+    Ok(eventually("a server to listen", attempt)?)
 }
 
 /// Which cores the client and a single server use.
@@ -112,73 +90,23 @@ impl std::fmt::Display for Cores {
     }
 }
 
-/// A running child process, ended on drop.
-pub struct Child {
-    child: std::process::Child,
-    stdout: BufReader<ChildStdout>,
-}
-
-impl Child {
-    /// Starts a program on the server's core, with a piped standard output. A space ends an
-    /// argument; one at the end of `arguments` makes an empty one.
-    pub fn start(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Self> {
-        let mut command = match find("setpriv") {
-            Some(setpriv) => {
-                let mut command = Command::new(setpriv);
-                command.args(["--pdeathsig", "TERM", "--"]).arg(program);
-                command
-            }
-            None => Command::new(program),
-        };
-        command
-            .args(arguments.split(' '))
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .process_group(0);
-        // Affinity is inherited, by all threads that the child starts.
-        cores.enter(cores.apart.map(|(server, _)| server))?;
-        let spawned = command.spawn();
-        cores.enter_client()?;
-        let mut child = spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?;
-        let stdout = child
-            .stdout
-            .take()
-            .expect("standard output was piped above");
-        Ok(Self {
-            child,
-            stdout: BufReader::new(stdout),
-        })
-    }
-
-    /// The next line of the child's standard output.
-    pub fn line(&mut self) -> BenchResult<String> {
-        let mut line = String::new();
-        if self.stdout.read_line(&mut line)? == 0 {
-            return Err("a server ended before it was ready; see its message above".into());
+/// Starts a program on the server's core, with a piped standard output. A space ends an
+/// argument; one at the end of `arguments` makes an empty one.
+pub fn spawn(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Supervised> {
+    let mut command = match find("setpriv") {
+        Some(setpriv) => {
+            let mut command = Command::new(setpriv);
+            command.args(["--pdeathsig", "TERM", "--"]).arg(program);
+            command
         }
-        Ok(line)
-    }
-
-    /// The child's process id.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-}
-
-impl Drop for Child {
-    fn drop(&mut self) {
-        let Some(pid) = Pid::from_raw(self.child.id() as i32) else {
-            return;
-        };
-        // A child that is gone already is what these want.
-        let _gone = kill_process(pid, Signal::TERM);
-        let begin = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) && begin.elapsed() < STOP {
-            std::thread::sleep(LOOK);
-        }
-        let _gone = kill_process_group(pid, Signal::KILL);
-        let _reaped = self.child.wait();
-    }
+        None => Command::new(program),
+    };
+    command.args(arguments.split(' ')).process_group(0);
+    // Affinity is inherited, by all threads that the child starts.
+    cores.enter(cores.apart.map(|(server, _)| server))?;
+    let spawned = Supervised::start(&mut command);
+    cores.enter_client()?;
+    Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
 }
 
 /// Processor time that the processes have used so far, user and system, all threads.
@@ -207,6 +135,8 @@ pub fn resident(pid: u32) -> BenchResult<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     #[test]
@@ -227,7 +157,7 @@ mod tests {
     fn a_dropped_child_has_ended() {
         let cores = Cores::choose(false).unwrap();
         let sleep = find("sleep").unwrap();
-        let child = Child::start(cores, &sleep, "1000").unwrap();
+        let child = spawn(cores, &sleep, "1000").unwrap();
         let stat = format!("/proc/{}/stat", child.pid());
         assert!(std::fs::exists(&stat).unwrap());
         drop(child);

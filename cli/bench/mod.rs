@@ -10,10 +10,10 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use ramkeep_client::Client;
+use ramkeep_cluster::Cluster;
 
-use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::ClusterPlan;
+use crate::cluster::plan::plan_cluster;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
 use crate::global::Global;
@@ -117,7 +117,7 @@ impl BenchArgs {
                 self.servers, self.backups, self.replicas
             );
         }
-        Cluster::start(ClusterPlan::new(&args, global, &[])?, |_| {}).await
+        Ok(Cluster::start(plan_cluster(&args, global, &[])?, |_| {}).await?)
     }
 
     fn plan(&self) -> run::BenchPlan {

@@ -9,21 +9,22 @@
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use paxos::limits::GROUP_SIZES;
 use ramkeep_backup::shell;
+use ramkeep_cluster::{
+    ClusterDirectory, ClusterError, ClusterPlan, Namespace, Planned, ProcessRole,
+};
 use ramkeep_coordinator::shell::files;
+use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 
 use super::args::UpArgs;
-use super::namespace::Namespace;
-use super::place::ClusterDirectory;
 use crate::cert;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::process::ProcessRole;
 
 /// Distance from the first coordinator's port to the first server's port.
 const SERVER_PORTS_ABOVE: u16 = 10;
@@ -35,30 +36,6 @@ const SOCKET: &str = "socket";
 const MAX_SOCKET_PATH: usize = 100;
 /// Frames beyond an even spread of the copies.
 const SPARE_FRAMES: u64 = 32;
-
-/// The processes to start.
-#[derive(Debug)]
-pub(crate) struct ClusterPlan {
-    /// The coordinators, which start first and in this order.
-    pub(crate) coordinators: Vec<Planned>,
-    /// Servers, then backups.
-    pub(crate) servers: Vec<Planned>,
-    /// The identity with which the parent connects to the coordinators.
-    pub(crate) credentials: CredentialArgs,
-    /// Holds the directories of the processes.
-    pub(crate) place: ClusterDirectory,
-}
-
-/// One process to start.
-#[derive(Clone, Debug)]
-pub(crate) struct Planned {
-    /// Its arguments, without those that name its parent and the coordinators.
-    pub(crate) arguments: Vec<OsString>,
-    /// The directory of its files.
-    pub(crate) directory: PathBuf,
-    /// Its network namespace. `None` for that of the parent.
-    pub(crate) namespace: Option<Namespace>,
-}
 
 /// Where a process runs and listens.
 #[derive(Clone, Debug)]
@@ -77,49 +54,52 @@ impl Host {
     };
 }
 
-impl ClusterPlan {
-    /// Checks the flags and creates the directories. `hosts` says where the processes run,
-    /// coordinators first. Processes without a host run on loopback.
-    pub(crate) fn new(args: &UpArgs, global: &Global, hosts: &[Host]) -> Result<Self, Failure> {
-        check(args)?;
-        let coordinator_ports = coordinator_ports(args)?;
-        let server_ports = server_ports(args)?;
-        let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
-        let mut hosts = hosts
-            .iter()
-            .cloned()
-            .chain(std::iter::repeat(Host::LOOPBACK));
-        let coordinator_at: Vec<(u32, Host, u16)> = (1..)
-            .zip(hosts.by_ref())
-            .zip(coordinator_ports)
-            .map(|((id, host), port)| (id, host, port))
-            .collect();
-        let peers = peers(&coordinator_at);
-        let makes = makes_cluster(args)?;
-        let coordinators = coordinator_at
-            .into_iter()
-            .map(|at| coordinator((args, global), at, &peers, makes, &place))
-            .collect::<Result<_, _>>()?;
-        let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
-        let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
-        let servers = masters
-            .chain(backups)
-            .zip(hosts.zip(server_ports))
-            .map(|((role, n), at)| server((args, global), role, n, at, &place))
-            .collect::<Result<_, _>>()?;
-        Ok(Self {
-            coordinators,
-            servers,
-            credentials: credentials(args, ramkeep_wire::Role::Operator, "operator", &place)?,
-            place,
-        })
-    }
+/// Checks the flags and creates the directories. `hosts` says where the processes run,
+/// coordinators first. Processes without a host run on loopback.
+pub(crate) fn plan_cluster(
+    args: &UpArgs,
+    global: &Global,
+    hosts: &[Host],
+) -> Result<ClusterPlan, Failure> {
+    check(args)?;
+    let coordinator_ports = coordinator_ports(args)?;
+    let server_ports = server_ports(args)?;
+    let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
+    let mut hosts = hosts
+        .iter()
+        .cloned()
+        .chain(std::iter::repeat(Host::LOOPBACK));
+    let coordinator_at: Vec<(u32, Host, u16)> = (1..)
+        .zip(hosts.by_ref())
+        .zip(coordinator_ports)
+        .map(|((id, host), port)| (id, host, port))
+        .collect();
+    let peers = peers(&coordinator_at);
+    let makes = makes_cluster(args)?;
+    let coordinators = coordinator_at
+        .into_iter()
+        .map(|at| coordinator((args, global), at, &peers, makes, &place))
+        .collect::<Result<_, _>>()?;
+    let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
+    let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
+    let servers = masters
+        .chain(backups)
+        .zip(hosts.zip(server_ports))
+        .map(|((role, n), at)| server((args, global), role, n, at, &place))
+        .collect::<Result<_, _>>()?;
+    let own = credentials(args, Role::Operator, "operator", &place)?;
+    Ok(ClusterPlan {
+        coordinators,
+        servers,
+        identity: Box::new(move || own.identity().map_err(ClusterError::new)),
+        place,
+    })
 }
 
 /// The credentials of a process: a new certificate if there is an authority, or else the key.
 fn credentials(
     args: &UpArgs,
-    role: ramkeep_wire::Role,
+    role: Role,
     name: &str,
     place: &ClusterDirectory,
 ) -> Result<CredentialArgs, Failure> {
@@ -322,12 +302,7 @@ fn coordinator(
             "--backup-wait",
             humantime::format_duration(args.backup_wait).to_string(),
         )
-        .proves(&credentials(
-            args,
-            ramkeep_wire::Role::Coordinator,
-            &name,
-            place,
-        )?);
+        .proves(&credentials(args, Role::Coordinator, &name, place)?);
     Ok(Planned {
         arguments: line.0,
         directory,
@@ -352,12 +327,7 @@ fn server(
         .flag("--segment-size", segment_size(args).to_string())
         .flag("--workers", args.workers.to_string())
         .flag("--poll", args.poll.to_string())
-        .proves(&credentials(
-            args,
-            ramkeep_wire::Role::Server,
-            &name,
-            place,
-        )?);
+        .proves(&credentials(args, Role::Server, &name, place)?);
     if role == ProcessRole::Backup {
         line.0.push("--no-master".into());
     }
@@ -478,7 +448,7 @@ mod tests {
     #[test]
     fn each_process_gets_a_directory_and_the_ports_are_apart() {
         let args = args("--port 0 --servers 2 --backups 1 --replicas 2 --memory 64MiB");
-        let plan = ClusterPlan::new(&args, &Global::default(), &[]).unwrap();
+        let plan = plan_cluster(&args, &Global::default(), &[]).unwrap();
         let directories: std::collections::BTreeSet<_> = plan
             .coordinators
             .iter()

@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ramkeep_cluster::ChildProcess;
+use ramkeep_server::shell::memory_of;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 
 use super::background::{Background, Stop};
@@ -14,7 +16,6 @@ use super::report::{Facts, Report, facts, line};
 use super::stage::{Round, Stage};
 use super::values::{key, sizes};
 use super::workload::{Amount, ClusterAccess, DataSet, RECOVERY_DEADLINE};
-use crate::cluster::ChildProcess;
 use crate::failure::Failure;
 use crate::status::frames_bound;
 use crate::units;
@@ -111,11 +112,8 @@ impl ChurnArgs {
             }
             let cluster = &stage.cluster;
             seen.update(&cluster.leader().await?.status);
-            seen.anonymous = cluster
-                .servers
-                .iter()
-                .map(ChildProcess::anonymous_memory)
-                .sum();
+            let pids = cluster.servers.iter().filter_map(ChildProcess::pid);
+            seen.anonymous = pids.filter_map(|pid| memory_of(pid, "RssAnon")).sum();
             if began.elapsed() >= self.time / SETTLES {
                 seen.settled.get_or_insert(seen.anonymous);
             }

@@ -6,10 +6,11 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
+use ramkeep_cluster::Cluster;
+
 use super::values::Random;
-use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::{ClusterPlan, Host};
+use crate::cluster::plan::{Host, plan_cluster};
 use crate::failure::Failure;
 use crate::global::Global;
 
@@ -25,7 +26,7 @@ pub(super) async fn start(
     hosts: &[Host],
 ) -> Result<Cluster, Failure> {
     args.port = free_ports()?;
-    Cluster::start(ClusterPlan::new(&args, global, hosts)?, |_| {}).await
+    Ok(Cluster::start(plan_cluster(&args, global, hosts)?, |_| {}).await?)
 }
 
 /// Finds a block of free ports, and returns the first.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ramkeep_cluster::watch::PATIENCE;
 use serde_json::json;
 
 use super::common::Common;
@@ -12,7 +13,6 @@ use super::picture::Part;
 use super::report::{Report, facts};
 use super::samples::percentile;
 use super::stage::{Round, Stage};
-use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
 /// Masters get memory for this many seconds of writes per kill.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ramkeep_client::Table;
+use ramkeep_cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
 use serde_json::{Map, Value};
 use tokio::task::JoinSet;
@@ -16,7 +17,6 @@ use super::report::{Facts, facts};
 use super::stage::Stage;
 use super::steps::RecoverySteps;
 use super::workload::{ClusterAccess, KeyGroup, TABLE};
-use crate::cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
 use crate::failure::Failure;
 
 /// How long a recovery must be reported as stuck before the drill stops waiting.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use ramkeep_client::{Client, Error, TableId};
+use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_control::shell::Coordinators;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::ClientLease;
@@ -17,7 +18,6 @@ use tokio::task::JoinSet;
 use super::background::{Background, Stop};
 use super::ledger::{Ledger, PREFIX};
 use super::workload::ClusterAccess;
-use crate::cluster::watch::PATIENCE;
 use crate::coordinators::parse;
 use crate::failure::Failure;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::Client;
+use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState};
 
 use super::common::Common;
@@ -12,7 +13,6 @@ use super::counts::ms;
 use super::report::{Facts, Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::TABLE;
-use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
 /// Backups beside the servers: two are killed in the end, one is started then.

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ramkeep_cluster::Cluster;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use rustix::process::Signal;
@@ -16,7 +17,6 @@ use super::report::{Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::KeyGroup;
 use super::zombie::OldMap;
-use crate::cluster::Cluster;
 use crate::failure::Failure;
 
 /// Masters get memory for this many seconds of writes.

@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ramkeep_cluster::Cluster;
 
 use super::common::Common;
 use super::counts::ms;
 use super::metadata::Metadata;
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
-use crate::cluster::Cluster;
 use crate::failure::Failure;
 
 /// Tables made before the disk is lost.

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ramkeep_cluster::Cluster;
+
 use super::cluster;
 use super::common::Common;
 use super::counts::{Tally, ms};
@@ -14,7 +16,6 @@ use super::values::Random;
 use super::workload::{
     ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
 };
-use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::Host;
 use crate::failure::Failure;
@@ -85,7 +86,6 @@ impl Common {
 }
 
 /// A drill under way.
-#[derive(Debug)]
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) workload: VerifiedWorkload,

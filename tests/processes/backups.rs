@@ -180,7 +180,7 @@ fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
         .args(put)
         .args(["--coordinators", &cluster.coordinators]);
     let mut waits = waits.spawn().unwrap();
-    let status = backup.process.wait().unwrap();
+    let status = backup.process.child.wait().unwrap();
     waits.kill().unwrap();
     waits.wait().unwrap();
     let said = std::fs::read_to_string(&log).unwrap();

@@ -1,20 +1,15 @@
 //! Runs `ramkeep` and checks its output.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
+use ramkeep_cluster::blocking::{Supervised, eventually};
 use ramkeep_rpc::{Identity, Link, PollMode};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Party, PeerId, ServerId};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-/// Longest wait for something that must happen; far above what it takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Bytes that a master has in these tests.
 pub(crate) const MEMORY: u64 = 64 << 20;
@@ -126,13 +121,12 @@ impl Member {
 
 /// A running `ramkeep up`.
 pub(crate) struct Cluster {
-    pub(crate) up: Child,
+    pub(crate) up: Supervised,
     pub(crate) members: Vec<Member>,
     /// The coordinators, as `--coordinators` takes them.
     pub(crate) coordinators: String,
     /// The coordinators, one by one.
     pub(crate) addresses: Vec<String>,
-    events: Receiver<Value>,
 }
 
 impl Cluster {
@@ -148,41 +142,22 @@ impl Cluster {
             .args(["up", "--json", "--port", "0"])
             .args(["--memory", &MEMORY.to_string()])
             .args(flags);
-        let mut up = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let events = json_lines(&mut up);
-        let mut members = Vec::new();
-        loop {
-            let event = match events.recv_timeout(PATIENCE) {
-                Ok(event) => event,
-                Err(error) => {
-                    drop(up.kill());
-                    panic!("no cluster: {error}; {:?}", up.wait());
-                }
-            };
-            if event["event"] == "ready" {
-                let all: Vec<String> =
-                    serde_json::from_value(event["coordinators"].clone()).unwrap();
-                return Self {
-                    up,
-                    members,
-                    coordinators: all.join(","),
-                    addresses: all,
-                    events,
-                };
-            }
-            assert_eq!(event["event"], "process");
-            members.push(Member::read(&event));
+        let up = Supervised::start(command.stderr(log)).unwrap();
+        let (members, addresses) = up.until_ready().unwrap();
+        Self {
+            up,
+            members: members
+                .iter()
+                .map(|one| Member::read(&one.json()))
+                .collect(),
+            coordinators: addresses.join(","),
+            addresses,
         }
     }
 
     /// The next event that `up` prints.
     pub(crate) fn next_event(&self) -> Value {
-        self.events.recv_timeout(PATIENCE).unwrap()
+        self.up.line().unwrap().parse().unwrap()
     }
 
     /// The members of one role.
@@ -226,29 +201,14 @@ impl Cluster {
 
     /// Sends a signal to `up` itself and waits for its end.
     pub(crate) fn end(&mut self, signal: Signal) {
-        send(self.up.id().cast_signed(), signal);
-        let deadline = Instant::now() + PATIENCE;
-        while self.up.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "`up` does not end");
-            thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if self.up.try_wait().ok().flatten().is_none() {
-            send(self.up.id().cast_signed(), Signal::TERM);
-            drop(self.up.wait());
-        }
+        self.up.end(signal).unwrap();
     }
 }
 
 /// A process started apart from `up`, killed with its test.
 pub(crate) struct Apart {
-    pub(crate) process: Child,
+    pub(crate) process: Supervised,
     pub(crate) member: Member,
-    _events: Receiver<Value>,
 }
 
 impl Apart {
@@ -259,42 +219,19 @@ impl Apart {
 
     /// The same; what it logs goes elsewhere.
     pub(crate) fn start_logging(arguments: &[&str], log: Stdio) -> Self {
-        let mut process = ramkeep()
-            .args(arguments)
-            .arg("--json")
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let events = json_lines(&mut process);
-        let member = Member::read(&events.recv_timeout(PATIENCE).unwrap());
-        Self {
-            process,
-            member,
-            _events: events,
-        }
+        let mut command = ramkeep();
+        command.args(arguments).arg("--json").stderr(log);
+        let process = Supervised::start(&mut command).unwrap();
+        let member = Member::read(&process.line().unwrap().parse().unwrap());
+        Self { process, member }
     }
 }
 
 impl Drop for Apart {
     fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
+        drop(self.process.child.kill());
+        drop(self.process.child.wait());
     }
-}
-
-fn json_lines(process: &mut Child) -> Receiver<Value> {
-    let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-    let (sender, receiver) = channel();
-    thread::spawn(move || {
-        for line in lines.map_while(Result::ok) {
-            let value = serde_json::from_str(&line).expect("only JSON on standard output");
-            if sender.send(value).is_err() {
-                return;
-            }
-        }
-    });
-    receiver
 }
 
 pub(crate) fn send(pid: i32, signal: Signal) {
@@ -316,11 +253,7 @@ pub(crate) fn is_gone(pid: i32) -> bool {
 
 /// Waits until the condition holds.
 pub(crate) fn await_that(what: &str, mut so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !so() {
-        assert!(Instant::now() < deadline, "not in {PATIENCE:?}: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+    eventually(what, || so().then_some(())).unwrap();
 }
 
 /// The command line of a running process.

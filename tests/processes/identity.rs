@@ -323,8 +323,8 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
     // A coordinator without the new address finds it too, and so do servers and clients.
     let _untold = start(&flags[1]);
-    drop(told.process.kill());
-    drop(told.process.wait());
+    drop(told.process.child.kill());
+    drop(told.process.child.wait());
     await_that("the two others go on", || recorded(&running));
     running.json(&["put", "t", "k", "w"]);
     running.json(&["table", "create", "another"]);

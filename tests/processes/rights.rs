@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
 
+use ramkeep_cluster::blocking::PATIENCE;
 use ramkeep_rpc::{CallError, Caller, Closed, Identity};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::Kind;
@@ -14,7 +15,7 @@ use ramkeep_wire::{
 };
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Done, Member, PATIENCE, run};
+use crate::harness::{Cluster, Done, Member, run};
 
 /// An authority, and a certificate for each of these.
 fn certify(directory: &Path, who: &[(&str, &str)]) {

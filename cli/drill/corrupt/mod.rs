@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use ramkeep_cluster::Cluster;
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
 use ramkeep_wire::{SegmentId, ServerId};
 use rustix::process::Signal;
@@ -26,7 +27,6 @@ use super::report::{Report, facts};
 use super::stage::{DrillSetup, Round, Stage};
 use super::values::Random;
 use super::workload::DataSet;
-use crate::cluster::Cluster;
 use crate::failure::Failure;
 use frames::{FrameFile, FramedReplica, SavedFrame};
 

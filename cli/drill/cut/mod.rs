@@ -6,6 +6,8 @@ mod sides;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use ramkeep_cluster::ClusterDirectory;
+use ramkeep_cluster::watch::PATIENCE;
 use serde_json::{Value, json};
 
 use super::background::{Background, Times};
@@ -15,8 +17,6 @@ use super::report::{Report, facts, table};
 use super::stage::{DrillSetup, Round, Stage};
 use super::workload::ClusterAccess;
 use crate::cert;
-use crate::cluster::place::ClusterDirectory;
-use crate::cluster::watch::PATIENCE;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::units;

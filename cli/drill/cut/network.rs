@@ -12,9 +12,10 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::cluster::namespace::Namespace;
+use ramkeep_cluster::Namespace;
+use ramkeep_cluster::watch::PATIENCE;
+
 use crate::cluster::plan::Host;
-use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
 /// The kernel setting that enables packet forwarding.

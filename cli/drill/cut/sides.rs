@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use ramkeep_cluster::watch::has_caught_up;
 use ramkeep_wire::coordinator::{Answer, Request};
 use tokio::sync::OnceCell;
 
-use crate::cluster::watch::has_caught_up;
 use crate::coordinators::CoordinatorClient;
 use crate::drill::background::{Background, Times, repeat};
 use crate::drill::workload::{ClusterAccess, WorkloadState};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ramkeep_client::Client;
+use ramkeep_cluster::Namespace;
+use ramkeep_cluster::watch::PATIENCE;
 
-use crate::cluster::namespace::Namespace;
-use crate::cluster::watch::PATIENCE;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 

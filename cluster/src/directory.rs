@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use ramkeep_rpc::private::{is_mine, take_directory};
 
-use crate::failure::Failure;
+use crate::error::ClusterError;
 
 const SHARED_MEMORY: &str = "/dev/shm";
 const PREFIX: &str = "ramkeep-up-";
@@ -18,7 +18,7 @@ const LOCK: &str = "lock";
 
 /// A directory for the files of a cluster's processes.
 #[derive(Debug)]
-pub(crate) struct ClusterDirectory {
+pub struct ClusterDirectory {
     root: PathBuf,
     /// The lock of a temporary directory. `None` for a directory that is kept.
     temporary: Option<File>,
@@ -27,7 +27,7 @@ pub(crate) struct ClusterDirectory {
 impl ClusterDirectory {
     /// Opens `data`, which is kept. Without `data`, creates a temporary directory: in memory if
     /// `bytes` are free there.
-    pub(crate) fn open(data: Option<&Path>, bytes: u64) -> Result<Self, Failure> {
+    pub fn open(data: Option<&Path>, bytes: u64) -> Result<Self, ClusterError> {
         let opened = match data {
             Some(data) => take_directory(data).and_then(|()| {
                 // An absolute path is valid in every working directory.
@@ -40,18 +40,17 @@ impl ClusterDirectory {
         };
         opened.map_err(|error| {
             let shown = data.map_or("a temporary directory".into(), Path::to_string_lossy);
-            Failure::new(format_args!(
+            ClusterError(format!(
                 "cannot use {shown} for the cluster's files: {error}"
             ))
         })
     }
 
     /// The directory of one process, made if it is not there yet.
-    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf, Failure> {
+    pub fn directory(&self, name: &str) -> Result<PathBuf, ClusterError> {
         let path = self.root.join(name);
-        take_directory(&path).map_err(|error| {
-            Failure::new(format_args!("cannot make {}: {error}", path.display()))
-        })?;
+        take_directory(&path)
+            .map_err(|error| ClusterError(format!("cannot make {}: {error}", path.display())))?;
         Ok(path)
     }
 

@@ -9,19 +9,17 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use ramkeep_server::shell::memory_of;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::ClusterEvent;
-use super::plan::Planned;
-use crate::failure::Failure;
-use crate::process::{Announcement, ProcessRole};
+use crate::error::ClusterError;
+use crate::event::{Announcement, ClusterEvent, ProcessRole};
+use crate::namespace::Namespace;
 
 /// Time between SIGTERM and SIGKILL.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
@@ -30,27 +28,38 @@ const START_PATIENCE: Duration = Duration::from_secs(20);
 /// Prefix of the variables that hold settings. A child gets its settings only as flags.
 const SETTINGS: &str = "RAMKEEP_";
 
+/// One process to start.
+#[derive(Clone, Debug)]
+pub struct Planned {
+    /// Its arguments, without those that name its parent and the coordinators.
+    pub arguments: Vec<OsString>,
+    /// The directory of its files.
+    pub directory: PathBuf,
+    /// Its network namespace. `None` for that of the parent.
+    pub namespace: Option<Namespace>,
+}
+
 /// A process, which may be down.
 #[derive(Debug)]
-pub(crate) struct ChildProcess {
+pub struct ChildProcess {
     planned: Planned,
     process: Child,
     /// The unread lines of its standard output.
     lines: Lines<BufReader<ChildStdout>>,
     /// Its latest announcement.
-    pub(crate) announcement: Announcement,
+    pub announcement: Announcement,
 }
 
 impl ChildProcess {
     /// Starts the current executable as planned, and waits until the child announces itself.
-    pub(super) async fn start(planned: Planned) -> Result<Self, Failure> {
+    pub(crate) async fn start(planned: Planned) -> Result<Self, ClusterError> {
         let mut command = command(&planned.arguments)?;
         let spawned = match &planned.namespace {
             Some(namespace) => namespace.within(|| command.spawn())?,
             None => command.spawn(),
         };
-        let mut process = spawned
-            .map_err(|error| Failure::new(format_args!("cannot start a process: {error}")))?;
+        let mut process =
+            spawned.map_err(|error| ClusterError(format!("cannot start a process: {error}")))?;
         let name = planned.arguments[0].to_string_lossy();
         let stdout = process.stdout.take().expect("standard output is piped");
         let mut lines = BufReader::new(stdout).lines();
@@ -63,49 +72,51 @@ impl ChildProcess {
             }),
             Ok(None) => {
                 let status = process.wait().await.map(describe).unwrap_or_default();
-                Err(Failure::new(format_args!(
+                Err(ClusterError(format!(
                     "a {name} did not start ({status}); see its error message above"
                 )))
             }
-            Err(_) => Err(Failure::new(format_args!(
+            Err(_) => Err(ClusterError(format!(
                 "a {name} is not in service after {START_PATIENCE:?}; RAMKEEP_TRACE=debug shows more"
             ))),
         }
     }
 
     /// Starts the process again with the same arguments.
-    pub(crate) async fn restart(&mut self) -> Result<(), Failure> {
+    pub async fn restart(&mut self) -> Result<(), ClusterError> {
         *self = Self::start(self.planned.clone()).await?;
         Ok(())
     }
 
     /// The address on which the process listens.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         self.announcement.address.clone()
     }
 
     /// The directory of its files.
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         &self.planned.directory
     }
 
     /// Whether the process runs only a backup.
-    pub(crate) fn is_backup(&self) -> bool {
+    pub fn is_backup(&self) -> bool {
         self.announcement.role == ProcessRole::Backup
     }
 
     /// Whether the process has ended and was waited for.
-    pub(super) fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         self.process.id().is_none()
     }
 
     /// Waits until the process ends, or announces itself again as a new server. Cancel safe.
-    pub(super) async fn next(&mut self) -> ClusterEvent {
+    pub(crate) async fn next(&mut self) -> ClusterEvent {
         let mut talks = true;
         loop {
             tokio::select! {
                 status = self.process.wait() => return ClusterEvent::Exited {
-                    process: self.announcement.clone(),
+                    role: self.announcement.role,
+                    id: self.announcement.id,
+                    pid: self.announcement.pid,
                     status: status.map_or_else(|error| format!("unknown ({error})"), describe),
                 },
                 line = self.lines.next_line(), if talks => match line {
@@ -120,36 +131,32 @@ impl ChildProcess {
     }
 
     /// The exit status, if the process has ended.
-    pub(crate) fn ended(&mut self) -> Option<String> {
+    pub fn ended(&mut self) -> Option<String> {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
     /// Sends a signal to the process.
-    pub(crate) fn signal(&self, signal: Signal) -> Result<(), Failure> {
+    pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let process = self.announcement.text();
-        let pid = self
-            .process
-            .id()
-            .and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let pid = pid.ok_or_else(|| Failure::new(format_args!("{process} has ended")))?;
-        kill_process(pid, signal).map_err(|error| {
-            Failure::new(format_args!("no signal can be sent to {process}: {error}"))
-        })
+        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid = pid.ok_or_else(|| ClusterError(format!("{process} has ended")))?;
+        kill_process(pid, signal)
+            .map_err(|error| ClusterError(format!("no signal can be sent to {process}: {error}")))
     }
 
     /// Kills the process, if it runs, and waits until it has ended.
-    pub(crate) async fn kill(&mut self) -> Result<(), Failure> {
+    pub async fn kill(&mut self) -> Result<(), ClusterError> {
         if self.is_down() {
             return Ok(());
         }
         self.process.kill().await.map_err(|error| {
             let process = self.announcement.text();
-            Failure::new(format_args!("{process} cannot be killed: {error}"))
+            ClusterError(format!("{process} cannot be killed: {error}"))
         })
     }
 
     /// Sends SIGTERM and waits. Kills the process if it takes too long.
-    pub(super) async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         if self.is_down() {
             return;
         }
@@ -165,16 +172,15 @@ impl ChildProcess {
         }
     }
 
-    /// Bytes of resident memory without mapped files, so without frames. 0 if unknown.
-    pub(crate) fn anonymous_memory(&self) -> u64 {
-        let pid = self.process.id();
-        pid.and_then(|pid| memory_of(pid, "RssAnon")).unwrap_or(0)
+    /// The process id, unless the process is known to have ended.
+    pub fn pid(&self) -> Option<u32> {
+        self.process.id()
     }
 }
 
-fn command(arguments: &[OsString]) -> Result<Command, Failure> {
+fn command(arguments: &[OsString]) -> Result<Command, ClusterError> {
     let program = std::env::current_exe()
-        .map_err(|error| Failure::new(format_args!("cannot find this program's file: {error}")))?;
+        .map_err(|error| ClusterError(format!("cannot find this program's file: {error}")))?;
     let mut command = Command::new(program);
     command
         .args(arguments)

@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::failure::Failure;
+use crate::error::ClusterError;
 
 /// A handle on a network namespace, which lives as long as the handle.
 #[derive(Clone, Debug)]
-pub(crate) struct Namespace(Arc<File>);
+pub struct Namespace(Arc<File>);
 
 impl Namespace {
     /// Creates a namespace that has only a loopback interface, which is down.
-    pub(crate) fn make() -> Result<Self, Failure> {
-        let why = |error| Failure::new(format_args!("cannot make a network namespace: {error}"));
+    pub fn make() -> Result<Self, ClusterError> {
+        let why = |error| ClusterError(format!("cannot make a network namespace: {error}"));
         // A `cat` process keeps the namespace alive until this process has opened it.
         let mut holder = Command::new("unshare")
             .args(["--net", "cat"])
@@ -30,41 +30,35 @@ impl Namespace {
             .stderr(Stdio::piped())
             .spawn()
             .map_err(|error| why(format!("unshare: {error}")))?;
-        let (mut input, mut output) = (holder.stdin.take(), holder.stdout.take());
-        let is_there = input
-            .as_mut()
-            .is_some_and(|input| input.write_all(b"\n").is_ok())
-            && output
-                .as_mut()
-                .is_some_and(|output| output.read_exact(&mut [0]).is_ok());
+        let mut input = holder.stdin.take().expect("standard input is piped");
+        let mut output = holder.stdout.take().expect("standard output is piped");
+        let is_there = input.write_all(b"\n").is_ok() && output.read_exact(&mut [0]).is_ok();
         let opened = File::open(format!("/proc/{}/ns/net", holder.id()));
         drop((input, output));
-        let ended = holder.wait_with_output()?;
+        let ended = holder.wait_with_output().map_err(ClusterError::new)?;
         if !is_there {
             let words = String::from_utf8_lossy(&ended.stderr);
             return Err(why(words.trim().to_owned()));
         }
-        Ok(Self(Arc::new(
-            opened.map_err(|error| why(error.to_string()))?,
-        )))
+        let file = opened.map_err(|error| why(error.to_string()))?;
+        Ok(Self(Arc::new(file)))
     }
 
     /// The namespace of this thread.
-    fn current() -> Result<Self, Failure> {
-        Ok(Self(Arc::new(File::open("/proc/thread-self/ns/net")?)))
+    fn current() -> Result<Self, ClusterError> {
+        let file = File::open("/proc/thread-self/ns/net").map_err(ClusterError::new)?;
+        Ok(Self(Arc::new(file)))
     }
 
     /// Moves this thread into the namespace. New threads and processes inherit it.
-    pub(crate) fn enter(&self) -> Result<(), Failure> {
+    pub fn enter(&self) -> Result<(), ClusterError> {
         let kind = Some(LinkNameSpaceType::Network);
         let moved = move_into_link_name_space(self.0.as_fd(), kind);
-        moved.map_err(|error| {
-            Failure::new(format_args!("cannot enter a network namespace: {error}"))
-        })
+        moved.map_err(|error| ClusterError(format!("cannot enter a network namespace: {error}")))
     }
 
     /// Runs `action` in the namespace. Processes and sockets that it creates stay there.
-    pub(crate) fn within<T>(&self, action: impl FnOnce() -> T) -> Result<T, Failure> {
+    pub fn within<T>(&self, action: impl FnOnce() -> T) -> Result<T, ClusterError> {
         let before = Self::current()?;
         self.enter()?;
         let done = action();
@@ -73,7 +67,7 @@ impl Namespace {
     }
 
     /// The path by which other processes can open the namespace while this handle lives.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 }

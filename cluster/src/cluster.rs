@@ -1,0 +1,282 @@
+//! A cluster of real processes: started, watched, killed, started again, stopped. For `up`,
+//! benchmarks and drills.
+//!
+//! Must be started on the program's main thread: the children die with the thread that starts them.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use ramkeep_control::shell::Direct;
+use ramkeep_rpc::Identity;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use rustix::process::Signal;
+use tokio::task::JoinSet;
+
+use crate::directory::ClusterDirectory;
+use crate::error::ClusterError;
+use crate::event::ClusterEvent;
+use crate::member::{ChildProcess, Planned};
+use crate::watch::{ASK_EVERY, LeaderStatus, PATIENCE, has_caught_up, state, until_leader};
+
+/// The processes to start.
+pub struct ClusterPlan {
+    /// The coordinators, which start first and in this order.
+    pub coordinators: Vec<Planned>,
+    /// Servers, then backups.
+    pub servers: Vec<Planned>,
+    /// Makes the identity with which the parent connects to the coordinators.
+    pub identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
+    /// Holds the directories of the processes.
+    pub place: ClusterDirectory,
+}
+
+/// A running cluster. Dropping it kills its processes.
+pub struct Cluster {
+    /// The coordinators, ordered by id.
+    pub coordinators: Vec<ChildProcess>,
+    /// Servers, then backups.
+    pub servers: Vec<ChildProcess>,
+    /// The addresses of the coordinators.
+    pub addresses: Vec<String>,
+    /// Ids of the servers that were killed.
+    pub gone: BTreeSet<u64>,
+    /// Makes the identity with which this process connects to the coordinators.
+    identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
+    /// Removes temporary directories when dropped.
+    _place: ClusterDirectory,
+}
+
+impl Cluster {
+    /// Starts the planned processes, calls `tell` for each, and waits until all are in service.
+    ///
+    /// After a failure, stops the processes that were started.
+    pub async fn start(
+        plan: ClusterPlan,
+        tell: impl FnMut(&ClusterEvent),
+    ) -> Result<Self, ClusterError> {
+        let mut cluster = Self {
+            coordinators: Vec::new(),
+            servers: Vec::new(),
+            addresses: Vec::new(),
+            gone: BTreeSet::new(),
+            identity: plan.identity,
+            _place: plan.place,
+        };
+        let started = cluster.start_all(plan.coordinators, plan.servers, tell);
+        if let Err(failure) = started.await {
+            cluster.stop().await;
+            return Err(failure);
+        }
+        Ok(cluster)
+    }
+
+    /// Starts one process after the other, so that ids have the same order as ports.
+    async fn start_all(
+        &mut self,
+        coordinators: Vec<Planned>,
+        servers: Vec<Planned>,
+        mut tell: impl FnMut(&ClusterEvent),
+    ) -> Result<(), ClusterError> {
+        for planned in coordinators {
+            let member = ChildProcess::start(planned).await?;
+            tell(&ClusterEvent::Process(member.announcement.clone()));
+            self.addresses.push(member.address());
+            self.coordinators.push(member);
+        }
+        for mut planned in servers {
+            let coordinators = self.addresses.join(",").into();
+            let more = ["--coordinators".into(), coordinators];
+            planned.arguments.extend(more);
+            let member = ChildProcess::start(planned).await?;
+            tell(&ClusterEvent::Process(member.announcement.clone()));
+            self.servers.push(member);
+        }
+        self.until_ready().await
+    }
+
+    /// Waits until all servers are in service, or any process has ended.
+    async fn until_ready(&mut self) -> Result<(), ClusterError> {
+        let patience = Instant::now() + PATIENCE;
+        loop {
+            let status = self.leader().await?.status;
+            let is_up =
+                |one: &&ChildProcess| state(&status, one.announcement.id) == Some(ServerState::Up);
+            let Some(waiting) = self.servers.iter().find(|one| !is_up(one)) else {
+                return Ok(());
+            };
+            if Instant::now() > patience {
+                return Err(ClusterError(format!(
+                    "server {} is not in service after {PATIENCE:?}; RAMKEEP_TRACE=debug shows more",
+                    waiting.announcement.id
+                )));
+            }
+            for member in self.coordinators.iter_mut().chain(&mut self.servers) {
+                if let Some(status) = member.ended() {
+                    return Err(ClusterError(format!(
+                        "{} {} ended ({status}) before the cluster was ready",
+                        member.announcement.role.name(),
+                        member.announcement.id
+                    )));
+                }
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// Waits until a process ends or enlists again. Returns `None` when all processes have ended.
+    pub async fn next_event(&mut self) -> Option<ClusterEvent> {
+        let members = self.coordinators.iter_mut().chain(&mut self.servers);
+        let running = members.filter(|member| !member.is_down());
+        let mut events: Vec<_> = running.map(|member| Box::pin(member.next())).collect();
+        if events.is_empty() {
+            return None;
+        }
+        poll_fn(|context| {
+            let mut polled = events.iter_mut().map(|next| next.as_mut().poll(context));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
+        .into()
+    }
+
+    /// Stops all processes and waits for them. The coordinators stop first, so that they do not
+    /// treat a stopping server as crashed.
+    pub async fn stop(self) {
+        for members in [self.coordinators, self.servers] {
+            let stopping: JoinSet<()> = members.into_iter().map(ChildProcess::stop).collect();
+            stopping.join_all().await;
+        }
+    }
+
+    /// Kills the server with this index, and returns its id.
+    pub async fn kill_server(&mut self, at: usize) -> Result<u64, ClusterError> {
+        let server = &mut self.servers[at];
+        server.kill().await?;
+        let id = server.announcement.id;
+        self.gone.insert(id);
+        Ok(id)
+    }
+
+    /// Kills the last server, for a later restart, and waits until its crash is decided.
+    pub async fn set_aside_last(&mut self) -> Result<(), ClusterError> {
+        let id = self.kill_server(self.servers.len() - 1).await?;
+        self.until_crashed(id).await
+    }
+
+    /// Kills every process. Sends all signals before it waits for the first process.
+    pub async fn kill_everything(&mut self) -> Result<(), ClusterError> {
+        for member in self.servers.iter().chain(&self.coordinators) {
+            member.signal(Signal::KILL)?;
+        }
+        let ids = self.servers.iter().map(|server| server.announcement.id);
+        self.gone.extend(ids);
+        for member in self.servers.iter_mut().chain(&mut self.coordinators) {
+            member.kill().await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts all coordinators in parallel, then all servers.
+    pub async fn restart_everything(&mut self) -> Result<(), ClusterError> {
+        for members in [&mut self.coordinators, &mut self.servers] {
+            let mut starting = JoinSet::new();
+            for (at, mut member) in std::mem::take(members).into_iter().enumerate() {
+                starting.spawn(async move {
+                    let started = member.restart().await;
+                    started.map(|()| (at, member))
+                });
+            }
+            let started: Result<Vec<_>, _> = starting.join_all().await.into_iter().collect();
+            let mut started = started?;
+            started.sort_unstable_by_key(|(at, _)| *at);
+            members.extend(started.into_iter().map(|(_, member)| member));
+        }
+        Ok(())
+    }
+
+    /// The coordinator with this number.
+    pub fn coordinator(&mut self, id: u32) -> Result<&mut ChildProcess, ClusterError> {
+        let mut members = self.coordinators.iter_mut();
+        let found = members.find(|member| member.announcement.id == u64::from(id));
+        found.ok_or_else(|| ClusterError(format!("coordinator {id} is not in this cluster")))
+    }
+
+    /// Starts all coordinators that were killed.
+    pub async fn restart_dead_coordinators(&mut self) -> Result<(), ClusterError> {
+        let members = self.coordinators.iter_mut();
+        for member in members.filter(|member| member.is_down()) {
+            member.restart().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a leader, and returns its status.
+    pub async fn leader(&self) -> Result<LeaderStatus, ClusterError> {
+        let led = self.leader_within(PATIENCE, None).await?;
+        led.ok_or_else(|| ClusterError(format!("no coordinator leads for {PATIENCE:?}")))
+    }
+
+    /// Asks all coordinators except `but`, and returns the first answer of a leader. Returns `None`
+    /// if there is no leader within `patience`.
+    pub async fn leader_within(
+        &self,
+        patience: Duration,
+        but: Option<u32>,
+    ) -> Result<Option<LeaderStatus>, ClusterError> {
+        let identity = (self.identity)()?;
+        let mut asked = JoinSet::new();
+        for member in &self.coordinators {
+            if but.map(u64::from) != Some(member.announcement.id) {
+                let address = member.address().parse().map_err(ClusterError::new)?;
+                asked.spawn(until_leader(Direct::new(address, identity.clone())));
+            }
+        }
+        match tokio::time::timeout(patience, asked.join_next()).await {
+            Err(_) => Ok(None),
+            Ok(Some(Ok(led))) => Ok(Some(led)),
+            Ok(_) => Err(ClusterError::new("the coordinators could not be asked")),
+        }
+    }
+
+    /// Waits for a status that satisfies `wanted`. `what` names the condition in the error.
+    pub async fn until(
+        &self,
+        what: &str,
+        mut wanted: impl FnMut(&ClusterStatus) -> bool,
+    ) -> Result<ClusterStatus, ClusterError> {
+        let patience = Instant::now() + PATIENCE;
+        loop {
+            let status = self.leader().await?.status;
+            if wanted(&status) {
+                return Ok(status);
+            }
+            if Instant::now() > patience {
+                return Err(ClusterError(format!(
+                    "timed out after {PATIENCE:?} waiting until {what}"
+                )));
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// Waits until the death of a server is decided.
+    pub async fn until_crashed(&self, id: u64) -> Result<(), ClusterError> {
+        let what = format!("server {id} is decided crashed");
+        let crashed = |status: &ClusterStatus| state(status, id) == Some(ServerState::Crashed);
+        self.until(&what, crashed).await.map(drop)
+    }
+
+    /// Waits until every coordinator is a live member and has learned all slots decided so far.
+    pub async fn all_caught_up(&self) -> Result<ClusterStatus, ClusterError> {
+        let decided = self.leader().await?.status.decided;
+        let all = self.coordinators.iter();
+        let all: Vec<u64> = all.map(|one| one.announcement.id).collect();
+        self.until("every coordinator has caught up", |status| {
+            status.coordinators.len() == all.len()
+                && all.iter().all(|id| has_caught_up(status, *id, decided))
+        })
+        .await
+    }
+}

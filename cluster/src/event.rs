@@ -1,0 +1,100 @@
+//! The lines that processes and `ramkeep up` print about themselves, as text and as JSON.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// What happens to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+pub enum ClusterEvent {
+    /// A process has announced itself.
+    Process(Announcement),
+    /// All processes are in service.
+    Ready {
+        /// Where the coordinators listen.
+        coordinators: Vec<String>,
+    },
+    /// A process has ended.
+    Exited {
+        /// The role of the process.
+        role: ProcessRole,
+        /// Its `ServerId` or `PeerId`.
+        id: u64,
+        /// Its process id.
+        pid: u32,
+        /// `exit code N` or `signal N`.
+        status: String,
+    },
+}
+
+/// What a process of a cluster does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProcessRole {
+    /// Decides the cluster's metadata.
+    Coordinator,
+    /// A master, with a backup or without.
+    Server,
+    /// Holds replicas only.
+    Backup,
+}
+
+impl ProcessRole {
+    /// The name in text and JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Coordinator => "coordinator",
+            Self::Server => "server",
+            Self::Backup => "backup",
+        }
+    }
+}
+
+/// The first line on a process's standard output. It says that the process is running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The role of the process.
+    pub role: ProcessRole,
+    /// Its `ServerId` or `PeerId`.
+    pub id: u64,
+    /// Its process id.
+    pub pid: u32,
+    /// The address on which it listens.
+    pub address: String,
+}
+
+impl Announcement {
+    /// The text form.
+    pub fn text(&self) -> String {
+        let (role, id, pid) = (self.role.name(), self.id, self.pid);
+        format!("{role:<11} {id:>3}  pid {pid:<8} {}", self.address)
+    }
+
+    /// The JSON form.
+    pub fn json(&self) -> Value {
+        json!(ClusterEvent::Process(self.clone()))
+    }
+
+    /// Parses the JSON form.
+    pub fn parse(line: &str) -> Option<Self> {
+        serde_json::from_str(line).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parent_reads_what_its_child_announces() {
+        let announcement = Announcement {
+            role: ProcessRole::Backup,
+            id: 5,
+            pid: 4711,
+            address: "127.0.0.1:7114".to_owned(),
+        };
+        let line = announcement.json().to_string();
+        assert_eq!(Announcement::parse(&line), Some(announcement));
+        assert_eq!(Announcement::parse("listening"), None);
+    }
+}

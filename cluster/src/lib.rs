@@ -1,0 +1,21 @@
+//! Starts, kills, restarts and watches the real processes of a cluster on one machine.
+//!
+//! [`Cluster`] is the parent of the processes. `ramkeep up`, `ramkeep bench` and the drills use it.
+//! Benchmarks and tests are separate programs: they run `ramkeep up` through [`blocking`].
+#![forbid(unsafe_code)]
+
+pub mod blocking;
+mod cluster;
+mod directory;
+mod error;
+mod event;
+mod member;
+mod namespace;
+pub mod watch;
+
+pub use cluster::{Cluster, ClusterPlan};
+pub use directory::ClusterDirectory;
+pub use error::ClusterError;
+pub use event::{Announcement, ClusterEvent, ProcessRole};
+pub use member::{ChildProcess, Planned};
+pub use namespace::Namespace;

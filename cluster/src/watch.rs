@@ -1,0 +1,60 @@
+//! Polls the coordinators for the status of a cluster.
+
+use std::time::{Duration, Instant};
+
+use ramkeep_control::shell::Direct;
+use ramkeep_wire::Ballot;
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
+
+/// Timeout for events that must happen. Far longer than they normally take.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Pause between two status requests to one coordinator.
+pub const ASK_EVERY: Duration = Duration::from_millis(2);
+/// A coordinator counts as alive if the leader heard from it within this time.
+const HEARD: Duration = Duration::from_millis(500);
+
+/// A leader's answer to a status request.
+#[derive(Debug)]
+pub struct LeaderStatus {
+    /// When the answer arrived.
+    pub at: Instant,
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The status of the cluster.
+    pub status: ClusterStatus,
+}
+
+/// Polls one coordinator until it answers as the leader.
+pub(crate) async fn until_leader(mut direct: Direct) -> LeaderStatus {
+    loop {
+        if let Ok(response) = direct.ask(&Request::Status).await
+            && let Answer::Status(status) = response.answer
+        {
+            return LeaderStatus {
+                at: Instant::now(),
+                ballot: response.ballot,
+                status: *status,
+            };
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// The decided state of a server.
+pub fn state(status: &ClusterStatus, server: u64) -> Option<ServerState> {
+    let mut servers = status.servers.iter().map(|one| &one.entry);
+    let found = servers.find(|entry| entry.server.0 == server);
+    found.map(|entry| entry.state)
+}
+
+/// Whether a coordinator is a live member that has learned the slots up to `decided`.
+pub fn has_caught_up(status: &ClusterStatus, coordinator: u64, decided: u64) -> bool {
+    let mut coordinators = status.coordinators.iter();
+    coordinators.any(|one| {
+        let heard = one.silent_us.map(Duration::from_micros);
+        u64::from(one.peer.0) == coordinator
+            && one.member
+            && one.decided.is_some_and(|known| known >= decided)
+            && heard.is_some_and(|silent| silent < HEARD)
+    })
+}
