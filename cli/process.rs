@@ -1,6 +1,5 @@
 //! Controls the current process: its parent, stop signals, resource limits and restart.
 
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -105,16 +104,12 @@ pub(crate) struct StopSignals([tokio::signal::unix::Signal; 3]);
 impl StopSignals {
     /// Installs handlers, so that the signals no longer end the process.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let open = || -> io::Result<_> {
-            Ok([
-                signal(SignalKind::interrupt())?,
-                signal(SignalKind::terminate())?,
-                signal(SignalKind::hangup())?,
-            ])
-        };
-        open()
-            .map(Self)
-            .map_err(|error| Failure::new(format_args!("cannot listen for signals: {error}")))
+        let why = |error| Failure::new(format_args!("cannot listen for signals: {error}"));
+        Ok(Self([
+            signal(SignalKind::interrupt()).map_err(why)?,
+            signal(SignalKind::terminate()).map_err(why)?,
+            signal(SignalKind::hangup()).map_err(why)?,
+        ]))
     }
 
     /// Waits for one of the signals.

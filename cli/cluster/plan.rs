@@ -6,11 +6,11 @@
 //! 3. The backups together have frames for every copy of every master's memory, with room to spare
 //!    for copies that are unevenly spread.
 
-use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
+use humantime::format_duration;
 use paxos::limits::GROUP_SIZES;
 use ramkeep_backup::shell;
 use ramkeep_cluster::{
@@ -76,17 +76,38 @@ pub(crate) fn plan_cluster(
         .collect();
     let peers = peers(&coordinator_at);
     let makes = makes_cluster(args)?;
-    let coordinators = coordinator_at
-        .into_iter()
-        .map(|at| coordinator((args, global), at, &peers, makes, &place))
-        .collect::<Result<_, _>>()?;
+    let common = |role, name: String, host| planned(args, global, role, &name, host, &place);
+    let mut coordinators = Vec::new();
+    for (id, host, port) in coordinator_at {
+        let name = format!("coordinator-{id}");
+        let mut one = common(Role::Coordinator, name, host.namespace)?;
+        one.switch("--new-cluster", makes)
+            .flag("--listen", format!("{}:{port}", host.ip))
+            .flag("--id", id.to_string())
+            .flag("--peers", &peers)
+            .flag("--replicas", args.replicas.to_string())
+            .flag("--lease", format_duration(args.lease).to_string())
+            .flag(
+                "--backup-wait",
+                format_duration(args.backup_wait).to_string(),
+            );
+        coordinators.push(one);
+    }
     let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
     let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
-    let servers = masters
-        .chain(backups)
-        .zip(hosts.zip(server_ports))
-        .map(|((role, n), at)| server((args, global), role, n, at, &place))
-        .collect::<Result<_, _>>()?;
+    let mut servers = Vec::new();
+    for ((role, n), (host, port)) in masters.chain(backups).zip(hosts.zip(server_ports)) {
+        let name = format!("{}-{n}", role.name());
+        let mut one = common(Role::Server, name, host.namespace.clone())?;
+        one.flag("--listen", listen(&host, port, &one.directory))
+            .flag("--memory", args.memory.0.to_string())
+            .flag("--frames", frames_each(args).to_string())
+            .flag("--workers", args.workers.to_string())
+            .flag("--poll", args.poll.to_string())
+            .switch("--no-master", role == ProcessRole::Backup)
+            .switch("--prefault", args.prefault);
+        servers.push(one);
+    }
     let own = credentials(args, Role::Operator, "operator", &place)?;
     Ok(ClusterPlan {
         coordinators,
@@ -94,6 +115,37 @@ pub(crate) fn plan_cluster(
         identity: Box::new(move || own.identity().map_err(ClusterError::new)),
         place,
     })
+}
+
+/// A process with its directory, and with the flags that coordinators and servers share.
+fn planned(
+    args: &UpArgs,
+    global: &Global,
+    role: Role,
+    name: &str,
+    namespace: Option<Namespace>,
+    place: &ClusterDirectory,
+) -> Result<Planned, Failure> {
+    let command = match role {
+        Role::Coordinator => "coordinator",
+        _ => "server",
+    };
+    let mut one = Planned {
+        arguments: vec![command.into(), "--json".into()],
+        directory: place.directory(name)?,
+        namespace,
+    };
+    let credentials = credentials(args, role, name, place)?;
+    one.flag("--data", one.directory.clone())
+        .flag("--segment-size", segment_size(args).to_string())
+        .switch("--verbose", global.verbose)
+        .optional("--trace", global.trace.as_ref())
+        .switch("--core-dumps", global.core_dumps)
+        .optional("--key-file", credentials.key_file)
+        .optional("--certificate", credentials.certificate)
+        .switch("--encrypt", credentials.encrypt)
+        .switch("--insecure", credentials.insecure);
+    Ok(one)
 }
 
 /// The credentials of a process: a new certificate if there is an authority, or else the key.
@@ -275,72 +327,6 @@ fn bytes_of_frames(args: &UpArgs) -> u64 {
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
 }
 
-fn coordinator(
-    (args, global): (&UpArgs, &Global),
-    (id, host, port): (u32, Host, u16),
-    peers: &str,
-    makes_cluster: bool,
-    place: &ClusterDirectory,
-) -> Result<Planned, Failure> {
-    let name = format!("coordinator-{id}");
-    let directory = place.directory(&name)?;
-    let mut line = CommandLine::new("coordinator", global);
-    if makes_cluster {
-        line.0.push("--new-cluster".into());
-    }
-    line.flag("--listen", format!("{}:{port}", host.ip))
-        .flag("--id", id.to_string())
-        .flag("--peers", peers)
-        .flag("--data", &directory)
-        .flag("--replicas", args.replicas.to_string())
-        .flag("--segment-size", segment_size(args).to_string())
-        .flag(
-            "--lease",
-            humantime::format_duration(args.lease).to_string(),
-        )
-        .flag(
-            "--backup-wait",
-            humantime::format_duration(args.backup_wait).to_string(),
-        )
-        .proves(&credentials(args, Role::Coordinator, &name, place)?);
-    Ok(Planned {
-        arguments: line.0,
-        directory,
-        namespace: host.namespace,
-    })
-}
-
-fn server(
-    (args, global): (&UpArgs, &Global),
-    role: ProcessRole,
-    number: u32,
-    (host, port): (Host, u16),
-    place: &ClusterDirectory,
-) -> Result<Planned, Failure> {
-    let name = format!("{}-{number}", role.name());
-    let directory = place.directory(&name)?;
-    let mut line = CommandLine::new("server", global);
-    line.flag("--listen", listen(&host, port, &directory))
-        .flag("--data", &directory)
-        .flag("--memory", args.memory.0.to_string())
-        .flag("--frames", frames_each(args).to_string())
-        .flag("--segment-size", segment_size(args).to_string())
-        .flag("--workers", args.workers.to_string())
-        .flag("--poll", args.poll.to_string())
-        .proves(&credentials(args, Role::Server, &name, place)?);
-    if role == ProcessRole::Backup {
-        line.0.push("--no-master".into());
-    }
-    if args.prefault {
-        line.0.push("--prefault".into());
-    }
-    Ok(Planned {
-        arguments: line.0,
-        directory,
-        namespace: host.namespace,
-    })
-}
-
 /// The value of `--listen`: the TCP address and, if its path is usable, a faster Unix socket in the
 /// server's directory.
 fn listen(host: &Host, port: u16, data: &Path) -> String {
@@ -353,44 +339,6 @@ fn listen(host: &Host, port: u16, data: &Path) -> String {
             format!("{address},unix:{path}")
         }
         _ => address,
-    }
-}
-
-struct CommandLine(Vec<OsString>);
-
-impl CommandLine {
-    fn new(command: &str, global: &Global) -> Self {
-        let mut line = Self(vec![command.into(), "--json".into()]);
-        if global.verbose {
-            line.0.push("--verbose".into());
-        }
-        if let Some(filter) = &global.trace {
-            line.flag("--trace", filter);
-        }
-        if global.core_dumps {
-            line.0.push("--core-dumps".into());
-        }
-        line
-    }
-
-    fn flag(&mut self, name: &str, value: impl Into<OsString>) -> &mut Self {
-        self.0.extend([name.into(), value.into()]);
-        self
-    }
-
-    fn proves(&mut self, credentials: &CredentialArgs) {
-        if let Some(file) = &credentials.key_file {
-            self.flag("--key-file", file);
-        }
-        if let Some(directory) = &credentials.certificate {
-            self.flag("--certificate", directory);
-        }
-        if credentials.encrypt {
-            self.0.push("--encrypt".into());
-        }
-        if credentials.insecure {
-            self.0.push("--insecure".into());
-        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use ramkeep_cluster::watch::PATIENCE;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -114,4 +115,20 @@ where
             slowest: sum.slowest.max(one.slowest),
         }))
     })
+}
+
+/// Checks `is_done` at intervals of `pace` until it holds. The error names `what`.
+pub(super) async fn until(
+    what: &str,
+    pace: Duration,
+    is_done: impl Fn() -> bool,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    while !is_done() {
+        if began.elapsed() > PATIENCE {
+            return Err(Failure::new(format!("waited {PATIENCE:?} for {what}")));
+        }
+        tokio::time::sleep(pace).await;
+    }
+    Ok(())
 }

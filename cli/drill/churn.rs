@@ -11,7 +11,6 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 
 use super::background::{Background, Stop};
 use super::common::Common;
-use super::faults::{DrillFault, FaultBatch};
 use super::report::{Facts, Report, facts, line};
 use super::stage::{Round, Stage};
 use super::values::{key, sizes};
@@ -76,7 +75,7 @@ impl ChurnArgs {
             tables: 1,
             churns: true,
         };
-        let mut stage = Stage::begin("churn", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("churn", round, setup).await?;
         let reach = stage.reach.clone();
         let mut dropper = Background::start(move |stop| drop_tables(reach, stop));
         let seen = self.watch(&mut stage).await?;
@@ -89,8 +88,7 @@ impl ChurnArgs {
         }
         stage.report.add(facts! { tables_dropped: dropped });
         stage.report.add(seen.facts());
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 
     /// Prints the cluster's figures periodically, and kills servers with `--kill`.
@@ -101,11 +99,7 @@ impl ChurnArgs {
             tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
             if self.kill && began.elapsed() >= kill_at {
                 let at = (seen.killed % stage.cluster.servers.len() as u64) as usize;
-                let faults = FaultBatch {
-                    at_once: vec![DrillFault::Server(at)],
-                    ..FaultBatch::default()
-                };
-                stage.inject(faults).await?;
+                stage.crash(at).await?;
                 stage.cluster.servers[at].restart().await?;
                 seen.killed += 1;
                 kill_at = began.elapsed() + KILL_EVERY;

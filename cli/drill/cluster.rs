@@ -8,7 +8,6 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use ramkeep_cluster::Cluster;
 
-use super::values::Random;
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::{Host, plan_cluster};
 use crate::failure::Failure;
@@ -31,11 +30,10 @@ pub(super) async fn start(
 
 /// Finds a block of free ports, and returns the first.
 fn free_ports() -> Result<u16, Failure> {
-    let mut random = Random::new()?;
     let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
     let blocks = (PORTS.end - PORTS.start) / PORTS_WIDE;
     for _ in 0..blocks {
-        let block = (random.next() % u64::from(blocks)) as u16;
+        let block = (getrandom::u64()? % u64::from(blocks)) as u16;
         let first = PORTS.start + block * PORTS_WIDE;
         if (first..first + PORTS_WIDE).all(|port| free(&port)) {
             return Ok(first);

@@ -42,7 +42,7 @@ impl ColdArgs {
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         // A master may get more than its share when tablets are given out anew.
         let setup = self.common.setup(SECONDS, self.common.size.0)?;
-        let mut stage = Stage::begin("cold", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("cold", round, setup).await?;
         let table = stage.reach.connect().await?.table(TABLE).await?;
         let removed = Removed::make(&table).await?;
 
@@ -52,7 +52,7 @@ impl ColdArgs {
         };
         let mut all = Aftermath::default();
         for _ in 0..times {
-            let wait = stage.random.next() % LONGEST_BEFORE;
+            let wait = stage.random.draw() % LONGEST_BEFORE;
             tokio::time::sleep(Duration::from_millis(wait)).await;
             let faults = FaultBatch {
                 at_once: vec![DrillFault::Everything],

@@ -36,7 +36,7 @@ impl CoordinatorDrillArgs {
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);
         let setup = self.common.setup(seconds, 0)?;
-        let mut stage = Stage::begin("coordinator", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("coordinator", round, setup).await?;
         let metadata = Metadata::start(&stage.reach).await?;
         let began = Instant::now();
         let mut elected = Vec::new();
@@ -59,8 +59,7 @@ impl CoordinatorDrillArgs {
             }),
         });
         ledger.report(&mut stage.report);
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 }
 
@@ -80,7 +79,7 @@ async fn replace_leader(stage: &mut Stage) -> Result<Duration, Failure> {
     let what = format!("{} leads: under {}", new.status.leader, new.ballot);
     timeline.note(new.at, what);
     timeline.part(Part {
-        name: "without a leader".to_owned(),
+        name: "without a leader",
         from: killed,
         to: new.at,
     });

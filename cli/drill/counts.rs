@@ -1,5 +1,6 @@
 //! What the workload did and found.
 
+use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -63,7 +64,7 @@ impl Counts {
     }
 
     /// Counts and logs a violation.
-    pub(super) fn find(&self, finding: Finding, what: impl std::fmt::Display) {
+    pub(super) fn find(&self, finding: Finding, what: impl Display) {
         let mut tally = self.0.lock();
         let count = match finding {
             Finding::Lost => &mut tally.lost_writes,
@@ -71,10 +72,7 @@ impl Counts {
             Finding::Wrong => &mut tally.wrong_values,
             Finding::Failed => &mut tally.failed,
         };
-        *count += 1;
-        if *count <= TOLD {
-            tracing::warn!(?finding, "{what}");
-        }
+        count_finding(count, finding, what);
     }
 
     /// Counts a failed operation that may have been applied.
@@ -85,6 +83,14 @@ impl Counts {
     /// The current values.
     pub(super) fn tally(&self) -> Tally {
         *self.0.lock()
+    }
+}
+
+/// Counts a finding, and logs the first few of its kind.
+pub(super) fn count_finding(count: &mut u64, finding: impl Debug, what: impl Display) {
+    *count += 1;
+    if *count <= TOLD {
+        tracing::warn!(?finding, "{what}");
     }
 }
 

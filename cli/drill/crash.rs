@@ -97,7 +97,7 @@ impl CrashArgs {
     /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
-        let mut stage = Stage::begin("crash", round, &self.common, self.setup()?).await?;
+        let mut stage = Stage::begin("crash", round, self.setup()?).await?;
         let churn = self.churn(&stage);
         let calm = Instant::now();
         tokio::time::sleep(self.steady).await;
@@ -184,7 +184,7 @@ impl CrashArgs {
             .collect();
         let mut victims = Vec::new();
         while victims.len() < self.kills as usize && !all.is_empty() {
-            let at = (stage.random.next() % all.len() as u64) as usize;
+            let at = stage.random.below(all.len() as u64) as usize;
             victims.push(all.swap_remove(at));
         }
         victims
@@ -204,7 +204,7 @@ impl CrashArgs {
         let together = if self.at_once { victims.len() } else { 1 };
         let mut all = Aftermath::default();
         while !victims.is_empty() {
-            let wait = stage.random.next() % MOMENTS;
+            let wait = stage.random.draw() % MOMENTS;
             tokio::time::sleep(Duration::from_millis(wait)).await;
             let mut faults = FaultBatch {
                 at_once: victims.drain(..together).collect(),

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ramkeep_client::Table;
 use ramkeep_cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
 use serde_json::{Map, Value};
@@ -97,7 +96,7 @@ impl Aftermath {
         let worst = self.deaths.iter().max_by_key(|one| one.unavailable);
         if let Some(worst) = worst {
             let parts = worst.parts.iter();
-            let parts = parts.map(|part| (part.name.clone(), ms(part.to - part.from).into()));
+            let parts = parts.map(|part| (part.name.to_owned(), ms(part.to - part.from).into()));
             facts.extend(facts! { parts_ms: parts.collect::<Map<String, Value>>() });
             if worst.unavailable > Duration::ZERO {
                 facts.extend(facts! { unavailable_ms: ms(worst.unavailable) });
@@ -127,6 +126,13 @@ struct RecoveryWatch<'a> {
 }
 
 impl Stage {
+    /// Kills the server with this index, and waits for its recovery.
+    pub(super) async fn crash(&mut self, at: usize) -> Result<Aftermath, Failure> {
+        let mut faults = FaultBatch::default();
+        faults.at_once.push(DrillFault::Server(at));
+        self.inject(faults).await
+    }
+
     /// Injects the faults, and waits until all tablets are served and the workload makes progress.
     pub(super) async fn inject(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
         if !self.down.is_empty() {
@@ -374,11 +380,7 @@ impl WatchedDeath {
 
     /// Completes the measurements for a backup, which had replicas but no tablets.
     fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredDeath {
-        let part = |name: &str, from, to| Part {
-            name: name.to_owned(),
-            from,
-            to,
-        };
+        let part = |name, from, to| Part { name, from, to };
         RecoveredDeath {
             id: self.id,
             killed: self.killed,
@@ -404,16 +406,12 @@ async fn read_again(
     let table = client.table(TABLE).await?;
     let mut reads = JoinSet::new();
     for probe in probes {
-        reads.spawn(read(table.clone(), probe));
+        let table = table.clone();
+        reads.spawn(async move { table.read(&probe).await.map(|_| Instant::now()) });
     }
     let read = reads.join_all().await;
     let read: Vec<Instant> = read.into_iter().collect::<Result<_, _>>()?;
     let now = Instant::now();
     let (first, last) = (read.iter().min(), read.iter().max());
     Ok((*first.unwrap_or(&now), *last.unwrap_or(&now)))
-}
-
-async fn read(table: Table, probe: String) -> Result<Instant, Failure> {
-    table.read(&probe).await?;
-    Ok(Instant::now())
 }

@@ -10,12 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_client::TableId;
 use ramkeep_wire::coordinator::MappedTable;
 
+use super::counts::count_finding;
 use super::report::{Report, facts};
 
 /// The prefix of the names of the metadata load's tables.
 pub(super) const PREFIX: &str = "metadata ";
-/// Findings of each kind that are logged.
-const TOLD: u64 = 20;
 
 /// The expectations of one task, or of all tasks together.
 #[derive(Debug, Default)]
@@ -76,17 +75,11 @@ impl Ledger {
 
     /// Counts and logs a duplicate effect.
     pub(super) fn find_twice(&mut self, what: impl std::fmt::Display) {
-        self.twice += 1;
-        if self.twice <= TOLD {
-            tracing::warn!(finding = "twice", "{what}");
-        }
+        count_finding(&mut self.twice, "twice", what);
     }
 
     fn find_lost(&mut self, what: impl std::fmt::Display) {
-        self.lost += 1;
-        if self.lost <= TOLD {
-            tracing::warn!(finding = "lost", "{what}");
-        }
+        count_finding(&mut self.lost, "lost", what);
     }
 
     /// No answer came to a command on this name.
@@ -99,10 +92,7 @@ impl Ledger {
 
     /// A command failed that leaves no table in doubt.
     pub(super) fn failed(&mut self, what: impl std::fmt::Display) {
-        self.failed += 1;
-        if self.failed <= TOLD {
-            tracing::warn!(finding = "failed", "{what}");
-        }
+        count_finding(&mut self.failed, "failed", what);
     }
 
     /// Whether it is unknown if this table exists.

@@ -9,7 +9,6 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
 
 use super::background::Background;
 use super::common::Common;
-use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::{ClusterAccess, RECOVERY_DEADLINE};
@@ -64,7 +63,7 @@ impl LoadDrillArgs {
         let written = seconds * WRITES_PER_SECOND * WRITE_TAKES / servers;
         // Others take over what a killed server had.
         let setup = self.common.setup(seconds, written + self.common.size.0)?;
-        let mut stage = Stage::begin("load", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("load", round, setup).await?;
         let clients = self.start_clients(&stage.reach).await?;
         let began = Instant::now();
         let busy = Busy::now();
@@ -73,11 +72,7 @@ impl LoadDrillArgs {
         stage.workload.progress(|_| true).await?;
         if self.kill {
             let last = stage.cluster.servers.len() - 1;
-            let faults = FaultBatch {
-                at_once: vec![DrillFault::Server(last)],
-                ..FaultBatch::default()
-            };
-            let recovery = stage.inject(faults).await?;
+            let recovery = stage.crash(last).await?;
             stage.report.add(recovery.facts());
         }
         let mut load = Measured::default();

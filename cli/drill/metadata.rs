@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use ramkeep_client::{Client, Error, TableId};
-use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_control::shell::Coordinators;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::ClientLease;
 use ramkeep_wire::coordinator::{Answer, Once, Refused, Request};
 use tokio::task::JoinSet;
 
-use super::background::{Background, Stop};
+use super::background::{Background, Stop, until};
 use super::ledger::{Ledger, PREFIX};
 use super::workload::ClusterAccess;
 use crate::coordinators::parse;
@@ -75,15 +74,8 @@ impl Metadata {
     /// Waits until some more commands were answered.
     pub(super) async fn progress(&self) -> Result<(), Failure> {
         let enough = self.answered.load(Relaxed) + SOME;
-        let patience = Instant::now() + PATIENCE;
-        while self.answered.load(Relaxed) < enough {
-            if Instant::now() > patience {
-                let what = format_args!("no {SOME} metadata commands in {PATIENCE:?}");
-                return Err(Failure::new(what));
-            }
-            tokio::time::sleep(PACE).await;
-        }
-        Ok(())
+        let is_done = || self.answered.load(Relaxed) >= enough;
+        until("answers to metadata commands", PACE, is_done).await
     }
 
     /// Stops the load, and compares the ledger with the cluster's tables.

@@ -55,7 +55,6 @@ use crate::runtime;
 use report::Report;
 use stage::Round;
 use timeline::Timeline;
-use values::Random;
 
 /// What to break.
 #[derive(Clone, Debug, Subcommand)]
@@ -102,7 +101,7 @@ impl DrillArgs {
     async fn run(&self, global: &Global) -> Result<(), Failure> {
         let output = Printer::new(global.json);
         // A seed that a person can type.
-        let random = Random::new()?.next() >> 32;
+        let random = u64::from(getrandom::u32()?);
         let mut round = Round {
             global,
             timeline: Timeline::new(output),

@@ -38,7 +38,7 @@ impl OutageArgs {
         let mut setup = self.common.setup(self.seconds + SECONDS_AROUND, 0)?;
         setup.cluster.backups = BACKUPS;
         setup.sets_one_aside = true;
-        let mut stage = Stage::begin("outage", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("outage", round, setup).await?;
         let client = stage.reach.connect().await?;
 
         let timeline = stage.timeline;
@@ -56,8 +56,7 @@ impl OutageArgs {
         let resumed = resume(&mut stage, &client).await?;
         stage.report.add(facts! { seconds: self.seconds });
         stage.report.add(resumed);
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 }
 

@@ -44,7 +44,7 @@ impl PauseArgs {
         let setup = self
             .common
             .setup(SECONDS + self.seconds, self.common.size.0)?;
-        let mut stage = Stage::begin("pause", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("pause", round, setup).await?;
         let timeline = stage.timeline;
         let victim = ServerId(stage.cluster.servers[0].announcement.id);
         let elsewhere = |group: &KeyGroup| group.owner != victim;
@@ -135,18 +135,16 @@ async fn keep_asking(old: &mut OldMap) -> u64 {
 /// Waits until the resumed process has enlisted again, and returns its new id.
 async fn come_back(cluster: &Cluster, victim: ServerId) -> Result<ServerId, Failure> {
     let address = cluster.servers[0].address();
-    let mut new = None;
-    let is_back = |status: &ClusterStatus| {
+    let successor = |status: &ClusterStatus| {
         let mut servers = status.servers.iter().map(|one| &one.entry);
         let found = servers.find(|entry| {
             entry.server != victim
                 && entry.state == ServerState::Up
                 && entry.addresses.first() == Some(&address)
         });
-        new = found.map(|entry| entry.server);
-        new.is_some()
+        found.map(|entry| entry.server)
     };
     let what = "the woken process comes back as another server";
-    cluster.until(what, is_back).await?;
-    new.ok_or_else(|| Failure::new("nobody is back"))
+    let status = cluster.until(what, |status| successor(status).is_some());
+    successor(&status.await?).ok_or_else(|| Failure::new("the server did not come back"))
 }

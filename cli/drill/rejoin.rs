@@ -31,7 +31,7 @@ impl RejoinArgs {
     /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(SECONDS, 0)?;
-        let mut stage = Stage::begin("rejoin", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("rejoin", round, setup).await?;
         let names: Vec<String> = (0..TABLES).map(|number| format!("kept {number}")).collect();
         let client = stage.reach.connect().await?;
         for name in &names {
@@ -65,8 +65,7 @@ impl RejoinArgs {
         });
         stage.report.check(facts! { leaders_elected_by_it: voted });
         ledger.report(&mut stage.report);
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 }
 
@@ -95,12 +94,7 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
     let member = cluster.coordinator(wiped)?;
     let directory = member.directory();
     let emptied = std::fs::remove_dir_all(directory).and_then(|()| std::fs::create_dir(directory));
-    emptied.map_err(|error| {
-        Failure::new(format_args!(
-            "cannot empty {}: {error}",
-            directory.display()
-        ))
-    })?;
+    emptied.map_err(|error| Failure::new(error).within(directory.display()))?;
     member.restart().await?;
     let alone = &others[..quorum - 1];
     timeline.note(

@@ -1,7 +1,6 @@
 //! The findings of a drill as named values. Text and JSON output show the same values.
 
 use std::borrow::Borrow;
-use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
@@ -41,7 +40,7 @@ pub(super) use facts;
 /// What one drill found.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
-    drill: &'static str,
+    pub(super) drill: &'static str,
     /// Facts that belong together.
     lines: Vec<Facts>,
     /// Names of the facts that must be 0.
@@ -56,11 +55,6 @@ impl Report {
             lines: Vec::new(),
             checks: Vec::new(),
         }
-    }
-
-    /// The drill's name.
-    pub(super) fn drill(&self) -> &'static str {
-        self.drill
     }
 
     /// Adds facts that belong together: people read them on one line.
@@ -110,11 +104,7 @@ impl Report {
 
     /// The text form.
     pub(super) fn text(&self) -> String {
-        let mut text = String::new();
-        for facts in &self.lines {
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "{}", line(facts));
-        }
+        let text: String = self.lines.iter().map(|facts| line(facts) + "\n").collect();
         let word = match (self.get("skipped"), self.failed_checks().is_empty()) {
             (Some(_), _) => "skipped",
             (None, true) => "passed",

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use paxos::rng::SplitMix;
 use ramkeep_cluster::Cluster;
 
 use super::cluster;
@@ -12,7 +13,6 @@ use super::down::Down;
 use super::picture;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
-use super::values::Random;
 use super::workload::{
     ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
 };
@@ -51,6 +51,7 @@ pub(super) struct DrillSetup {
     pub(super) hosts: Vec<Host>,
     /// The namespace and the credentials of the clients.
     pub(super) clients: ClusterAccess,
+    svg: Option<PathBuf>,
 }
 
 impl Common {
@@ -81,6 +82,7 @@ impl Common {
             sets_one_aside: false,
             hosts: Vec::new(),
             clients: ClusterAccess::default(),
+            svg: self.svg.clone(),
         })
     }
 }
@@ -90,7 +92,7 @@ pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) workload: VerifiedWorkload,
     pub(super) timeline: Timeline,
-    pub(super) random: Random,
+    pub(super) random: SplitMix,
     pub(super) report: Report,
     /// The tablets that are down after the last fault.
     pub(super) down: Down,
@@ -104,7 +106,7 @@ impl Stage {
     pub(super) async fn begin(
         drill: &'static str,
         round: Round<'_>,
-        common: &Common,
+
         setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
@@ -126,11 +128,11 @@ impl Stage {
             cluster,
             workload,
             timeline,
-            random: Random(round.seed),
+            random: SplitMix(round.seed),
             report,
             down: Down::default(),
             reach,
-            svg: common.svg.clone(),
+            svg: setup.svg,
         })
     }
 
@@ -147,6 +149,12 @@ impl Stage {
         Ok(shared.tally(|_| true))
     }
 
+    /// Reads back all keys and completes the report, in a drill that excuses no failure.
+    pub(super) async fn finish(mut self) -> Result<Report, Failure> {
+        let tally = self.read_back().await?;
+        self.end(tally)
+    }
+
     /// The report, with what the workload found.
     pub(super) fn end(mut self, tally: Tally) -> Result<Report, Failure> {
         tally.report(&mut self.report);
@@ -159,7 +167,7 @@ impl Stage {
             self.report.check(facts! { tablets_unserved: unserved });
         }
         if let Some(path) = &self.svg {
-            let what = (self.report.drill(), self.report.ms("unavailable_ms"));
+            let what = (self.report.drill, self.report.ms("unavailable_ms"));
             let gone = &self.cluster.gone;
             let hurt = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
             self.timeline

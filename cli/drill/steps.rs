@@ -91,9 +91,9 @@ impl RecoverySteps {
     pub(super) fn parts(&self, killed: Instant, read: Instant) -> Vec<Part> {
         let mut from = killed;
         let ends = self.0.iter().copied().chain([Some(read)]);
-        let parts = PARTS.iter().zip(ends).map(|(name, to)| {
+        let parts = PARTS.into_iter().zip(ends).map(|(name, to)| {
             let to = to.unwrap_or(from).clamp(from, read.max(from));
-            let name = (*name).to_owned();
+
             let part = Part { name, from, to };
             from = to;
             part

@@ -9,10 +9,9 @@
 
 use std::ops::RangeInclusive;
 
+use paxos::rng::SplitMix;
 use ramkeep_client::TableId;
 use ramkeep_wire::limits::MAX_VALUE;
-
-use crate::failure::Failure;
 
 /// Shortest value.
 pub(super) const MIN_VALUE: usize = 20;
@@ -28,9 +27,9 @@ pub(super) fn value(table: TableId, number: u64, sequence: u64, len: usize) -> V
     bytes.extend_from_slice(&table.0.to_le_bytes());
     bytes.extend_from_slice(&number.to_le_bytes());
     bytes.extend_from_slice(&sequence.to_le_bytes());
-    let mut filling = Random(u64::from(table.0) ^ number.rotate_left(32) ^ sequence);
+    let mut filling = SplitMix(u64::from(table.0) ^ number.rotate_left(32) ^ sequence);
     while bytes.len() < len {
-        bytes.extend_from_slice(&filling.next().to_le_bytes());
+        bytes.extend_from_slice(&filling.draw().to_le_bytes());
     }
     bytes.truncate(len.max(MIN_VALUE));
     bytes
@@ -56,9 +55,9 @@ pub(super) fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
 }
 
 /// A random length with a log-uniform distribution.
-pub(super) fn length(sizes: &RangeInclusive<usize>, random: &mut Random) -> usize {
+pub(super) fn length(sizes: &RangeInclusive<usize>, random: &mut SplitMix) -> usize {
     let (least, most) = (*sizes.start() as f64, *sizes.end() as f64);
-    let share = random.next() as f64 / u64::MAX as f64;
+    let share = random.draw() as f64 / u64::MAX as f64;
     (least * (most / least).powf(share)).round() as usize
 }
 
@@ -72,30 +71,9 @@ pub(super) fn mean(sizes: &RangeInclusive<usize>) -> f64 {
     }
 }
 
-/// Numbers that look random (splitmix64), the same for the same seed.
-#[derive(Debug)]
-pub(super) struct Random(pub(super) u64);
-
-impl Random {
-    /// A generator with a random seed.
-    pub(super) fn new() -> Result<Self, Failure> {
-        let mut seed = [0; 8];
-        getrandom::fill(&mut seed)?;
-        Ok(Self(u64::from_le_bytes(seed)))
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A random element. `among` must not be empty.
-    pub(super) fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
-        &among[(self.next() % among.len() as u64) as usize]
-    }
+/// A random element. `among` must not be empty.
+pub(super) fn pick<'a, T>(random: &mut SplitMix, among: &'a [T]) -> &'a T {
+    &among[random.below(among.len() as u64) as usize]
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub(super) struct OldMap {
     address: Address,
     server: ServerId,
-    table: TableId,
-    key: String,
+    /// A read and a write of the key.
+    requests: [Vec<u8>; 2],
     /// A connection that was opened before the pause.
     caller: Caller,
     asked: JoinSet<bool>,
@@ -39,29 +39,28 @@ impl OldMap {
         let address: Address = address.parse().map_err(Failure::new)?;
         let link = open(&address, server).await;
         let caller = link.ok_or_else(|| Failure::new("cannot connect to the server"))?;
-        let client = Self {
-            address,
-            server,
-            table,
-            key: key.to_owned(),
-            caller,
-            asked: JoinSet::new(),
-        };
-        for op in [Op::Write, Op::Read] {
-            let request = client.request(op);
-            if !serves(&client.caller, &request, PATIENCE).await {
-                return Err(Failure::new(
-                    "a server does not answer for a key of its own",
-                ));
+        let requests = [
+            request(Op::Read, table, key, b""),
+            request(Op::Write, table, key, b"by an old map"),
+        ];
+        for request in requests.iter().rev() {
+            if !serves(&caller, request, PATIENCE).await {
+                return Err(Failure::new("the server does not serve its own key"));
             }
         }
-        Ok(client)
+        Ok(Self {
+            address,
+            server,
+            requests,
+            caller,
+            asked: JoinSet::new(),
+        })
     }
 
     /// Sends a read and a write, and does not wait for the answers.
     pub(super) fn ask(&mut self) {
-        for op in [Op::Read, Op::Write] {
-            let (caller, request) = (self.caller.clone(), self.request(op));
+        for request in self.requests.clone() {
+            let caller = self.caller.clone();
             self.asked
                 .spawn(async move { serves(&caller, &request, PATIENCE).await });
         }
@@ -70,7 +69,7 @@ impl OldMap {
     /// Sends a read and a write on a new connection to the same address.
     pub(super) fn ask_anew(&mut self) {
         let (address, server) = (self.address.clone(), self.server);
-        let requests = [Op::Read, Op::Write].map(|op| self.request(op));
+        let requests = self.requests.clone();
         self.asked.spawn(async move {
             let Some(caller) = open(&address, server).await else {
                 return false;
@@ -92,27 +91,6 @@ impl OldMap {
         }
         served
     }
-
-    fn request(&self, op: Op) -> Vec<u8> {
-        let mut request = Vec::new();
-        let start = begin_request(&mut request, ClientLease::NONE, RpcId(0));
-        let item = Item {
-            op,
-            id: 1,
-            table: self.table,
-            rpc: RpcId(0),
-            rules: RejectRules::default(),
-            key: self.key.as_bytes(),
-            value: if op == Op::Write {
-                b"by an old map"
-            } else {
-                b""
-            },
-        };
-        item.write(&mut request);
-        set_count(&mut request, start, 1);
-        request
-    }
 }
 
 async fn open(address: &Address, server: ServerId) -> Option<Caller> {
@@ -131,4 +109,21 @@ async fn serves(caller: &Caller, request: &[u8], patience: Duration) -> bool {
         Ok(Some(item)) => matches!(item.status, Status::Ok | Status::Absent | Status::Rejected),
         _ => false,
     }
+}
+
+fn request(op: Op, table: TableId, key: &str, value: &[u8]) -> Vec<u8> {
+    let mut request = Vec::new();
+    let start = begin_request(&mut request, ClientLease::NONE, RpcId(0));
+    let item = Item {
+        op,
+        id: 1,
+        table,
+        rpc: RpcId(0),
+        rules: RejectRules::default(),
+        key: key.as_bytes(),
+        value,
+    };
+    item.write(&mut request);
+    set_count(&mut request, start, 1);
+    request
 }

@@ -86,9 +86,7 @@ impl Cluster {
             self.coordinators.push(member);
         }
         for mut planned in servers {
-            let coordinators = self.addresses.join(",").into();
-            let more = ["--coordinators".into(), coordinators];
-            planned.arguments.extend(more);
+            planned.flag("--coordinators", self.addresses.join(","));
             let member = ChildProcess::start(planned).await?;
             tell(&ClusterEvent::Process(member.announcement.clone()));
             self.servers.push(member);
@@ -271,12 +269,12 @@ impl Cluster {
     /// Waits until every coordinator is a live member and has learned all slots decided so far.
     pub async fn all_caught_up(&self) -> Result<ClusterStatus, ClusterError> {
         let decided = self.leader().await?.status.decided;
-        let all = self.coordinators.iter();
-        let all: Vec<u64> = all.map(|one| one.announcement.id).collect();
-        self.until("every coordinator has caught up", |status| {
+        let all = &self.coordinators;
+        let is_done = |status: &ClusterStatus| {
+            let mut ids = all.iter().map(|one| one.announcement.id);
             status.coordinators.len() == all.len()
-                && all.iter().all(|id| has_caught_up(status, *id, decided))
-        })
-        .await
+                && ids.all(|id| has_caught_up(status, id, decided))
+        };
+        self.until("every coordinator has caught up", is_done).await
     }
 }

@@ -57,9 +57,8 @@ impl ClusterDirectory {
     fn temporary(bytes: u64) -> io::Result<Self> {
         let parent = roomy(bytes);
         sweep(&parent);
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(io::Error::other)?;
-        let name = format!("{PREFIX}{:016x}", u64::from_le_bytes(random));
+        let random = getrandom::u64().map_err(io::Error::other)?;
+        let name = format!("{PREFIX}{random:016x}");
         let root = parent.join(&name);
         // Rename only after locking: another `up` may be removing unlocked directories now.
         let unlocked = parent.join(format!(".{name}"));

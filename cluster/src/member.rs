@@ -39,6 +39,27 @@ pub struct Planned {
     pub namespace: Option<Namespace>,
 }
 
+impl Planned {
+    /// Adds a flag with a value.
+    pub fn flag(&mut self, name: &str, value: impl Into<OsString>) -> &mut Self {
+        self.optional(name, Some(value))
+    }
+
+    /// Adds a flag if there is a value for it.
+    pub fn optional(&mut self, name: &str, value: Option<impl Into<OsString>>) -> &mut Self {
+        if let Some(value) = value {
+            self.arguments.extend([name.into(), value.into()]);
+        }
+        self
+    }
+
+    /// Adds a flag without a value if `is_on`.
+    pub fn switch(&mut self, name: &str, is_on: bool) -> &mut Self {
+        self.arguments.extend(is_on.then(|| name.into()));
+        self
+    }
+}
+
 /// A process, which may be down.
 #[derive(Debug)]
 pub struct ChildProcess {

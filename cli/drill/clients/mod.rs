@@ -11,7 +11,6 @@ use ramkeep_wire::coordinator::Request;
 use super::background::repeat;
 use super::common::Common;
 use super::counts::ms;
-use super::faults::{DrillFault, FaultBatch};
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
 use crate::coordinators::CoordinatorClient;
@@ -55,7 +54,7 @@ impl ClientsArgs {
         // Others take over what the killed server had.
         let mut setup = self.common.setup(SECONDS, self.common.size.0)?;
         setup.sets_one_aside = true;
-        let mut stage = Stage::begin("clients", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("clients", round, setup).await?;
         let began = Instant::now();
         let mut crowd = Crowd::start(&stage.cluster.addresses, clients);
         let (held, refused) = crowd.complete().await;
@@ -71,11 +70,7 @@ impl ClientsArgs {
             async move { asked?.ask(&Request::Status).await.map(drop) }
         });
         let joined = join(&mut stage).await;
-        let faults = FaultBatch {
-            at_once: vec![DrillFault::Server(0)],
-            ..FaultBatch::default()
-        };
-        let recovery = stage.inject(faults).await;
+        let recovery = stage.crash(0).await;
         for failure in [joined.as_ref().err(), recovery.as_ref().err()] {
             failure.into_iter().for_each(|why| timeline.tell(why));
         }
@@ -100,8 +95,7 @@ impl ClientsArgs {
         if let Ok(recovery) = recovery {
             stage.report.add(recovery.facts());
         }
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 }
 

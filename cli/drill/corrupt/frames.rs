@@ -8,12 +8,12 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use paxos::rng::SplitMix;
 use ramkeep_backup::layout::{
     CertificateSlot, FRAME_FILE, FrameHeader, Geometry, HEADER, SUPERBLOCK_AREA, Superblock,
 };
-use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::ServerId;
 
-use crate::drill::values::Random;
 use crate::failure::Failure;
 
 /// Places in a replica at which a bit is flipped.
@@ -30,7 +30,7 @@ pub(super) struct FrameFile {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FramedReplica {
     frame: u32,
-    slot: CertificateSlot,
+    pub(super) slot: CertificateSlot,
 }
 
 /// A saved copy of a frame: header page and contents.
@@ -38,20 +38,6 @@ pub(super) struct FramedReplica {
 pub(super) struct SavedFrame {
     frame: u32,
     bytes: Vec<u8>,
-}
-
-impl FramedReplica {
-    pub(super) fn segment(&self) -> SegmentId {
-        self.slot.segment
-    }
-
-    pub(super) fn epoch(&self) -> ReplicationEpoch {
-        self.slot.epoch
-    }
-
-    pub(super) fn is_closed(&self) -> bool {
-        self.slot.closed
-    }
 }
 
 impl FrameFile {
@@ -84,15 +70,19 @@ impl FrameFile {
     }
 
     /// Flips a few bits of a replica.
-    pub(super) fn damage(&self, held: &FramedReplica, random: &mut Random) -> Result<(), Failure> {
+    pub(super) fn damage(
+        &self,
+        held: &FramedReplica,
+        random: &mut SplitMix,
+    ) -> Result<(), Failure> {
         // Each flip has its own part: two flips of one bit would cancel out.
         let part = u64::from(held.slot.length) / FLIPS;
         for flip in 0..FLIPS.min(u64::from(held.slot.length)) {
-            let offset = flip * part + random.next() % part.max(1);
+            let offset = flip * part + random.draw() % part.max(1);
             let at = self.at(held.frame) + HEADER as u64 + offset;
             let mut byte = [0];
             self.file.read_exact_at(&mut byte, at)?;
-            byte[0] ^= 1 << (random.next() % 8);
+            byte[0] ^= 1 << (random.draw() % 8);
             self.file.write_all_at(&byte, at)?;
         }
         Ok(())
@@ -127,7 +117,7 @@ impl FrameFile {
 mod tests {
     use super::*;
     use ramkeep_backup::layout::{PAGE, SUPERBLOCK_SLOT};
-    use ramkeep_wire::{BootId, Certificate, ClusterId, ReplicationEpoch, SegmentKind};
+    use ramkeep_wire::{BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind};
 
     const LENGTH: u32 = 100;
 
@@ -176,9 +166,9 @@ mod tests {
         let [held] = &held[..] else {
             panic!("{held:?}")
         };
-        assert_eq!((held.segment(), held.is_closed()), (SegmentId(3), true));
+        assert_eq!((held.slot.segment, held.slot.closed), (SegmentId(3), true));
         let saved = file.save(held).unwrap();
-        file.damage(held, &mut Random(1)).unwrap();
+        file.damage(held, &mut SplitMix(1)).unwrap();
         let after = file.save(held).unwrap();
         let changed: Vec<usize> = (0..saved.bytes.len())
             .filter(|at| saved.bytes[*at] != after.bytes[*at])

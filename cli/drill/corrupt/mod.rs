@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use paxos::rng::SplitMix;
 use ramkeep_cluster::Cluster;
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
 use ramkeep_wire::{SegmentId, ServerId};
@@ -25,7 +26,7 @@ use super::faults::{DrillFault, FaultBatch, Revival};
 use super::healing::lacking;
 use super::report::{Report, facts};
 use super::stage::{DrillSetup, Round, Stage};
-use super::values::Random;
+use super::values::pick;
 use super::workload::DataSet;
 use crate::failure::Failure;
 use frames::{FrameFile, FramedReplica, SavedFrame};
@@ -86,8 +87,8 @@ impl CorruptArgs {
     /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
-        let mut stage = Stage::begin("corrupt", round, &self.common, self.setup()?).await?;
-        let victim = (stage.random.next() % stage.cluster.servers.len() as u64) as usize;
+        let mut stage = Stage::begin("corrupt", round, self.setup()?).await?;
+        let victim = stage.random.below(stage.cluster.servers.len() as u64) as usize;
         let dead = ServerId(stage.cluster.servers[victim].announcement.id);
         if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {
             // A change of backups could outdate the intact replica. A paused victim changes none.
@@ -98,20 +99,20 @@ impl CorruptArgs {
         let (mut victims, mut revival) = (vec![victim], None);
         let chosen: Vec<&VictimReplica> = match self.copies {
             CopiesToDamage::One => {
-                let liar = holder(&replicas, FramedReplica::is_closed, random)?;
+                let liar = holder(&replicas, |held| held.slot.closed, random)?;
                 replicas.iter().filter(|one| one.at == liar).collect()
             }
             CopiesToDamage::AllButOne => self.all_but_one(&replicas, random),
             CopiesToDamage::Healed => {
-                let liar = holder(&replicas, FramedReplica::is_closed, random)?;
-                let closed = replicas.iter().filter(|one| one.held.is_closed());
+                let liar = holder(&replicas, |held| held.slot.closed, random)?;
+                let closed = replicas.iter().filter(|one| one.held.slot.closed);
                 let chosen: Vec<&VictimReplica> = closed.filter(|one| one.at == liar).collect();
                 victims.push(honest(&replicas, &chosen));
                 chosen
             }
             CopiesToDamage::Stale => {
-                let older = holder(&replicas, |held| !held.is_closed(), random)?;
-                let open = replicas.iter().filter(|one| !one.held.is_closed());
+                let older = holder(&replicas, |held| !held.slot.closed, random)?;
+                let open = replicas.iter().filter(|one| !one.held.slot.closed);
                 let open = open.filter(|one| one.at == older);
                 let saved = open.map(|one| one.file.save(&one.held));
                 revival = Some(revive(older, saved.collect::<Result<_, _>>()?));
@@ -131,7 +132,7 @@ impl CorruptArgs {
             damaged.insert(DamagedReplica {
                 backup: replica.backup,
                 master: dead,
-                segment: replica.held.segment(),
+                segment: replica.held.slot.segment,
             });
         }
         let (count, by) = (damaged.len(), backups(&damaged));
@@ -162,8 +163,7 @@ impl CorruptArgs {
         stage.report.add(facts);
         let named = named(&stage.cluster.leader().await?.status);
         judge(damaged, &named, &mut stage.report);
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 
     /// Chooses all replicas of each segment except one. Skips segments whose backups are changing,
@@ -171,16 +171,18 @@ impl CorruptArgs {
     fn all_but_one<'a>(
         &self,
         replicas: &'a [VictimReplica],
-        random: &mut Random,
+        random: &mut SplitMix,
     ) -> Vec<&'a VictimReplica> {
-        let segments = replicas.iter().map(|one| one.held.segment());
+        let segments = replicas.iter().map(|one| one.held.slot.segment);
         let mut chosen = Vec::new();
         for segment in segments.collect::<BTreeSet<SegmentId>>() {
-            let copies = replicas.iter().filter(|one| one.held.segment() == segment);
+            let copies = replicas
+                .iter()
+                .filter(|one| one.held.slot.segment == segment);
             let mut copies: Vec<&VictimReplica> = copies.collect();
-            let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.epoch()).collect();
+            let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.slot.epoch).collect();
             if copies.len() == usize::from(self.common.replicas) && epochs.len() == 1 {
-                let honest = random.next() % copies.len() as u64;
+                let honest = random.draw() % copies.len() as u64;
                 copies.swap_remove(honest as usize);
                 chosen.extend(copies);
             }
@@ -273,7 +275,7 @@ fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<VictimReplica>, F
 fn holder(
     replicas: &[VictimReplica],
     is_wanted: impl Fn(&FramedReplica) -> bool,
-    random: &mut Random,
+    random: &mut SplitMix,
 ) -> Result<usize, Failure> {
     let wanted = replicas.iter().filter(|one| is_wanted(&one.held));
     let holders: BTreeSet<usize> = wanted.map(|one| one.at).collect();
@@ -282,15 +284,16 @@ fn holder(
         let what = "no backup has such a copy of the victim's; use a larger --size";
         return Err(Failure::new(what));
     }
-    Ok(*random.pick(&holders))
+    Ok(*pick(random, &holders))
 }
 
 /// The index of the backup that holds most of the other replicas of the chosen segments.
 fn honest(replicas: &[VictimReplica], chosen: &[&VictimReplica]) -> usize {
     let mut held: BTreeMap<usize, usize> = BTreeMap::new();
     for one in replicas {
-        let is_other =
-            |liar: &&&VictimReplica| liar.held.segment() == one.held.segment() && liar.at != one.at;
+        let is_other = |liar: &&&VictimReplica| {
+            liar.held.slot.segment == one.held.slot.segment && liar.at != one.at
+        };
         *held.entry(one.at).or_default() += chosen.iter().filter(is_other).count();
     }
     let most = held.into_iter().max_by_key(|(_, count)| *count);

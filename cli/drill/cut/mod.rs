@@ -15,9 +15,7 @@ use super::common::Common;
 use super::counts::ms;
 use super::report::{Report, facts, table};
 use super::stage::{DrillSetup, Round, Stage};
-use super::workload::ClusterAccess;
 use crate::cert;
-use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::units;
 use network::{HostPair, NamespaceNetwork, POLL_EVERY, Pinger};
@@ -125,7 +123,7 @@ impl CutArgs {
         // Keeps the certificates.
         let place = ClusterDirectory::open(None, 0)?;
         let setup = self.setup(&network, &place)?;
-        let mut stage = Stage::begin("cut", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("cut", round, setup).await?;
         let mut cuts = Vec::new();
         for cut in self.cuts() {
             cuts.push(cut.run(&mut network, &mut stage).await?);
@@ -184,14 +182,8 @@ impl CutArgs {
         cert::certify(&authority, role, "client", 1, &own)?;
         setup.cluster.authority = Some(authority);
         setup.hosts = network.hosts[1..].to_vec();
-        setup.clients = ClusterAccess {
-            addresses: Vec::new(),
-            credentials: CredentialArgs {
-                certificate: Some(own),
-                ..CredentialArgs::default()
-            },
-            namespace: network.hosts[0].namespace.clone(),
-        };
+        setup.clients.credentials.certificate = Some(own);
+        setup.clients.namespace = network.hosts[0].namespace.clone();
         Ok(setup)
     }
 }
@@ -323,15 +315,12 @@ impl Cut {
             CutLink::Coordinator => "the leader from all",
         };
         let time = humantime::format_duration(self.time);
-        format!("{link}, {}, {time}", self.way())
-    }
-
-    fn way(self) -> &'static str {
-        match self.way {
+        let way = match self.way {
             CutDirection::Both => "both ways",
             CutDirection::Out => "what it sends",
             CutDirection::In => "what it is sent",
-        }
+        };
+        format!("{link}, {way}, {time}")
     }
 }
 

@@ -27,11 +27,8 @@ impl Scale {
     /// As [`Scale::linear`], by powers of ten. Both ends are above 0.
     pub(super) fn log(from: f64, to: f64, start: f64, end: f64) -> Self {
         Self {
-            from: from.log10(),
-            to: to.log10(),
-            start,
-            end,
             log: true,
+            ..Self::linear(from.log10(), to.log10(), start, end)
         }
     }
 
@@ -56,11 +53,8 @@ impl Scale {
 pub(super) fn ticks(first: f64, last: f64, count: u32) -> Vec<(f64, String)> {
     let rough = (last - first).max(1e-9) / f64::from(count.max(1));
     let power = 10f64.powf(rough.log10().floor());
-    let round = [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power);
-    let step = round
-        .into_iter()
-        .find(|step| *step >= rough)
-        .unwrap_or(rough);
+    let mut round = [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power);
+    let step = round.find(|step| *step >= rough).unwrap_or(rough);
     let digits = (-step.log10().floor()).max(0.0) as usize;
     let from = (first / step).ceil() as i64;
     let to = (last / step + 1e-9).floor() as i64;

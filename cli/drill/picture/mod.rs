@@ -180,7 +180,7 @@ fn legend(svg: &mut String, scene: &Scene<'_>, top: f64) {
         let (text, base) = (x + 18.0, y + 10.0);
         let colour = at % PART_COLOURS;
         let ms = part.to.duration_since(part.from).as_secs_f64() * 1e3;
-        let name = escaped(&part.name);
+        let name = escaped(part.name);
         let _ = writeln!(
             svg,
             "<rect class=\"p{colour}\" style=\"opacity:.6\" x=\"{x:.1}\" y=\"{y}\" width=\"12\" \
@@ -223,7 +223,7 @@ mod tests {
             name: name.into(),
         });
         let parts = [Part {
-            name: "detect".into(),
+            name: "detect",
             from: at(0),
             to: at(200),
         }];

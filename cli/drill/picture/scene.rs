@@ -14,7 +14,7 @@ pub(in crate::drill) struct Mark {
 /// An interval on the timeline.
 #[derive(Clone, Debug)]
 pub(in crate::drill) struct Part {
-    pub(in crate::drill) name: String,
+    pub(in crate::drill) name: &'static str,
     pub(in crate::drill) from: Instant,
     pub(in crate::drill) to: Instant,
 }

@@ -31,17 +31,18 @@ pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     })
 }
 
-/// Judges a read that began when the record's floor was `floor`.
+/// Judges a read that began when the record's floor was `floor`. An older value is `if_old`.
 pub(super) fn judge(
     group: &KeyGroup,
     record: &TrackedObject,
     floor: u64,
     name: &str,
     found: ReadValue,
+    if_old: Finding,
 ) {
     let finding = match record.judge(floor, found) {
         ReadVerdict::Fine => return,
-        ReadVerdict::Stale => Finding::Stale,
+        ReadVerdict::Stale => if_old,
         ReadVerdict::Wrong => Finding::Wrong,
     };
     let attempted = record.attempted();
@@ -101,12 +102,6 @@ pub(super) async fn objects_kept(
 
 /// Checks that an idle key has its last acknowledged write, or a later attempted write.
 fn is_kept(group: &KeyGroup, record: &TrackedObject, name: &str, found: ReadValue) {
-    let (least, most) = (record.acknowledged(), record.attempted());
-    let finding = match record.judge(least, found) {
-        ReadVerdict::Fine => return,
-        ReadVerdict::Stale => Finding::Lost,
-        ReadVerdict::Wrong => Finding::Wrong,
-    };
-    let what = format_args!("{name}, at rest: {found:?}, not {least} to {most}");
-    group.counts.find(finding, what);
+    let floor = record.acknowledged();
+    judge(group, record, floor, name, found, Finding::Lost);
 }

@@ -1,8 +1,9 @@
 //! Loads the objects, and groups their keys by owner.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::time::Duration;
 
+use paxos::rng::SplitMix;
 use ramkeep_client::{Client, Table, Version};
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{ClusterStatus, Tablet};
@@ -12,7 +13,7 @@ use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
 use crate::drill::counts::Counts;
 use crate::drill::fill::ClusterMemory;
 use crate::drill::record::TrackedObject;
-use crate::drill::values::{Random, key, length, mean, value};
+use crate::drill::values::{key, length, mean, value};
 use crate::failure::Failure;
 
 /// Loading tasks side by side.
@@ -26,35 +27,37 @@ const BESIDE_VALUE: f64 = 50.0;
 /// Time after which every server has reported its memory use.
 const REPORTED: Duration = Duration::from_millis(250);
 
-/// The client and the tables to load.
-pub(super) struct Loader<'a> {
-    pub(super) client: &'a Client,
-    pub(super) spread: &'a Spread,
-    pub(super) tables: &'a [Table],
+/// Loads a data set into its tables.
+#[derive(Clone)]
+pub(super) struct Loader {
+    pub(super) client: Client,
+    pub(super) spread: Spread,
+    pub(super) tables: Vec<Table>,
+    pub(super) data: DataSet,
 }
 
 type LoadedData = Vec<(TrackedObject, Version)>;
 
-impl Loader<'_> {
+impl Loader {
     /// Loads as much as is wanted.
-    pub(super) async fn load(&self, data: &DataSet) -> Result<LoadedData, Failure> {
-        match data.amount {
+    pub(super) async fn load(&self) -> Result<LoadedData, Failure> {
+        match self.data.amount {
             Amount::Bytes(bytes) => {
-                let objects = data.objects(bytes);
-                self.load_side_by_side(0..objects, &data.sizes).await
+                let objects = self.data.objects(bytes);
+                self.load_side_by_side(0..objects).await
             }
-            Amount::Fill(share) => self.fill(share, data).await,
+            Amount::Fill(share) => self.fill(share).await,
             Amount::Room(share) => {
                 tokio::time::sleep(REPORTED).await;
                 let room = ClusterMemory::of(&self.client.status().await?).room() as f64;
-                let objects = room * share / (mean(&data.sizes) + BESIDE_VALUE);
-                self.load_side_by_side(0..objects as u64, &data.sizes).await
+                let objects = room * share / (mean(&self.data.sizes) + BESIDE_VALUE);
+                self.load_side_by_side(0..objects as u64).await
             }
         }
     }
 
     /// Loads until this share of memory is used. Each step loads half of the missing bytes.
-    async fn fill(&self, share: f64, data: &DataSet) -> Result<LoadedData, Failure> {
+    async fn fill(&self, share: f64) -> Result<LoadedData, Failure> {
         let mut loaded = Vec::new();
         loop {
             tokio::time::sleep(REPORTED).await;
@@ -64,28 +67,20 @@ impl Loader<'_> {
                 return Ok(loaded);
             }
             let first = loaded.len() as u64;
-            let objects = data.objects((missing / 2).max(LEAST_PART));
+            let objects = self.data.objects((missing / 2).max(LEAST_PART));
             let numbers = first..first + objects;
-            let more = self.load_side_by_side(numbers, &data.sizes).await;
+            let more = self.load_side_by_side(numbers).await;
             let what = format_args!("loading to {share} of memory");
             loaded.extend(more.map_err(|failure| failure.within(what))?);
         }
     }
 
-    async fn load_side_by_side(
-        &self,
-        numbers: Range<u64>,
-        sizes: &RangeInclusive<usize>,
-    ) -> Result<LoadedData, Failure> {
+    async fn load_side_by_side(&self, numbers: Range<u64>) -> Result<LoadedData, Failure> {
         let part = (numbers.end - numbers.start).div_ceil(LOADERS).max(1);
         let mut loaders = Vec::new();
         for first in numbers.clone().step_by(part as usize) {
             let numbers = first..(first + part).min(numbers.end);
-            loaders.push(tokio::spawn(load_part(
-                (self.spread.clone(), self.tables.to_vec()),
-                numbers,
-                sizes.clone(),
-            )));
+            loaders.push(tokio::spawn(self.clone().load_part(numbers)));
         }
         let mut loaded = Vec::new();
         for loader in loaders {
@@ -93,30 +88,26 @@ impl Loader<'_> {
         }
         Ok(loaded)
     }
-}
 
-async fn load_part(
-    (spread, tables): (Spread, Vec<Table>),
-    numbers: Range<u64>,
-    sizes: RangeInclusive<usize>,
-) -> Result<LoadedData, Failure> {
-    let mut loaded = Vec::new();
-    let mut random = Random(numbers.start);
-    let numbers: Vec<u64> = numbers.collect();
-    for (place, batch) in spread.parts(&numbers, BATCH) {
-        let table = &tables[place];
-        let mut items = Vec::with_capacity(batch.len());
-        for number in batch {
-            let len = length(&sizes, &mut random);
-            items.push((key(*number), value(table.id(), *number, 1, len)));
+    async fn load_part(self, numbers: Range<u64>) -> Result<LoadedData, Failure> {
+        let mut loaded = Vec::new();
+        let mut random = SplitMix(numbers.start);
+        let numbers: Vec<u64> = numbers.collect();
+        for (place, batch) in self.spread.parts(&numbers, BATCH) {
+            let table = &self.tables[place];
+            let mut items = Vec::with_capacity(batch.len());
+            for number in batch {
+                let len = length(&self.data.sizes, &mut random);
+                items.push((key(*number), value(table.id(), *number, 1, len)));
+            }
+            for written in table.multi_write(&items).await {
+                let record = TrackedObject::default();
+                record.acknowledge(record.begin());
+                loaded.push((record, written?));
+            }
         }
-        for written in table.multi_write(&items).await {
-            let record = TrackedObject::default();
-            record.acknowledge(record.begin());
-            loaded.push((record, written?));
-        }
+        Ok(loaded)
     }
-    Ok(loaded)
 }
 
 /// The keys by owner.

@@ -15,9 +15,9 @@ mod state;
 mod tasks;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::background::Background;
+use super::background::{Background, until};
 use super::samples::Samples;
 use super::values::mean;
 use crate::failure::Failure;
@@ -25,7 +25,6 @@ use access::LOAD_DEADLINE;
 pub(super) use access::{ClusterAccess, DEFAULT_DEADLINE, RECOVERY_DEADLINE, TABLE};
 pub(super) use check::read_back;
 use load::Loader;
-use ramkeep_cluster::watch::PATIENCE;
 use spread::Spread;
 use state::PACE;
 pub(super) use state::{Amount, DataSet, KeyGroup, WorkloadState};
@@ -51,11 +50,12 @@ impl VerifiedWorkload {
         let client = reach.connect().await?.with_deadline(LOAD_DEADLINE);
         let (spread, tables) = Spread::make(reach, &client, data.tables).await?;
         let loader = Loader {
-            client: &client,
-            spread: &spread,
-            tables: &tables,
+            client: client.clone(),
+            spread: spread.clone(),
+            tables,
+            data: data.clone(),
         };
-        let records = loader.load(data).await?;
+        let records = loader.load().await?;
         let objects = records.len() as u64;
         let status = client.status().await?;
         let groups = load::groups(&status, &client.key_hasher(), &spread, objects)?;
@@ -82,18 +82,8 @@ impl VerifiedWorkload {
         let done = |group: &KeyGroup| group.counts.tally().operations;
         let groups = self.shared.groups.iter().filter(|group| wanted(group));
         let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
-        let patience = Instant::now() + PATIENCE;
-        while before
-            .iter()
-            .any(|(group, count)| done(group) < count + SOME)
-        {
-            if Instant::now() > patience {
-                let what = format_args!("the workload made no progress for {PATIENCE:?}");
-                return Err(Failure::new(what));
-            }
-            tokio::time::sleep(PACE).await;
-        }
-        Ok(())
+        let is_done = || before.iter().all(|(one, count)| done(one) >= count + SOME);
+        until("progress of the workload", PACE, is_done).await
     }
 
     /// Stops the workload.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use paxos::rng::SplitMix;
 use ramkeep_client::{Error, Object, Reject, Table, Version};
 use tokio::task::JoinSet;
 
@@ -13,8 +14,8 @@ use super::check;
 use super::state::{BATCH, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState};
 use crate::drill::background::Stop;
 use crate::drill::counts::Finding;
-use crate::drill::record::{TrackedObject, removes};
-use crate::drill::values::{Random, key, length, value};
+use crate::drill::record::{ReadValue, TrackedObject, removes};
+use crate::drill::values::{key, length, pick, value};
 use crate::failure::Failure;
 
 /// Bytes of a value written later. Short: a drill may write for long.
@@ -45,7 +46,7 @@ pub(super) async fn run(
                 group,
                 part,
                 number,
-                random: Random((group as u64) << 32 | part),
+                random: SplitMix((group as u64) << 32 | part),
                 stop: stop.clone(),
             };
             let at = (group + part as usize) % CLIENTS;
@@ -72,7 +73,7 @@ struct WorkloadTask {
     part: u64,
     /// The index among the tasks of its group.
     number: u64,
-    random: Random,
+    random: SplitMix,
     stop: Stop,
 }
 
@@ -131,11 +132,11 @@ impl WorkloadTask {
             .collect();
         let mut counts = true;
         while !self.stop.is_set() {
-            let choice = self.random.next() % 10;
+            let choice = self.random.draw() % 10;
             if choice == 0 && counts {
                 counts = self.increment().await;
             } else if !own.is_empty() {
-                let at = (self.random.next() % own.len() as u64) as usize;
+                let at = self.random.below(own.len() as u64) as usize;
                 let (number, known) = own[at];
                 match known {
                     Some(known) if choice == 1 => self.refused(number, known).await,
@@ -152,9 +153,9 @@ impl WorkloadTask {
         let table = self.tables[0].clone();
         let mut own: Vec<u64> = self.own().collect();
         while !self.stop.is_set() && !own.is_empty() {
-            let some = (0..BATCH).map(|_| *self.random.pick(&own));
+            let some = (0..BATCH).map(|_| *pick(&mut self.random, &own));
             let some: Vec<u64> = some.collect::<BTreeSet<u64>>().into_iter().collect();
-            if self.random.next().is_multiple_of(READ_EVERY) {
+            if self.random.draw().is_multiple_of(READ_EVERY) {
                 let began = Instant::now();
                 check::objects_kept(&self.shared, self.group(), &table, &some).await;
                 self.group().counts.read(began.elapsed());
@@ -322,14 +323,14 @@ impl WorkloadTask {
         while !self.stop.is_set() {
             let shared = self.shared.clone();
             let group = &shared.groups[self.group];
-            let counter =
-                (self.random.next().is_multiple_of(10)).then(|| self.random.pick(&group.counters));
-            let number = *self.random.pick(&group.keys);
+            let counter = (self.random.draw().is_multiple_of(10))
+                .then(|| pick(&mut self.random, &group.counters));
+            let number = *pick(&mut self.random, &group.keys);
             let began = Instant::now();
             let done = match counter {
                 Some((name, record)) => {
-                    let seen = |found: Option<&Object>| check::counter(found);
-                    self.read_one(&self.tables[0], record, name, seen).await
+                    self.read_one(&self.tables[0], record, name, check::counter)
+                        .await
                 }
                 None => {
                     let seen = |found: Option<&Object>| check::object(&shared, number, found);
@@ -351,12 +352,12 @@ impl WorkloadTask {
         table: &Table,
         record: &TrackedObject,
         name: &str,
-        seen: impl Fn(Option<&Object>) -> crate::drill::record::ReadValue,
+        seen: impl Fn(Option<&Object>) -> ReadValue,
     ) -> Result<(), Error> {
         let floor = record.floor();
         let found = table.read(name).await?;
         let found = seen(found.as_ref());
-        check::judge(self.group(), record, floor, name, found);
+        check::judge(self.group(), record, floor, name, found, Finding::Stale);
         Ok(())
     }
 }
