@@ -4,12 +4,12 @@
 //! `cargo bench -p ramkeep-benches --bench replication -- [DIRECTORY]`
 #![forbid(unsafe_code)]
 
-use std::error::Error;
 use std::hint::black_box;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use ramkeep_backup::{Backup, FrameStore, Frames, Geometry, MappedStore, MemoryStore};
+use ramkeep_benches::BenchResult;
 use ramkeep_memory::SharedFile;
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
@@ -52,13 +52,9 @@ struct Cost {
     count: u32,
 }
 
-fn run<S: FrameStore>(
-    backup: &mut Backup<S>,
-    segment: u64,
-    append: usize,
-) -> Result<Cost, Box<dyn Error>> {
+fn run<S: FrameStore>(backup: &mut Backup<S>, segment: u64, append: usize) -> BenchResult<Cost> {
     let payloads = payloads(segment, append);
-    let apply = |backup: &mut Backup<S>, payload: &[u8]| -> Result<(), Box<dyn Error>> {
+    let apply = |backup: &mut Backup<S>, payload: &[u8]| -> BenchResult<()> {
         let message = Replicate::read(payload)?;
         let ack = backup.handle_replicate(Micros(segment), ServerId(segment), &message);
         match black_box(ack.to_bytes()) {
@@ -82,7 +78,7 @@ fn measure<S: FrameStore>(
     name: &str,
     mut store: S,
     prepare: fn(&mut Backup<S>),
-) -> Result<(), Box<dyn Error>> {
+) -> BenchResult<()> {
     Frames::format(&mut store, BOOT)?;
     let mut backup = Backup::open(store, BOOT, Micros(0))?;
     backup.assign(ClusterId([1; 16]), ServerId(9), 200_000)?;
@@ -98,7 +94,7 @@ fn measure<S: FrameStore>(
             cost.first.as_nanos() as f64 / 1000.0,
             append as f64 / each
         );
-        Ok::<_, Box<dyn Error>>(segment)
+        BenchResult::Ok(segment)
     };
     for append in sizes {
         let fresh = line(&mut backup, "fresh", append)?;
@@ -119,7 +115,7 @@ fn prepare(backup: &mut Backup<MappedStore>) {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> BenchResult<()> {
     let directory = std::env::args()
         .skip(1)
         .find(|argument| argument != "--bench")

@@ -1,6 +1,5 @@
 //! Redis and memcached with as much memory as the log here, filled in the same way.
 
-use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
@@ -72,9 +71,7 @@ impl Other {
     }
 
     fn add(&mut self, command: std::fmt::Arguments<'_>, len: Option<usize>, bytes: i64) {
-        let mut head = String::new();
-        head.write_fmt(command).unwrap();
-        self.out.extend_from_slice(head.as_bytes());
+        self.out.write_fmt(command).unwrap();
         if let Some(len) = len {
             self.out.resize(self.out.len() + len, b'7');
             self.out.extend_from_slice(b"\r\n");
@@ -100,10 +97,6 @@ impl Other {
                 }
             }
         }
-    }
-
-    fn resident(&self) -> u64 {
-        resident(self.child.pid()).unwrap()
     }
 }
 
@@ -137,6 +130,6 @@ impl Filled for Other {
 
     fn share(&mut self) -> f64 {
         self.send();
-        self.live as f64 / self.resident() as f64
+        self.live as f64 / resident(self.child.pid()).unwrap() as f64
     }
 }

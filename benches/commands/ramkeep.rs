@@ -10,7 +10,7 @@ use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, System};
 use ramkeep_control::shell::Direct;
 use ramkeep_rpc::{Identity, PollMode};
-use ramkeep_wire::coordinator::{Answer, GroupCounters, Request, Response};
+use ramkeep_wire::coordinator::{Answer, GroupCounters, Request};
 use ramkeep_wire::{Ballot, ClientLease};
 use tokio::runtime::Runtime;
 
@@ -71,7 +71,12 @@ impl System for RamkeepGroup<'_> {
 
     fn connect(&self) -> BenchResult<NewWorker> {
         let (leader, _) = self.open(&self.leader)?;
-        Ok(Box::new(move || Box::new(Leaser::new(leader.clone()))))
+        let leaser = Leaser {
+            leader,
+            open: None,
+            ballot: Ballot::default(),
+        };
+        Ok(Box::new(move || Box::new(leaser.clone())))
     }
 }
 
@@ -83,6 +88,7 @@ impl ConsensusGroup for RamkeepGroup<'_> {
 }
 
 /// Opens a client lease and gives it back, by turns.
+#[derive(Clone)]
 struct Leaser {
     leader: Direct,
     open: Option<ClientLease>,
@@ -90,14 +96,6 @@ struct Leaser {
 }
 
 impl Leaser {
-    fn new(leader: Direct) -> Self {
-        Self {
-            leader,
-            open: None,
-            ballot: Ballot::default(),
-        }
-    }
-
     async fn open_or_close(&mut self) -> BenchResult<()> {
         let request = match self.open {
             None => Request::OpenClientLease {
@@ -106,11 +104,7 @@ impl Leaser {
             Some(lease) => Request::CloseClientLease { lease },
         };
         let response = self.leader.ask(&request).await?;
-        self.take(response)
-    }
 
-    /// Checks and records the answer.
-    fn take(&mut self, response: Response) -> BenchResult<()> {
         if self.ballot > response.ballot {
             return Err("an answer of a leader that was replaced".into());
         }

@@ -23,14 +23,14 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::limits::SEGMENT_SIZE;
-use ramkeep_wire::order::{LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder};
+use ramkeep_wire::order::{LogEnd, Order, OrderCommand, OrderReply, RecoveryOrder};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::{
     Ballot, BootId, EndedClients, ListVersion, LogPosition, Micros, Party, Secrets, SegmentId,
     ServerId, postcards,
 };
 
-use super::crashed::{DEAD, DEAD_KEY, VALUE};
+use super::crashed::{DEAD, DEAD_KEY, VALUE, lost_tablet};
 
 const BACKUPS: [ServerId; 2] = [ServerId(1_001), ServerId(1_002)];
 const ROUNDS: u64 = 3;
@@ -375,10 +375,7 @@ fn order(end: LogEnd) -> RecoveryOrder {
         key: DEAD_KEY,
         end,
         attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
+        tablets: vec![lost_tablet()],
         given_up: None,
         last: None,
     }

@@ -2,13 +2,12 @@
 
 use ramkeep_benches::store::{CLUSTER, TABLE, cpu_time, key_of, store, whole};
 use ramkeep_master::store::{Replay, ReplayStep, Store};
-use ramkeep_wire::certificate::Claim;
+use ramkeep_wire::certificate::{CertificateKey, Claim};
 use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::order::LostTablet;
-use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
-use ramkeep_wire::{Certificate, LogPosition, ServerId};
+use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment, entries};
+use ramkeep_wire::{Certificate, ServerId};
 
-use super::crashed::{DEAD, DEAD_KEY, VALUE};
+use super::crashed::{DEAD, DEAD_KEY, VALUE, lost_tablet};
 
 const ROUNDS: usize = 3;
 const SEGMENT_SIZE: u32 = 8 << 20;
@@ -28,21 +27,10 @@ pub(crate) fn report(objects: u64) {
     let overwrites = log_of(objects / 2, objects);
     for _ in 0..ROUNDS {
         prove(&inserts);
-        measure("inserts, checksums only", &inserts, false, check);
-        measure("inserts, all verified", &inserts, true, |_, _| ());
-        measure(
-            "overwritten once, all verified",
-            &overwrites,
-            true,
-            |_, _| (),
-        );
+        measure("inserts, checksums only", &inserts, false);
+        measure("inserts, all verified", &inserts, true);
+        measure("overwritten once, all verified", &overwrites, true);
     }
-}
-
-/// Checks every entry's checksum, without the certificate.
-fn check(segment: &VerifiedSegment<'_>, _: &Store) {
-    let entries = ramkeep_wire::segment::entries(segment.contents());
-    assert!(entries.into_iter().all(|entry| entry.is_ok()));
 }
 
 /// What proving alone takes.
@@ -61,28 +49,13 @@ fn prove(log: &[ClosedReplica]) {
     );
 }
 
-fn measure(
-    name: &str,
-    log: &[ClosedReplica],
-    prove: bool,
-    before: impl Fn(&VerifiedSegment<'_>, &Store),
-) {
+fn measure(name: &str, log: &[ClosedReplica], prove: bool) {
     let bytes: usize = log.iter().map(|replica| replica.contents.len()).sum();
-    let store = store(
-        ServerId(2),
-        None,
-        bytes as u64 * 2 + SPARE_MEMORY,
-        SEGMENT_SIZE,
-    );
+    let store = store_for(ServerId(2), None, bytes as u64 * 2);
     store.populate();
     let proved: Vec<_> = log.iter().map(|replica| replica.proved()).collect();
     let copies: Vec<_> = log.iter().map(|replica| replica.contents.clone()).collect();
-    let mut replay = store
-        .begin_replay(&[LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }])
-        .unwrap();
+    let mut replay = store.begin_replay(&[lost_tablet()]).unwrap();
     let begin = cpu_time();
     while replay.purge(&store).unwrap() {}
     for ((replica, proved), contents) in log.iter().zip(&proved).zip(copies).rev() {
@@ -91,8 +64,10 @@ fn measure(
             let proved = ProvedSegment::prove(claim, certificate, contents, &DEAD_KEY);
             run(&mut replay, &store, &proved.unwrap().segment());
         } else {
-            before(&proved.segment(), &store);
-            run(&mut replay, &store, &proved.segment());
+            // Check every entry's checksum, without the certificate.
+            let segment = proved.segment();
+            assert!(entries(segment.contents()).all(|entry| entry.is_ok()));
+            run(&mut replay, &store, &segment);
         }
     }
     replay.finish(&store).unwrap().unwrap();
@@ -126,12 +101,7 @@ impl ClosedReplica {
 
 /// The closed segments of a log in which `writes` writes went to `keys` keys in turn.
 fn log_of(keys: u64, writes: u64) -> Vec<ClosedReplica> {
-    let source = store(
-        DEAD,
-        Some(DEAD_KEY),
-        writes * 320 + SPARE_MEMORY,
-        SEGMENT_SIZE,
-    );
+    let source = store_for(DEAD, Some(DEAD_KEY), writes * 320);
     source.take_tablets(&[whole()]).unwrap();
     let guard = source.pin();
     let tablets = source.tablets();
@@ -157,4 +127,9 @@ fn log_of(keys: u64, writes: u64) -> Vec<ClosedReplica> {
         })
     });
     closed.collect()
+}
+
+/// A store with room for `bytes` and some spare memory.
+fn store_for(master: ServerId, key: Option<CertificateKey>, bytes: u64) -> Store {
+    store(master, key, bytes + SPARE_MEMORY, SEGMENT_SIZE)
 }

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use ramkeep_benches::BenchResult;
 
 use crate::engine::Wait;
-use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch};
+use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch};
 use crate::workload::KeysInFlight;
 
 /// Bytes of a request and of a response.
@@ -69,22 +69,13 @@ pub(crate) struct EchoProtocol(pub(crate) EchoSizes);
 
 impl Protocol for EchoProtocol {
     #[inline]
-    fn encode(&mut self, _: MeasuredOp, batch: RequestBatch, _: &KeysInFlight, out: &mut Vec<u8>) {
+    fn encode(&mut self, batch: RequestBatch, _: &KeysInFlight, out: &mut Vec<u8>) {
         out.resize(out.len() + (batch.count * self.0.request) as usize, b'.');
     }
 
     #[inline]
-    fn parse(
-        &mut self,
-        _: MeasuredOp,
-        input: &[u8],
-        _: &KeysInFlight,
-    ) -> BenchResult<ParseProgress> {
+    fn reply(&mut self, _: MeasuredOp, input: &[u8], _: &KeysInFlight) -> ParsedReply {
         let size = self.0.response as usize;
-        let completed = input.len() / size;
-        Ok(ParseProgress {
-            consumed: completed * size,
-            completed: completed as u32,
-        })
+        Ok((input.len() >= size).then_some((size, 1)))
     }
 }

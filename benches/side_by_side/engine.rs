@@ -146,6 +146,7 @@ impl ProtocolConnection {
     #[inline]
     fn send(&mut self, shape: Shape, keys: &mut KeySequence) -> BenchResult<()> {
         let batch = RequestBatch {
+            op: shape.op,
             first: self.next,
             count: shape.batch,
         };
@@ -155,8 +156,7 @@ impl ProtocolConnection {
         self.next = self.next.wrapping_add(shape.batch);
         self.unanswered += shape.batch;
         self.out.clear();
-        self.protocol
-            .encode(shape.op, batch, &self.asked, &mut self.out);
+        self.protocol.encode(batch, &self.asked, &mut self.out);
         let mut rest = self.out.as_slice();
         while !rest.is_empty() {
             match self.stream.write(rest) {

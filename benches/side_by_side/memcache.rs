@@ -1,8 +1,6 @@
 //! Memcached's meta commands: `mg` and `ms`. A multi-get is many `mg` in one write.
 
-use ramkeep_benches::BenchResult;
-
-use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, line, unexpected};
+use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, line, unexpected};
 use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
 
 /// Replies come in the order of the requests.
@@ -14,15 +12,9 @@ pub(crate) struct Memcache {
 
 impl Protocol for Memcache {
     #[inline]
-    fn encode(
-        &mut self,
-        op: MeasuredOp,
-        batch: RequestBatch,
-        asked: &KeysInFlight,
-        out: &mut Vec<u8>,
-    ) {
+    fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>) {
         for n in batch.sequences().map(|s| asked.key_number(s)) {
-            if matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet) {
+            if matches!(batch.op, MeasuredOp::Get | MeasuredOp::MultiGet) {
                 out.extend_from_slice(b"mg ");
                 out.extend_from_slice(&key(n));
                 out.extend_from_slice(b" v\r\n");
@@ -37,47 +29,25 @@ impl Protocol for Memcache {
     }
 
     #[inline]
-    fn parse(
-        &mut self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<ParseProgress> {
-        let mut progress = ParseProgress::default();
-        while let Some(bytes) = self.reply(op, &input[progress.consumed..], asked)? {
-            progress.consumed += bytes;
-            progress.completed += 1;
-            self.next = self.next.wrapping_add(1);
-        }
-        Ok(progress)
-    }
-}
-
-impl Memcache {
-    /// The bytes of one whole reply.
-    #[inline]
-    fn reply(
-        &self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<Option<usize>> {
+    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
-        match (head, op) {
-            (b"HD", MeasuredOp::Set) => Ok(Some(used)),
+        let n = asked.key_number(self.next);
+        let bytes = match (head, op) {
+            (b"HD", MeasuredOp::Set) => used,
             (b"VA 100", MeasuredOp::Get | MeasuredOp::MultiGet) => {
                 let whole = used + VALUE_BYTES + 2;
                 if input.len() < whole {
                     return Ok(None);
                 }
-                let n = asked.key_number(self.next);
                 check(n, &input[used..used + VALUE_BYTES])?;
-                Ok(Some(whole))
+                whole
             }
-            _ => Err(unexpected(head)),
-        }
+            _ => return Err(unexpected(head)),
+        };
+        self.next = self.next.wrapping_add(1);
+        Ok(Some((bytes, 1)))
     }
 }
 
@@ -97,7 +67,7 @@ mod tests {
         let cut = Memcache::default()
             .parse(MeasuredOp::Get, &hit[..50], &asked)
             .unwrap();
-        assert_eq!(cut, ParseProgress::default());
+        assert_eq!(cut, crate::protocol::ParseProgress::default());
         asked.put(0, 6);
         let wrong = Memcache::default().parse(MeasuredOp::Get, &hit, &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 6"));

@@ -24,6 +24,8 @@ pub(crate) enum MeasuredOp {
 /// One batch of requests: consecutive sequence numbers, the first of them, and how many.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestBatch {
+    /// The operation of all requests.
+    pub(crate) op: MeasuredOp,
     /// Sequence number of the first request.
     pub(crate) first: u32,
     /// How many requests.
@@ -57,16 +59,16 @@ pub(crate) fn unexpected(reply: &[u8]) -> BenchError {
     .into()
 }
 
+/// The bytes of one reply, and the requests that it completes. `None` if the reply is incomplete.
+pub(crate) type ParsedReply = BenchResult<Option<(usize, u32)>>;
+
 /// A protocol's state for one connection.
 pub(crate) trait Protocol {
     /// Appends the requests of `batch` to `out`.
-    fn encode(
-        &mut self,
-        op: MeasuredOp,
-        batch: RequestBatch,
-        asked: &KeysInFlight,
-        out: &mut Vec<u8>,
-    );
+    fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>);
+
+    /// Checks the reply at the front of `input`.
+    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply;
 
     /// Takes whole replies from the front of `input`, checking each.
     fn parse(
@@ -74,7 +76,14 @@ pub(crate) trait Protocol {
         op: MeasuredOp,
         input: &[u8],
         asked: &KeysInFlight,
-    ) -> BenchResult<ParseProgress>;
+    ) -> BenchResult<ParseProgress> {
+        let mut progress = ParseProgress::default();
+        while let Some((bytes, completed)) = self.reply(op, &input[progress.consumed..], asked)? {
+            progress.consumed += bytes;
+            progress.completed += completed;
+        }
+        Ok(progress)
+    }
 }
 
 /// The line at the front of `input` without its CR LF, and the bytes that it takes.

@@ -20,7 +20,7 @@ use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
 use serde::Deserialize as _;
 
 use crate::engine::{ProtocolConnection, Wait};
-use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, unexpected};
+use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, unexpected};
 use crate::setting::Setting;
 use crate::workload::{KeysInFlight, check, key, value};
 
@@ -120,13 +120,7 @@ struct DataProtocol {
 
 impl Protocol for DataProtocol {
     #[inline]
-    fn encode(
-        &mut self,
-        op: MeasuredOp,
-        batch: RequestBatch,
-        asked: &KeysInFlight,
-        out: &mut Vec<u8>,
-    ) {
+    fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>) {
         let correlation = u64::from(batch.first);
         let header = Header::new(Kind::DataRequest, correlation, self.server, Party::NONE);
         let start = envelope::begin(out, header);
@@ -134,7 +128,7 @@ impl Protocol for DataProtocol {
         for id in batch.sequences() {
             let n = asked.key_number(id);
             let (key, value) = (key(n), value(n));
-            let (op, value) = match op {
+            let (op, value) = match batch.op {
                 MeasuredOp::Get | MeasuredOp::MultiGet => (data::Op::Read, &[][..]),
                 MeasuredOp::Set | MeasuredOp::DurableSet => (data::Op::Write, &value[..]),
             };
@@ -155,31 +149,27 @@ impl Protocol for DataProtocol {
     }
 
     #[inline]
-    fn parse(
-        &mut self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<ParseProgress> {
-        let mut progress = ParseProgress::default();
+    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
+        let mut completed = 0;
         let reads = matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet);
-        while let Some((answer, bytes)) = envelope::parse(&input[progress.consumed..])? {
-            if answer.header.kind != Kind::DataResponse {
-                return Err(unexpected(answer.payload));
-            }
-            progress.consumed += bytes;
-            let mut reader = Reader(answer.payload);
-            while let Some(item) = ResponseItem::read(&mut reader)? {
-                if item.status != Status::Ok {
-                    return Err(format!("answered {:?}", item.status).into());
-                }
-                if reads {
-                    check(asked.key_number(item.id), item.value)?;
-                }
-                progress.completed += 1;
-            }
+        let Some((answer, bytes)) = envelope::parse(input)? else {
+            return Ok(None);
+        };
+        if answer.header.kind != Kind::DataResponse {
+            return Err(unexpected(answer.payload));
         }
-        Ok(progress)
+
+        let mut reader = Reader(answer.payload);
+        while let Some(item) = ResponseItem::read(&mut reader)? {
+            if item.status != Status::Ok {
+                return Err(format!("answered {:?}", item.status).into());
+            }
+            if reads {
+                check(asked.key_number(item.id), item.value)?;
+            }
+            completed += 1;
+        }
+        Ok(Some((bytes, completed)))
     }
 }
 
@@ -246,8 +236,11 @@ mod tests {
     fn the_echo_has_the_sizes_of_a_read() {
         let (mut data, asked, mut out) = (DATA, asked(), Vec::new());
         data.encode(
-            MeasuredOp::Get,
-            RequestBatch { first: 0, count: 1 },
+            RequestBatch {
+                op: MeasuredOp::Get,
+                first: 0,
+                count: 1,
+            },
             &asked,
             &mut out,
         );

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use ramkeep_benches::BenchResult;
 
-use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, line, unexpected};
+use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, line, unexpected};
 use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
 
 /// Replicas that a durable write waits for.
@@ -23,13 +23,8 @@ pub(crate) struct Resp {
 
 impl Protocol for Resp {
     #[inline]
-    fn encode(
-        &mut self,
-        op: MeasuredOp,
-        batch: RequestBatch,
-        asked: &KeysInFlight,
-        out: &mut Vec<u8>,
-    ) {
+    fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>) {
+        let op = batch.op;
         if op == MeasuredOp::MultiGet {
             write!(out, "*{}\r\n$4\r\nMGET\r\n", batch.count + 1).expect("a Vec takes all");
         }
@@ -38,7 +33,7 @@ impl Protocol for Resp {
                 MeasuredOp::Get => out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$20\r\n"),
                 MeasuredOp::MultiGet => out.extend_from_slice(b"$20\r\n"),
                 MeasuredOp::Set | MeasuredOp::DurableSet => {
-                    out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n")
+                    out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n");
                 }
             }
             out.extend_from_slice(&key(n));
@@ -55,30 +50,7 @@ impl Protocol for Resp {
     }
 
     #[inline]
-    fn parse(
-        &mut self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<ParseProgress> {
-        let mut progress = ParseProgress::default();
-        while let Some((bytes, completed)) = self.reply(op, &input[progress.consumed..], asked)? {
-            progress.consumed += bytes;
-            progress.completed += completed;
-        }
-        Ok(progress)
-    }
-}
-
-impl Resp {
-    /// One whole reply: its bytes and the requests that it completes.
-    #[inline]
-    fn reply(
-        &mut self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<Option<(usize, u32)>> {
+    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
@@ -188,8 +160,11 @@ mod tests {
     fn a_multi_get_is_one_request_of_many_keys() {
         let (mut resp, asked, mut out) = (Resp::default(), asked(&[1, 2]), Vec::new());
         resp.encode(
-            MeasuredOp::MultiGet,
-            RequestBatch { first: 0, count: 2 },
+            RequestBatch {
+                op: MeasuredOp::MultiGet,
+                first: 0,
+                count: 2,
+            },
             &asked,
             &mut out,
         );

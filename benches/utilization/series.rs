@@ -97,10 +97,7 @@ impl Series {
     fn round(self, args: &UtilizationArgs) -> BenchResult<Vec<Point>> {
         let own = Own::start(self.replicas, &args.memory)?;
         let load = |keys, more: &str| {
-            let Self {
-                value, workload, ..
-            } = self;
-            let (seconds, more) = (args.seconds, more);
+            let (value, workload, seconds) = (self.value, self.workload, args.seconds);
             own.bench(&format!(
                 "--workload {workload} --keys {keys} --value-size {value} --seconds {seconds} {more}"
             ))
