@@ -128,20 +128,7 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     });
     let gone: Vec<u64> = dead.iter().map(|one| one.id).collect();
     for one in &found {
-        assert_eq!(one["stuck"], true, "{one}");
-        let (master, missing) = (one["master"].as_u64().unwrap(), &one["missing"]);
-        let others: Vec<u64> = gone.iter().copied().filter(|id| *id != master).collect();
-        assert_eq!(missing["dead"], serde_json::json!(others), "{one}");
-        let right = words(&missing["accept"]);
-        // One server less, and one segment more.
-        let mut less = right.clone();
-        let at = less.iter().position(|word| *word == "--dead").unwrap();
-        less[at + 1] = less[at + 1].split(',').next().unwrap();
-        let refused = "this is not what is missing";
-        cluster.run(&less).assert_failed(1, refused);
-        let more = [&right[..], &["--segments", "99999"]].concat();
-        cluster.run(&more).assert_failed(1, refused);
-        assert_eq!(cluster.json(&["status"])["losses"], serde_json::json!([]));
+        assert_only_the_exact_loss_is_accepted(&cluster, one, &gone);
     }
     for one in &found {
         let accepted = cluster.json(&words(&one["missing"]["accept"]));
@@ -155,6 +142,39 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     let status = cluster.json(&["status"]);
     assert_eq!(status["losses"].as_array().unwrap().len(), found.len());
 
+    let objects = intact_objects(&cluster);
+    assert!(objects < ROWS, "three logs had two copies at most");
+    let lives = left[0].id;
+    let own = tablets
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|tablet| tablet["owner"] == lives);
+    assert!(own.count() > 0 && objects > ROWS / 8, "{objects}");
+    cluster.json(&["put", "t", "key 1", "anew"]);
+    assert_eq!(cluster.json(&["get", "t", "key 1"])["value"], "anew");
+}
+
+/// Checks what a stuck recovery reports as missing, and that other losses are refused.
+fn assert_only_the_exact_loss_is_accepted(cluster: &Cluster, one: &Value, gone: &[u64]) {
+    assert_eq!(one["stuck"], true, "{one}");
+    let (master, missing) = (one["master"].as_u64().unwrap(), &one["missing"]);
+    let others: Vec<u64> = gone.iter().copied().filter(|id| *id != master).collect();
+    assert_eq!(missing["dead"], serde_json::json!(others), "{one}");
+    let right = words(&missing["accept"]);
+    // One server less, and one segment more.
+    let mut less = right.clone();
+    let at = less.iter().position(|word| *word == "--dead").unwrap();
+    less[at + 1] = less[at + 1].split(',').next().unwrap();
+    let refused = "this is not what is missing";
+    cluster.run(&less).assert_failed(1, refused);
+    let more = [&right[..], &["--segments", "99999"]].concat();
+    cluster.run(&more).assert_failed(1, refused);
+    assert_eq!(cluster.json(&["status"])["losses"], serde_json::json!([]));
+}
+
+/// Checks the value of every object, and returns their number.
+fn intact_objects(cluster: &Cluster) -> usize {
     let rows = cluster.run(&["scan", "t", "--json"]).stdout();
     let objects: Vec<Value> = rows
         .lines()
@@ -169,18 +189,5 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
         let value = object["value"].as_str().unwrap();
         assert!(value.contains(&format!("\"v\":\"{key} xxx")), "{key}");
     }
-    assert!(objects.len() < ROWS, "three logs had two copies at most");
-    let lives = left[0].id;
-    let own = tablets
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|tablet| tablet["owner"] == lives);
-    assert!(
-        own.count() > 0 && objects.len() > ROWS / 8,
-        "{}",
-        objects.len()
-    );
-    cluster.json(&["put", "t", "key 1", "anew"]);
-    assert_eq!(cluster.json(&["get", "t", "key 1"])["value"], "anew");
+    objects.len()
 }
