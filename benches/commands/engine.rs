@@ -24,6 +24,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// A system that does not answer within this time has failed.
 const SILENCE: Duration = Duration::from_secs(10);
+/// The warm-up lasts a measurement's duration divided by this number.
+const WARM_UP: u32 = 4;
 /// Latencies above this count as this. Nanoseconds.
 const HIGHEST: u64 = 60_000_000_000;
 
@@ -64,15 +66,6 @@ pub(crate) struct Syncs {
     pub(crate) seconds: f64,
 }
 
-/// How long a run is.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Length {
-    /// Not counted.
-    pub(crate) warm_up: Duration,
-    /// Counted.
-    pub(crate) counted: Duration,
-}
-
 /// One measurement.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandSample {
@@ -101,7 +94,7 @@ pub(crate) fn measure(
     group: &(dyn ConsensusGroup + '_),
     outstanding: u16,
     connections: u16,
-    length: Length,
+    length: Duration,
 ) -> BenchResult<CommandSample> {
     let connections: BenchResult<Vec<NewWorker>> =
         (0..connections).map(|_| group.connect()).collect();
@@ -115,7 +108,7 @@ pub(crate) fn measure(
         system: group.name(),
         outstanding,
         commands: latency.len(),
-        elapsed: length.counted,
+        elapsed: length,
         percentiles: [50.0, 99.0].map(|p| latency.value_at_percentile(p)),
         client_cpu: after.0.saturating_sub(before.0),
         server_cpu: after.1.saturating_sub(before.1),
@@ -130,11 +123,11 @@ pub(crate) fn measure(
 /// counted part began and when it ended.
 async fn drive<T>(
     workers: Vec<Box<dyn CommandIssuer>>,
-    length: Length,
+    length: Duration,
     look: impl Fn() -> BenchResult<T>,
 ) -> BenchResult<(Histogram<u64>, [T; 2])> {
-    let begin = Instant::now() + length.warm_up;
-    let end = begin + length.counted;
+    let begin = Instant::now() + length / WARM_UP;
+    let end = begin + length;
     let latency = Arc::new(Mutex::new(Histogram::new_with_bounds(1, HIGHEST, 3)?));
     let mut tasks = JoinSet::new();
     for worker in workers {
@@ -192,10 +185,7 @@ mod tests {
     }
 
     fn run(left: u32) -> BenchResult<(Histogram<u64>, [u32; 2])> {
-        let length = Length {
-            warm_up: Duration::from_millis(100),
-            counted: Duration::from_millis(500),
-        };
+        let length = Duration::from_millis(500);
         let calls = std::cell::Cell::new(0);
         let edge = || {
             calls.set(calls.get() + 1);

@@ -17,15 +17,13 @@ use ramkeep_benches::{BenchResult, Turns, end};
 use ramkeep_rpc::PollMode;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::engine::{ConsensusGroup, Length, measure};
+use crate::engine::{ConsensusGroup, measure};
 use crate::etcd::Etcd;
 use crate::ramkeep::RamkeepGroup;
 use crate::report::CommandsReport;
 
 /// Commands outstanding at most: what one connection of the Ramkeep client carries.
 const MAX_OUTSTANDING: u16 = ramkeep_rpc::caller::MAX_CALLS as u16;
-/// The warm-up lasts a measurement's duration divided by this number.
-const WARM_UP: u32 = 4;
 
 /// Compares Ramkeep's coordinators with etcd on this machine: commands a second and latency, each
 /// command synced to disk by a majority before it is answered.
@@ -76,11 +74,8 @@ fn compare(args: &CommandsArgs) -> BenchResult<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let mut turns = Turns::new(start(args, &runtime)?);
     let (rounds, seconds) = if args.quick { (2, 1) } else { (5, 3) };
-    let counted = Duration::from_secs(args.seconds.unwrap_or(seconds).into());
-    let length = Length {
-        warm_up: counted / WARM_UP,
-        counted,
-    };
+    let length = Duration::from_secs(args.seconds.unwrap_or(seconds).into());
+
     let (mut disks, mut samples) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds.unwrap_or(rounds) {
         disks.push(disk::measure(directory.path())?);

@@ -28,15 +28,16 @@ fn main() -> ExitCode {
 fn compare() -> BenchResult<()> {
     let mut key = NamedTempFile::new()?;
     key.write_all(b"nothing that is kept secret")?;
-    let encrypted = format!("--encrypt --key-file {}", key.path().display());
-    let plain = Contender::start("--insecure")?;
-    let encrypted = Contender::start(&encrypted)?;
+    let tls = format!("--encrypt --key-file {}", key.path().display());
+    let cores = Cores::choose(false)?;
+    let plain = BenchCluster::start(cores, &format!("{SHAPE} --insecure"))?;
+    let encrypted = BenchCluster::start(cores, &format!("{SHAPE} {tls}"))?;
     println!("| us for each | in plain | encrypted | |\n|---|---|---|---|");
     for (name, workload, depth) in LOADS {
         let (mut before, mut after) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
-            before.push(plain.time(workload, depth)?);
-            after.push(encrypted.time(workload, depth)?);
+            before.push(time(&plain, "--insecure", workload, depth)?);
+            after.push(time(&encrypted, &tls, workload, depth)?);
         }
         let (before, after) = (median(before), median(after));
         let times = after / before;
@@ -45,29 +46,14 @@ fn compare() -> BenchResult<()> {
     Ok(())
 }
 
-/// A cluster, and the flags that its clients need.
-struct Contender {
-    cluster: BenchCluster,
-    flags: String,
-}
-
-impl Contender {
-    fn start(flags: &str) -> BenchResult<Self> {
-        let cluster = BenchCluster::start(Cores::choose(false)?, &format!("{SHAPE} {flags}"))?;
-        let flags = flags.to_owned();
-        Ok(Self { cluster, flags })
-    }
-
-    /// Microseconds per operation: the median latency at depth 1, or else the inverse throughput.
-    fn time(&self, workload: &str, depth: u16) -> BenchResult<f64> {
-        let flags = &self.flags;
-        let measured = self.cluster.run(&format!(
-            "bench --seconds 2 --keys 10000 --workload {workload} --depth {depth} {flags}"
-        ))?;
-        let time = match depth {
-            1 => measured["latency_us"][workload]["p50"].as_f64(),
-            _ => measured["throughput_per_s"].as_f64().map(|rate| 1e6 / rate),
-        };
-        time.ok_or_else(|| "`ramkeep bench` measured nothing".into())
-    }
+/// Microseconds per operation: the median latency at depth 1, or else the inverse throughput.
+fn time(cluster: &BenchCluster, flags: &str, workload: &str, depth: u16) -> BenchResult<f64> {
+    let measured = cluster.run(&format!(
+        "bench --seconds 2 --keys 10000 --workload {workload} --depth {depth} {flags}"
+    ))?;
+    let time = match depth {
+        1 => measured["latency_us"][workload]["p50"].as_f64(),
+        _ => measured["throughput_per_s"].as_f64().map(|rate| 1e6 / rate),
+    };
+    time.ok_or_else(|| "`ramkeep bench` measured nothing".into())
 }

@@ -35,7 +35,7 @@ fn main() {
 
     let operations = objects.min(10_000_000);
     report("insert", objects, || {
-        in_batches(&store, Work::Write, 0..objects);
+        in_batches(&store, Op::Write, 0..objects);
     });
     let stats = store.stats();
     let overhead = (stats.live + stats.index - stats.payload) as f64 / stats.objects as f64;
@@ -45,10 +45,10 @@ fn main() {
     let mut chosen = |n: u64| (0..n).map(|_| random.below(objects)).collect::<Vec<_>>();
     let keys = chosen(operations);
     report("overwrite", operations, || {
-        in_batches(&store, Work::Write, keys);
+        in_batches(&store, Op::Write, keys);
     });
     let keys = chosen(operations);
-    report("read", operations, || in_batches(&store, Work::Read, keys));
+    report("read", operations, || in_batches(&store, Op::Read, keys));
     let keys = chosen(operations);
     report("read, one at a time", operations, || {
         keys.iter().for_each(|&n| read_one(&store, n));
@@ -97,14 +97,8 @@ fn report(name: &str, operations: u64, work: impl FnOnce()) {
     println!("{name:28} {rate:6.2} million/s {each:6.0} ns each");
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Work {
-    Read,
-    Write,
-}
-
 /// One guard and one lock per batch; the memory of a batch is fetched at the same time.
-fn in_batches(store: &Store, work: Work, numbers: impl IntoIterator<Item = u64>) {
+fn in_batches(store: &Store, work: Op, numbers: impl IntoIterator<Item = u64>) {
     let mut numbers = numbers.into_iter();
     let mut keys = [[0; KEY]; IN_PROCESS_BATCH];
     loop {
@@ -121,7 +115,7 @@ fn in_batches(store: &Store, work: Work, numbers: impl IntoIterator<Item = u64>)
             .each_ref()
             .map(|key| tablets.owned(TABLE, key).unwrap());
         store.prefetch(&guard, &owned[..count]);
-        if work == Work::Read {
+        if work == Op::Read {
             owned[..count]
                 .iter()
                 .for_each(|owned| read(store, &guard, *owned));

@@ -93,7 +93,7 @@ fn compare(args: &SideBySideArgs) -> BenchResult<()> {
         wait: Wait::Spin,
     };
     let replicated = Setting {
-        cores: single.cores.shared(),
+        cores: Cores::choose(false)?,
         replicas: COPIES,
         wait: args.replicated_wait,
         ..single

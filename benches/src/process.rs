@@ -58,14 +58,6 @@ impl Cores {
         Ok(Self { all, apart })
     }
 
-    /// No pinning.
-    pub fn shared(self) -> Self {
-        Self {
-            apart: None,
-            ..self
-        }
-    }
-
     /// Moves this process to the client's core.
     pub fn enter_client(self) -> BenchResult<()> {
         self.enter(self.apart.map(|(_, client)| client))

@@ -12,7 +12,7 @@ const TOLD: u64 = 20;
 
 /// Counters that the running tasks share.
 #[derive(Debug, Default)]
-pub(super) struct Counts(Mutex<Tally>);
+pub(crate) struct Counts(Mutex<Tally>);
 
 /// A violation that fails the drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum Finding {
 
 /// A snapshot of the counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     pub(super) operations: u64,
     pub(super) acknowledged_writes: u64,
     pub(super) lost_writes: u64,

@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{ClusterStatus, RecoveryReport, Tablet, TabletSta
 
 /// Tablets that are down at one moment, and why.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Down {
+pub(crate) struct Down {
     tablets: Vec<Tablet>,
     /// What `status` says of their recoveries.
     recoveries: Vec<RecoveryReport>,

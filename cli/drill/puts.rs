@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_client::{Error, Table, Version};
+use ramkeep_client::{Error, Version};
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
 use tokio::task::{JoinError, JoinSet};
@@ -48,7 +48,8 @@ impl Puts {
                     }
                     puts.wanted += 1;
                     if puts.failed < ENOUGH {
-                        running.spawn(put(handle.clone(), key));
+                        let table = handle.clone();
+                        running.spawn(async move { table.write(key, [b'a'; VALUE]).await });
                     } else {
                         puts.failed += 1;
                     }
@@ -76,8 +77,4 @@ fn keys(hasher: KeyHasher, tablet: &Tablet) -> impl Iterator<Item = String> {
     let keys = (0u64..).map(|number| format!("afterwards {number}"));
     let own = keys.filter(move |key| range.contains(&hasher.hash(table, key.as_bytes())));
     own.take(PUTS_PER_TABLET)
-}
-
-async fn put(table: Table, key: String) -> Result<Version, Error> {
-    table.write(key, [b'a'; VALUE]).await
 }

@@ -9,7 +9,7 @@ const MAX_SAMPLES: usize = 2 << 20;
 
 /// One operation that was answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LatencySample {
+pub(crate) struct LatencySample {
     /// When the answer arrived.
     pub(super) at: Instant,
     /// The latency.
@@ -20,7 +20,7 @@ pub(super) struct LatencySample {
 
 /// All samples, ordered by the time of the answer.
 #[derive(Debug, Default)]
-pub(super) struct Samples(Mutex<Vec<LatencySample>>);
+pub(crate) struct Samples(Mutex<Vec<LatencySample>>);
 
 impl Samples {
     /// An operation on a key of that group is answered now.

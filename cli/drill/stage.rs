@@ -6,18 +6,18 @@ use std::time::Duration;
 use paxos::rng::SplitMix;
 use ramkeep_cluster::Cluster;
 
-use super::cluster;
 use super::common::Common;
 use super::counts::{Tally, ms};
 use super::down::Down;
 use super::picture;
+use super::ports::free_ports;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
 use super::workload::{
     ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
 };
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::Host;
+use crate::cluster::plan::{Host, plan_cluster};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::units::Size;
@@ -107,10 +107,12 @@ impl Stage {
         drill: &'static str,
         round: Round<'_>,
 
-        setup: DrillSetup,
+        mut setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
-        let mut cluster = cluster::start(setup.cluster, round.global, &setup.hosts).await?;
+        setup.cluster.port = free_ports()?;
+        let plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        let mut cluster = Cluster::start(plan, |_| {}).await?;
         if setup.sets_one_aside {
             cluster.set_aside_last().await?;
         }

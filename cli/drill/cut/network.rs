@@ -13,9 +13,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ramkeep_cluster::Namespace;
-use ramkeep_cluster::watch::PATIENCE;
 
 use crate::cluster::plan::Host;
+use crate::drill::background::until;
 use crate::failure::Failure;
 
 /// The kernel setting that enables packet forwarding.
@@ -145,16 +145,8 @@ pub(super) struct Pinger {
 impl Pinger {
     /// Pings until a packet arrives, and returns the time of arrival.
     pub(super) async fn until_through(&self) -> Result<Instant, Failure> {
-        let began = Instant::now();
-        while began.elapsed() < PATIENCE {
-            if self.ping() {
-                return Ok(Instant::now());
-            }
-            tokio::time::sleep(POLL_EVERY).await;
-        }
-        Err(Failure::new(
-            "no packet gets through a link that is not cut",
-        ))
+        until("a packet on an intact link", POLL_EVERY, || self.ping()).await?;
+        Ok(Instant::now())
     }
 
     /// Sends a packet. Returns whether any packet has arrived since the last call.

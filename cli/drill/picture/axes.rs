@@ -82,6 +82,9 @@ pub(super) fn decades(least: f64, most: f64) -> Vec<(f64, String)> {
 /// The ends of the time axis, in pixels.
 pub(super) const LEFT: f64 = 64.0;
 pub(super) const RIGHT: f64 = 880.0;
+/// The top and the bottom of the throughput panel and of the latency panel, in pixels.
+pub(super) const UPPER: (f64, f64) = (176.0, 346.0);
+pub(super) const LOWER: (f64, f64) = (380.0, 550.0);
 
 /// Maps times to pixels. Zero is the first mark.
 pub(super) struct TimeAxis {

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
-use axes::{LEFT, RIGHT, Scale, TimeAxis, ticks};
+use axes::{LEFT, LOWER, RIGHT, Scale, TimeAxis, UPPER, ticks};
 pub(super) use scene::{Mark, Part, Scene};
 use windows::windows;
 
@@ -26,9 +26,6 @@ pub(super) const AFTER: Duration = Duration::from_secs(2);
 
 /// Pixels.
 const WIDTH: f64 = 900.0;
-const LABELS: f64 = 176.0;
-const PANEL: f64 = 170.0;
-const GAP: f64 = 34.0;
 /// Minimum distance between two labels.
 const LABEL_APART: f64 = 15.0;
 
@@ -56,14 +53,12 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
     let (first, last) = (frame.seconds(from), frame.seconds(to));
     frame.time = Scale::linear(first, last, LEFT, RIGHT);
     let windows = windows(scene, from, to);
-    let top = LABELS;
-    let second = top + PANEL + GAP;
-    let bottom = second + PANEL;
+    let (top, bottom) = (UPPER.0, LOWER.1);
     let height = bottom + 48.0 + legend_height(scene);
     let mut svg = head(scene.title, height);
     parts(&mut svg, scene, &frame, (top, bottom));
-    panels::throughput(&mut svg, &frame, &windows, (top, top + PANEL));
-    panels::latency(&mut svg, &frame, &windows, (second, bottom));
+    panels::throughput(&mut svg, &frame, &windows);
+    panels::latency(&mut svg, &frame, &windows);
     time_axis(&mut svg, &frame, (first, last), bottom);
     marks(&mut svg, scene, &frame, (top, bottom));
     legend(&mut svg, scene, bottom + 52.0);

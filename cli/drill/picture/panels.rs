@@ -2,19 +2,15 @@
 
 use std::fmt::Write;
 
-use super::axes::{LEFT, RIGHT, Scale, TimeAxis, decades, ticks};
+use super::axes::{LEFT, LOWER, RIGHT, Scale, TimeAxis, UPPER, decades, ticks};
 use super::windows::{Window, Windows};
 
 /// The throughput axis exceeds the maximum by this factor, to leave room for the legend.
 const HEAD_ROOM: f64 = 1.2;
 
 /// Operations a second.
-pub(super) fn throughput(
-    svg: &mut String,
-    frame: &TimeAxis,
-    windows: &Windows,
-    (top, bottom): (f64, f64),
-) {
+pub(super) fn throughput(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
+    let (top, bottom) = UPPER;
     let most = windows.all.iter().map(|one| one.all).fold(1.0, f64::max) * HEAD_ROOM;
     let scale = Scale::linear(0.0, most, bottom, top);
     grid(svg, &scale, ticks(0.0, most, 4), (top, bottom));
@@ -31,12 +27,8 @@ pub(super) fn throughput(
 }
 
 /// Milliseconds, by powers of ten.
-pub(super) fn latency(
-    svg: &mut String,
-    frame: &TimeAxis,
-    windows: &Windows,
-    (top, bottom): (f64, f64),
-) {
+pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
+    let (top, bottom) = LOWER;
     let known = || windows.all.iter().filter_map(|one| one.latency);
     let least = known().map(|[p50, ..]| p50).fold(1.0, f64::min);
     let most = known().map(|[.., max]| max).fold(1.0, f64::max);

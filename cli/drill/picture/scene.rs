@@ -6,27 +6,27 @@ use crate::drill::samples::LatencySample;
 
 /// An event on the timeline.
 #[derive(Clone, Debug)]
-pub(in crate::drill) struct Mark {
-    pub(in crate::drill) at: Instant,
-    pub(in crate::drill) name: String,
+pub(crate) struct Mark {
+    pub(crate) at: Instant,
+    pub(crate) name: String,
 }
 
 /// An interval on the timeline.
 #[derive(Clone, Debug)]
-pub(in crate::drill) struct Part {
-    pub(in crate::drill) name: &'static str,
-    pub(in crate::drill) from: Instant,
-    pub(in crate::drill) to: Instant,
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
+    pub(crate) from: Instant,
+    pub(crate) to: Instant,
 }
 
 /// What a picture shows.
 #[derive(Debug)]
-pub(in crate::drill) struct Scene<'a> {
-    pub(in crate::drill) title: &'a str,
-    pub(in crate::drill) marks: &'a [Mark],
-    pub(in crate::drill) parts: &'a [Part],
+pub(crate) struct Scene<'a> {
+    pub(crate) title: &'a str,
+    pub(crate) marks: &'a [Mark],
+    pub(crate) parts: &'a [Part],
     /// The samples within the picture's interval.
-    pub(in crate::drill) samples: &'a [LatencySample],
+    pub(crate) samples: &'a [LatencySample],
     /// For each key group, whether its server was killed.
-    pub(in crate::drill) hurt: &'a [bool],
+    pub(crate) hurt: &'a [bool],
 }

@@ -10,28 +10,28 @@ use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 
 /// The table of the workload.
-pub(in crate::drill) const TABLE: &str = "drill";
+pub(crate) const TABLE: &str = "drill";
 /// Deadline of an operation in drills that kill no master.
-pub(in crate::drill) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
 /// Deadline of an operation during loading. Creating many tables is slow.
 pub(super) const LOAD_DEADLINE: Duration = Duration::from_secs(60);
 /// How long an operation may wait for its tablet to be recovered.
-pub(in crate::drill) const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// How clients reach a cluster.
 #[derive(Clone, Debug, Default)]
-pub(in crate::drill) struct ClusterAccess {
+pub(crate) struct ClusterAccess {
     /// The addresses of the coordinators.
-    pub(in crate::drill) addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The clients' credentials.
-    pub(in crate::drill) credentials: CredentialArgs,
+    pub(crate) credentials: CredentialArgs,
     /// The workload's network namespace. `None` for that of the drill.
-    pub(in crate::drill) namespace: Option<Namespace>,
+    pub(crate) namespace: Option<Namespace>,
 }
 
 impl ClusterAccess {
     /// Moves this thread into the clients' namespace, and connects.
-    pub(in crate::drill) async fn enter_and_connect(&self) -> Result<Client, Failure> {
+    pub(crate) async fn enter_and_connect(&self) -> Result<Client, Failure> {
         if let Some(namespace) = &self.namespace {
             namespace.enter()?;
         }
@@ -39,7 +39,7 @@ impl ClusterAccess {
     }
 
     /// A client of the cluster.
-    pub(in crate::drill) async fn connect(&self) -> Result<Client, Failure> {
+    pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let builder = Client::builder().coordinators(self.addresses.clone());
         // There may be no leader for a while.
         let builder = self.credentials.give(builder).deadline(PATIENCE);

@@ -51,7 +51,7 @@ pub(super) fn judge(
 }
 
 /// Reads back every served key and counts lost writes. Returns the number of objects read.
-pub(in crate::drill) async fn read_back(
+pub(crate) async fn read_back(
     reach: &ClusterAccess,
     shared: &WorkloadState,
     down: &Down,

@@ -14,7 +14,7 @@ use crate::drill::samples::Samples;
 use crate::drill::values::mean;
 
 /// Bytes of a loaded value.
-pub(in crate::drill) const LOADED_VALUE: usize = 1_000;
+pub(crate) const LOADED_VALUE: usize = 1_000;
 /// Objects in one batch.
 pub(super) const BATCH: usize = 64;
 /// Writers of each server's keys, and as many readers.
@@ -24,20 +24,20 @@ pub(super) const PACE: Duration = Duration::from_millis(3);
 
 /// What is loaded before the workload begins.
 #[derive(Clone, Debug)]
-pub(in crate::drill) struct DataSet {
+pub(crate) struct DataSet {
     /// How much.
-    pub(in crate::drill) amount: Amount,
+    pub(crate) amount: Amount,
     /// Bytes of each value, each doubling as likely as any other.
-    pub(in crate::drill) sizes: RangeInclusive<usize>,
+    pub(crate) sizes: RangeInclusive<usize>,
     /// The number of tables. Half of the data is in the first, half in every tenth of the others.
-    pub(in crate::drill) tables: u32,
+    pub(crate) tables: u32,
     /// Whether writers overwrite batches of objects as fast as they can.
-    pub(in crate::drill) churns: bool,
+    pub(crate) churns: bool,
 }
 
 /// How much is loaded.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::drill) enum Amount {
+pub(crate) enum Amount {
     /// Bytes of values.
     Bytes(u64),
     /// Until this share of the masters' memory is used.
@@ -48,7 +48,7 @@ pub(in crate::drill) enum Amount {
 
 impl DataSet {
     /// This many bytes in one table.
-    pub(in crate::drill) fn of(bytes: u64) -> Self {
+    pub(crate) fn of(bytes: u64) -> Self {
         Self {
             amount: Amount::Bytes(bytes),
             sizes: LOADED_VALUE..=LOADED_VALUE,
@@ -65,60 +65,60 @@ impl DataSet {
 
 /// The keys that one server owned at the start, and what was found about them.
 #[derive(Debug)]
-pub(in crate::drill) struct KeyGroup {
+pub(crate) struct KeyGroup {
     /// The server.
-    pub(in crate::drill) owner: ServerId,
+    pub(crate) owner: ServerId,
     /// Numbers of its objects.
-    pub(in crate::drill) keys: Vec<u64>,
+    pub(crate) keys: Vec<u64>,
     /// Keys that the workload does not use. Reading them shows when the tablets are served again.
-    pub(in crate::drill) probes: Vec<String>,
+    pub(crate) probes: Vec<String>,
     /// Its counters, one for each writer.
     pub(super) counters: Vec<(String, TrackedObject)>,
     /// Operations and findings on these keys.
-    pub(in crate::drill) counts: Counts,
+    pub(crate) counts: Counts,
     /// Completed operations per task.
     pub(super) done: [AtomicU64; 2 * TASKS_PER_SERVER as usize],
 }
 
 impl KeyGroup {
     /// Completed operations per task.
-    pub(in crate::drill) fn done(&self) -> Vec<u64> {
+    pub(crate) fn done(&self) -> Vec<u64> {
         self.done.iter().map(|count| count.load(Relaxed)).collect()
     }
 }
 
 /// What all tasks share.
 #[derive(Debug)]
-pub(in crate::drill) struct WorkloadState {
+pub(crate) struct WorkloadState {
     pub(super) spread: Spread,
     pub(super) data: DataSet,
     /// Bytes of loaded values.
-    pub(in crate::drill) bytes: u64,
+    pub(crate) bytes: u64,
     pub(super) records: Vec<(TrackedObject, Version)>,
     /// The keys, grouped by their first owner.
-    pub(in crate::drill) groups: Vec<KeyGroup>,
+    pub(crate) groups: Vec<KeyGroup>,
     /// How long operations took, for the picture.
-    pub(in crate::drill) samples: Samples,
+    pub(crate) samples: Samples,
 }
 
 impl WorkloadState {
     /// How many objects were loaded.
-    pub(in crate::drill) fn objects(&self) -> usize {
+    pub(crate) fn objects(&self) -> usize {
         self.records.len()
     }
 
     /// The first table of the workload.
-    pub(in crate::drill) fn table(&self) -> TableId {
+    pub(crate) fn table(&self) -> TableId {
         self.spread.ids()[0]
     }
 
     /// The group of that server's keys.
-    pub(in crate::drill) fn of(&self, owner: u64) -> Option<&KeyGroup> {
+    pub(crate) fn of(&self, owner: u64) -> Option<&KeyGroup> {
         self.groups.iter().find(|group| group.owner.0 == owner)
     }
 
     /// The combined tally of the wanted groups.
-    pub(in crate::drill) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
+    pub(crate) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
         let groups = self.groups.iter().filter(|group| wanted(group));
         groups.fold(Tally::default(), |tally, group| {
             tally.and(group.counts.tally())

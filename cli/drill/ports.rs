@@ -1,4 +1,4 @@
-//! Starts the cluster that a drill breaks.
+//! Chooses the ports of a drill's cluster.
 //!
 //! # Invariants
 //! 1. Ports lie below the ephemeral range, so no outgoing connection takes the port of a process
@@ -6,30 +6,15 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
-use ramkeep_cluster::Cluster;
-
-use crate::cluster::args::UpArgs;
-use crate::cluster::plan::{Host, plan_cluster};
 use crate::failure::Failure;
-use crate::global::Global;
 
 /// The range to search for free ports.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 /// Ports that a cluster may take from its first one up.
 const PORTS_WIDE: u16 = 96;
 
-/// Starts a cluster on `hosts`, or on loopback, and waits until it is in service.
-pub(super) async fn start(
-    mut args: UpArgs,
-    global: &Global,
-    hosts: &[Host],
-) -> Result<Cluster, Failure> {
-    args.port = free_ports()?;
-    Ok(Cluster::start(plan_cluster(&args, global, hosts)?, |_| {}).await?)
-}
-
 /// Finds a block of free ports, and returns the first.
-fn free_ports() -> Result<u16, Failure> {
+pub(super) fn free_ports() -> Result<u16, Failure> {
     let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
     let blocks = (PORTS.end - PORTS.start) / PORTS_WIDE;
     for _ in 0..blocks {
