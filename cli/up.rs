@@ -1,13 +1,13 @@
 //! `ramkeep up`: a whole cluster of real processes on loopback.
 
+use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::args::Global;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::ClusterPlan;
-use crate::cluster::{Cluster, ClusterEvent};
+use crate::cluster::plan::plan_cluster;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Printer;
 use crate::process::{self, StopSignals};
 use crate::runtime;
@@ -15,11 +15,11 @@ use crate::runtime;
 /// Runs `up` until a signal.
 pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
-        // Not at once: it has children to stop and files to remove.
+        // SIGTERM, not SIGKILL: `up` must stop its children and remove their files.
         process::die_with(parent, Signal::TERM)?;
     }
     let output = Printer::new(global.json);
-    let plan = ClusterPlan::new(args, global, &[])?;
+    let plan = plan_cluster(args, global, &[])?;
     // On the main thread: children die with the thread that started them.
     runtime::current_thread()?.block_on(supervise(plan, output))
 }
@@ -46,28 +46,18 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
 }
 
 fn tell(output: Printer, event: &ClusterEvent) {
-    let (text, json) = match event {
-        ClusterEvent::Process(announcement) => (announcement.text(), announcement.json()),
-        ClusterEvent::Ready { coordinators } => (
-            format!("cluster ready, coordinators {}", coordinators.join(",")),
-            json!({ "event": "ready", "coordinators": coordinators }),
-        ),
-        ClusterEvent::Exited { process, status } => (
-            format!(
-                "{} {} (pid {}) ended: {status}",
-                process.role.name(),
-                process.id,
-                process.pid
-            ),
-            json!({
-                "event": "exited",
-                "role": process.role.name(),
-                "id": process.id,
-                "pid": process.pid,
-                "status": status,
-            }),
-        ),
+    let text = match event {
+        ClusterEvent::Process(announcement) => announcement.text(),
+        ClusterEvent::Ready { coordinators } => {
+            format!("cluster ready, coordinators {}", coordinators.join(","))
+        }
+        ClusterEvent::Exited {
+            role,
+            id,
+            pid,
+            status,
+        } => format!("{} {id} (pid {pid}) ended: {status}", role.name()),
     };
-    // With its reader gone, `up` still keeps the cluster.
-    let _ = output.line(text, &json);
+    // The cluster keeps running when standard output is closed.
+    let _ = output.line(text, &json!(event));
 }

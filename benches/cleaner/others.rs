@@ -1,22 +1,22 @@
 //! Redis and memcached with as much memory as the log here, filled in the same way.
 
-use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use ramkeep_benches::process::{Child, Cores, connect, find, free_address, resident};
+use ramkeep_benches::process::{Cores, connect, find, free_address, resident, spawn};
+use ramkeep_cluster::blocking::Supervised;
 
-use super::filling::Filled;
+use super::filled::Filled;
 
 /// Operations sent in one go.
 const BATCH: u64 = 256;
 /// Bytes of a key, as in the log.
 const KEY: usize = 20;
 
-/// Which it is.
+/// The system to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// `defrag`: it moves what is alive together while it serves, if it was built so that it can.
+    /// `defrag` enables active defragmentation, which not every build supports.
     Redis {
         defrag: bool,
     },
@@ -26,10 +26,10 @@ pub(crate) enum Kind {
 /// A server that refuses what does not fit.
 pub(crate) struct Other {
     kind: Kind,
-    child: Child,
+    child: Supervised,
     stream: BufReader<TcpStream>,
     memory: u64,
-    /// What waits to be sent: how much each key and value has, or gives back.
+    /// For each unsent command, the change in live bytes.
     waiting: Vec<i64>,
     out: Vec<u8>,
     live: i64,
@@ -37,7 +37,7 @@ pub(crate) struct Other {
 }
 
 impl Other {
-    /// Starts one, if it is installed and can do that.
+    /// Starts the server. `None` if it is not installed or does not start with these options.
     pub(crate) fn start(kind: Kind, memory: u64) -> Option<Self> {
         let address = free_address().unwrap();
         let port = address.port();
@@ -50,14 +50,14 @@ impl Other {
                     if defrag { "yes" } else { "no" }
                 ),
             ),
-            // -M: it refuses rather than forgets.
+            // -M: refuse writes instead of evicting objects.
             Kind::Memcached => (
                 "memcached",
                 format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20),
             ),
         };
         let cores = Cores::choose(false).unwrap();
-        let child = Child::start(cores, &find(program)?, &args).unwrap();
+        let child = spawn(cores, &find(program)?, &args).unwrap();
         Some(Self {
             kind,
             child,
@@ -71,9 +71,7 @@ impl Other {
     }
 
     fn add(&mut self, command: std::fmt::Arguments<'_>, len: Option<usize>, bytes: i64) {
-        let mut head = String::new();
-        head.write_fmt(command).unwrap();
-        self.out.extend_from_slice(head.as_bytes());
+        self.out.write_fmt(command).unwrap();
         if let Some(len) = len {
             self.out.resize(self.out.len() + len, b'7');
             self.out.extend_from_slice(b"\r\n");
@@ -99,10 +97,6 @@ impl Other {
                 }
             }
         }
-    }
-
-    fn resident(&self) -> u64 {
-        resident(self.child.pid()).unwrap()
     }
 }
 
@@ -136,6 +130,6 @@ impl Filled for Other {
 
     fn share(&mut self) -> f64 {
         self.send();
-        self.live as f64 / self.resident() as f64
+        self.live as f64 / resident(self.child.pid()).unwrap() as f64
     }
 }

@@ -17,15 +17,13 @@ use ramkeep_benches::{BenchResult, Turns, end};
 use ramkeep_rpc::PollMode;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::engine::{ConsensusGroup, Length, measure};
+use crate::engine::{ConsensusGroup, measure};
 use crate::etcd::Etcd;
 use crate::ramkeep::RamkeepGroup;
 use crate::report::CommandsReport;
 
 /// Commands outstanding at most: what one connection of the Ramkeep client carries.
 const MAX_OUTSTANDING: u16 = ramkeep_rpc::caller::MAX_CALLS as u16;
-/// The part of a measurement that warms up before it.
-const WARM_UP: u32 = 4;
 
 /// Compares Ramkeep's coordinators with etcd on this machine: commands a second and latency, each
 /// command synced to disk by a majority before it is answered.
@@ -71,16 +69,13 @@ fn main() -> ExitCode {
 
 fn compare(args: &CommandsArgs) -> BenchResult<()> {
     let directory = disk::directory(&args.data)?;
-    // The groups name their data from here.
+    // The groups use relative paths for their data.
     std::env::set_current_dir(&directory)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let mut turns = Turns::new(start(args, &runtime)?);
     let (rounds, seconds) = if args.quick { (2, 1) } else { (5, 3) };
-    let counted = Duration::from_secs(args.seconds.unwrap_or(seconds).into());
-    let length = Length {
-        warm_up: counted / WARM_UP,
-        counted,
-    };
+    let length = Duration::from_secs(args.seconds.unwrap_or(seconds).into());
+
     let (mut disks, mut samples) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds.unwrap_or(rounds) {
         disks.push(disk::measure(directory.path())?);

@@ -1,8 +1,7 @@
 //! Ramkeep: a group of coordinators, and client leases opened and closed at the leader.
 //!
-//! Each of the two is one small command through Paxos; by turns they leave nothing behind.
+//! Opening and closing are each one small Paxos command. Together they leave no state behind.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, System};
 use ramkeep_control::shell::Direct;
 use ramkeep_rpc::{Identity, PollMode};
-use ramkeep_wire::coordinator::{Answer, GroupCounters, Request, Response};
+use ramkeep_wire::coordinator::{Answer, GroupCounters, Request};
 use ramkeep_wire::{Ballot, ClientLease};
 use tokio::runtime::Runtime;
 
@@ -23,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A running group, with one server that has nothing to do.
 pub(crate) struct RamkeepGroup<'r> {
     cluster: BenchCluster,
-    leader: SocketAddr,
+    leader: String,
     poll: PollMode,
     runtime: &'r Runtime,
 }
@@ -40,7 +39,7 @@ impl<'r> RamkeepGroup<'r> {
         let leader = all.find(|one| one["leader"] == true);
         let leader = leader.and_then(|leader| leader["address"].as_str());
         Ok(Self {
-            leader: leader.ok_or("no coordinator leads")?.parse()?,
+            leader: leader.ok_or("no coordinator leads")?.to_owned(),
             cluster,
             poll,
             runtime,
@@ -48,8 +47,8 @@ impl<'r> RamkeepGroup<'r> {
     }
 
     /// A connection to a coordinator, with what it has counted so far.
-    fn open(&self, address: SocketAddr) -> BenchResult<(Direct, GroupCounters)> {
-        let direct = Direct::new(address.to_string().parse()?, Identity::new(None));
+    fn open(&self, address: &str) -> BenchResult<(Direct, GroupCounters)> {
+        let direct = Direct::new(address.parse()?, Identity::new(None));
         let mut direct = direct.waiting(self.poll, PATIENCE);
         let response = self.runtime.block_on(direct.ask(&Request::Counters))?;
         match response.answer {
@@ -71,19 +70,25 @@ impl System for RamkeepGroup<'_> {
     }
 
     fn connect(&self) -> BenchResult<NewWorker> {
-        let (leader, _) = self.open(self.leader)?;
-        Ok(Box::new(move || Box::new(Leaser::new(leader.clone()))))
+        let (leader, _) = self.open(&self.leader)?;
+        let leaser = Leaser {
+            leader,
+            open: None,
+            ballot: Ballot::default(),
+        };
+        Ok(Box::new(move || Box::new(leaser.clone())))
     }
 }
 
 impl ConsensusGroup for RamkeepGroup<'_> {
     fn counters(&self) -> BenchResult<Vec<GroupCounters>> {
         let all = self.cluster.coordinators.iter();
-        all.map(|address| Ok(self.open(*address)?.1)).collect()
+        all.map(|address| Ok(self.open(address)?.1)).collect()
     }
 }
 
 /// Opens a client lease and gives it back, by turns.
+#[derive(Clone)]
 struct Leaser {
     leader: Direct,
     open: Option<ClientLease>,
@@ -91,14 +96,6 @@ struct Leaser {
 }
 
 impl Leaser {
-    fn new(leader: Direct) -> Self {
-        Self {
-            leader,
-            open: None,
-            ballot: Ballot::default(),
-        }
-    }
-
     async fn open_or_close(&mut self) -> BenchResult<()> {
         let request = match self.open {
             None => Request::OpenClientLease {
@@ -107,11 +104,7 @@ impl Leaser {
             Some(lease) => Request::CloseClientLease { lease },
         };
         let response = self.leader.ask(&request).await?;
-        self.take(response)
-    }
 
-    /// Takes the answer, if it is what was asked for.
-    fn take(&mut self, response: Response) -> BenchResult<()> {
         if self.ballot > response.ballot {
             return Err("an answer of a leader that was replaced".into());
         }

@@ -1,29 +1,24 @@
-//! Crash recovery on one core: replay alone, and the whole of it beside. Figures are per second of the
-//! core's time, which other processes on the machine do not lengthen.
+//! Crash recovery on one core: replay alone, then the whole recovery. Figures use the thread's
+//! processor time, so other processes do not affect them.
 //!
 //! `cargo bench -p ramkeep-benches --bench recovery -- [objects]`
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
+mod crashed;
 mod pipeline;
 mod replay;
 
 use ramkeep_benches::store::size_of_run;
-use ramkeep_wire::ServerId;
-use ramkeep_wire::certificate::CertificateKey;
 
 const OBJECTS: u64 = 2_000_000;
-/// When it is only tried whether all of this runs.
+/// The size under `cargo test`.
 const OBJECTS_IN_TESTS: u64 = 20_000;
 const KEY: usize = 20;
-const VALUE: [u8; 100] = [7; 100];
-const DEAD: ServerId = ServerId(1);
-/// Proves the replicas of the dead.
-const DEAD_KEY: CertificateKey = CertificateKey([3; 32]);
 
 fn main() {
     let objects = size_of_run(OBJECTS, OBJECTS_IN_TESTS);
-    let value = VALUE.len();
+    let value = crashed::VALUE.len();
     println!("{objects} objects of {KEY}-byte keys and {value}-byte values, one thread\n");
     replay::report(objects);
     pipeline::report(objects);

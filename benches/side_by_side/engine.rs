@@ -16,7 +16,7 @@ use ramkeep_benches::BenchResult;
 use crate::protocol::{MeasuredOp, Protocol, RequestBatch};
 use crate::workload::{KeySequence, KeysInFlight, MAX_WINDOW};
 
-/// A server that says nothing for so long has failed.
+/// A server that does not answer within this time has failed.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Empty polls between looks at the clock.
 const POLLS_PER_LOOK: u32 = 1 << 14;
@@ -45,7 +45,7 @@ impl Wait {
     }
 }
 
-/// How requests are laid on the connection.
+/// How requests are batched and pipelined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     /// The operation.
@@ -56,7 +56,7 @@ pub(crate) struct Shape {
     pub(crate) window: u32,
 }
 
-/// A run ends after so long, or after so many requests if that comes first.
+/// A run ends after so long, or after this many requests if that comes first.
 #[derive(Clone, Copy)]
 pub(crate) struct Limit(pub(crate) Duration, pub(crate) u64);
 
@@ -146,6 +146,7 @@ impl ProtocolConnection {
     #[inline]
     fn send(&mut self, shape: Shape, keys: &mut KeySequence) -> BenchResult<()> {
         let batch = RequestBatch {
+            op: shape.op,
             first: self.next,
             count: shape.batch,
         };
@@ -155,8 +156,7 @@ impl ProtocolConnection {
         self.next = self.next.wrapping_add(shape.batch);
         self.unanswered += shape.batch;
         self.out.clear();
-        self.protocol
-            .encode(shape.op, batch, &self.asked, &mut self.out);
+        self.protocol.encode(batch, &self.asked, &mut self.out);
         let mut rest = self.out.as_slice();
         while !rest.is_empty() {
             match self.stream.write(rest) {

@@ -8,8 +8,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{connect, eventually, resident};
+use ramkeep_benches::process::{connect, resident};
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::blocking::eventually;
 use ramkeep_rpc::{Handshake, Identity, Opened, Proved};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Item, RejectRules, ResponseItem, Status};
@@ -19,13 +20,13 @@ use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
 use serde::Deserialize as _;
 
 use crate::engine::{ProtocolConnection, Wait};
-use crate::protocol::{MeasuredOp, ParseProgress, Protocol, RequestBatch, unexpected};
-use crate::systems::Setting;
+use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, unexpected};
+use crate::setting::Setting;
 use crate::workload::{KeysInFlight, check, key, value};
 
-/// Memory of the server: room for everything that the write tests append. All of it is made resident
-/// before anything is measured, as the others' memory is by their first writes: Ramkeep's log moves
-/// on to fresh memory with every write.
+/// Memory of the server: room for everything that the write tests append. All of it is made
+/// resident before anything is measured, as the others' memory is by their first writes: Ramkeep's
+/// log moves on to fresh memory with every write.
 const MEMORY: u64 = 2 << 30;
 
 /// A running cluster with one master and a table in it.
@@ -58,9 +59,9 @@ impl Ramkeep {
             .ok_or("the cluster has no master")?;
         let mut addresses = master["addresses"].as_array().into_iter().flatten();
         let address = addresses.find_map(|address| address.as_str()?.parse().ok());
-        // Servers talk to those only who know their cluster; a coordinator says which it is.
+        // Servers accept only clients that know the cluster id. A coordinator provides it.
         let identity = Identity::new(None);
-        let (_, coordinator) = open(cluster.coordinators[0], Party::NONE, &identity)?;
+        let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
         identity.join(coordinator.cluster);
         Ok(Self {
             cluster,
@@ -94,11 +95,11 @@ impl System for Ramkeep {
     }
 }
 
-/// Connects, and opens the connection as a cluster without a key wants it.
+/// Connects, and performs the handshake of a cluster without a key.
 fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(TcpStream, Opened)> {
     let mut stream = connect(address)?;
     let (mut out, mut chunk) = (Vec::new(), [0; MAX_HELLO]);
-    // Without a key nothing hangs on the nonce.
+    // Without a key the nonce does not matter.
     let mut handshake = Handshake::connect(identity, Proved::Trusted, to, [0; 16], &mut out);
     loop {
         stream.write_all(&out)?;
@@ -119,13 +120,7 @@ struct DataProtocol {
 
 impl Protocol for DataProtocol {
     #[inline]
-    fn encode(
-        &mut self,
-        op: MeasuredOp,
-        batch: RequestBatch,
-        asked: &KeysInFlight,
-        out: &mut Vec<u8>,
-    ) {
+    fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>) {
         let correlation = u64::from(batch.first);
         let header = Header::new(Kind::DataRequest, correlation, self.server, Party::NONE);
         let start = envelope::begin(out, header);
@@ -133,7 +128,7 @@ impl Protocol for DataProtocol {
         for id in batch.sequences() {
             let n = asked.key_number(id);
             let (key, value) = (key(n), value(n));
-            let (op, value) = match op {
+            let (op, value) = match batch.op {
                 MeasuredOp::Get | MeasuredOp::MultiGet => (data::Op::Read, &[][..]),
                 MeasuredOp::Set | MeasuredOp::DurableSet => (data::Op::Write, &value[..]),
             };
@@ -154,31 +149,27 @@ impl Protocol for DataProtocol {
     }
 
     #[inline]
-    fn parse(
-        &mut self,
-        op: MeasuredOp,
-        input: &[u8],
-        asked: &KeysInFlight,
-    ) -> BenchResult<ParseProgress> {
-        let mut progress = ParseProgress::default();
+    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
+        let mut completed = 0;
         let reads = matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet);
-        while let Some((answer, bytes)) = envelope::parse(&input[progress.consumed..])? {
-            if answer.header.kind != Kind::DataResponse {
-                return Err(unexpected(answer.payload));
-            }
-            progress.consumed += bytes;
-            let mut reader = Reader(answer.payload);
-            while let Some(item) = ResponseItem::read(&mut reader)? {
-                if item.status != Status::Ok {
-                    return Err(format!("answered {:?}", item.status).into());
-                }
-                if reads {
-                    check(asked.key_number(item.id), item.value)?;
-                }
-                progress.completed += 1;
-            }
+        let Some((answer, bytes)) = envelope::parse(input)? else {
+            return Ok(None);
+        };
+        if answer.header.kind != Kind::DataResponse {
+            return Err(unexpected(answer.payload));
         }
-        Ok(progress)
+
+        let mut reader = Reader(answer.payload);
+        while let Some(item) = ResponseItem::read(&mut reader)? {
+            if item.status != Status::Ok {
+                return Err(format!("answered {:?}", item.status).into());
+            }
+            if reads {
+                check(asked.key_number(item.id), item.value)?;
+            }
+            completed += 1;
+        }
+        Ok(Some((bytes, completed)))
     }
 }
 
@@ -245,8 +236,11 @@ mod tests {
     fn the_echo_has_the_sizes_of_a_read() {
         let (mut data, asked, mut out) = (DATA, asked(), Vec::new());
         data.encode(
-            MeasuredOp::Get,
-            RequestBatch { first: 0, count: 1 },
+            RequestBatch {
+                op: MeasuredOp::Get,
+                first: 0,
+                count: 1,
+            },
             &asked,
             &mut out,
         );

@@ -3,8 +3,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ramkeep_benches::process::{Child, Cores, connect, eventually, free_address, installed};
+use ramkeep_benches::process::{connect, free_address, installed, spawn};
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::blocking::{Supervised, eventually};
 
 use crate::echo::{EchoProtocol, EchoSizes};
 use crate::engine::{ProtocolConnection, Wait};
@@ -12,6 +13,7 @@ use crate::memcache::Memcache;
 use crate::protocol::Protocol;
 use crate::ramkeep::Ramkeep;
 use crate::resp::Resp;
+use crate::setting::Setting;
 
 /// What `--only` takes.
 pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
@@ -19,20 +21,7 @@ pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
 /// Any of the systems that are compared.
 pub(crate) type AnySystem = dyn System<Connection = ProtocolConnection>;
 
-/// What every start needs to know.
-#[derive(Clone, Copy)]
-pub(crate) struct Setting {
-    /// Where processes run.
-    pub(crate) cores: Cores,
-    /// The echo's sizes.
-    pub(crate) sizes: EchoSizes,
-    /// Copies beside the server's own.
-    pub(crate) replicas: usize,
-    /// How the client waits.
-    pub(crate) wait: Wait,
-}
-
-/// Starts the systems that are asked for and can keep so many copies; none named: all.
+/// Starts the systems in `only` (all if it is empty) that support this number of copies.
 pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<AnySystem>>> {
     let wants = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
     let mut systems: Vec<Box<AnySystem>> = Vec::new();
@@ -52,10 +41,10 @@ pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<An
     Ok(systems)
 }
 
-/// A system to which clients connect without a word.
+/// A system whose connections need no handshake.
 struct Rival {
     name: &'static str,
-    processes: Vec<Child>,
+    processes: Vec<Supervised>,
     address: SocketAddr,
     wait: Wait,
     protocol: Box<dyn Fn() -> Box<dyn Protocol>>,
@@ -69,7 +58,7 @@ impl System for Rival {
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::pid).collect()
+        self.processes.iter().map(Supervised::pid).collect()
     }
 
     fn connect(&self) -> BenchResult<ProtocolConnection> {
@@ -83,7 +72,7 @@ fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Rival> 
     let EchoSizes { request, response } = sizes;
     let way = if wait == Wait::Spin { "spin" } else { "yield" };
     let args = format!("echo-server {way} --echo-request {request} --echo-response {response}");
-    let mut child = Child::start(setting.cores, &std::env::current_exe()?, &args)?;
+    let child = spawn(setting.cores, &std::env::current_exe()?, &args)?;
     Ok(Rival {
         name,
         address: child.line()?.trim().parse()?,
@@ -111,7 +100,7 @@ fn redis(setting: Setting) -> BenchResult<Rival> {
              --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
              --repl-diskless-load on-empty-db {replicates}--save "
         );
-        processes.push(Child::start(setting.cores, &program, &args)?);
+        processes.push(spawn(setting.cores, &program, &args)?);
     }
     let is_whole = |answer: &String| answer.matches("state=online").count() == setting.replicas;
     eventually("redis to have its replicas", || {
@@ -137,18 +126,13 @@ fn replication(redis: SocketAddr) -> Option<String> {
 
 fn memcached(setting: Setting) -> BenchResult<Rival> {
     let address = free_address()?;
-    // -R: a worker may answer a whole batch before it looks at other connections; the default of
-    // 20 would only cost it here. -u: memcached refuses root unless told so, and a change of user
-    // would undo that it ends with this process; others than root may not change anyway.
+    // -R: let a worker answer a whole batch at once; the default of 20 is slower here. -u: allow
+    // running as root, because a change of user would clear the parent-death signal.
     let port = address.port();
     let args = format!("-l 127.0.0.1 -p {port} -U 0 -t 1 -m 256 -R 1000 -u root");
     Ok(Rival {
         name: "memcached",
-        processes: vec![Child::start(
-            setting.cores,
-            &installed("memcached")?,
-            &args,
-        )?],
+        processes: vec![spawn(setting.cores, &installed("memcached")?, &args)?],
         address,
         wait: setting.wait,
         protocol: Box::new(|| Box::new(Memcache::default())),

@@ -10,13 +10,13 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use ramkeep_client::Client;
+use ramkeep_cluster::Cluster;
 
-use crate::args::Global;
-use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::ClusterPlan;
+use crate::cluster::plan::plan_cluster;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Printer;
 use crate::process::StopSignals;
 use crate::units::{self, Size};
@@ -118,7 +118,7 @@ impl BenchArgs {
                 self.servers, self.backups, self.replicas
             );
         }
-        Cluster::start(ClusterPlan::new(&args, global, &[])?, |_| {}).await
+        Ok(Cluster::start(plan_cluster(&args, global, &[])?, |_| {}).await?)
     }
 
     fn plan(&self) -> run::BenchPlan {

@@ -6,26 +6,27 @@
 //! 3. The backups together have frames for every copy of every master's memory, with room to spare
 //!    for copies that are unevenly spread.
 
-use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use humantime::format_duration;
 use paxos::limits::GROUP_SIZES;
 use ramkeep_backup::shell;
+use ramkeep_cluster::{
+    ClusterDirectory, ClusterError, ClusterPlan, Namespace, Planned, ProcessRole,
+};
 use ramkeep_coordinator::shell::files;
+use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 
 use super::args::UpArgs;
-use super::namespace::Namespace;
-use super::place::ClusterDirectory;
-use crate::args::Global;
 use crate::cert;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
-use crate::process::ProcessRole;
+use crate::global::Global;
 
-/// From the first coordinator's port to where servers' ports begin.
+/// Distance from the first coordinator's port to the first server's port.
 const SERVER_PORTS_ABOVE: u16 = 10;
 /// Processes of each kind that `up` starts at most.
 const MAX_PROCESSES: u32 = 64;
@@ -36,94 +37,125 @@ const MAX_SOCKET_PATH: usize = 100;
 /// Frames beyond an even spread of the copies.
 const SPARE_FRAMES: u64 = 32;
 
-/// What to start.
-#[derive(Debug)]
-pub(crate) struct ClusterPlan {
-    /// In the order in which they start; coordinators come first.
-    pub(crate) coordinators: Vec<Planned>,
-    /// Servers, then backups.
-    pub(crate) servers: Vec<Planned>,
-    /// With what whoever starts them proves itself.
-    pub(crate) credentials: CredentialArgs,
-    /// Their directories, which end with it.
-    pub(crate) place: ClusterDirectory,
-}
-
-/// One process to start.
-#[derive(Clone, Debug)]
-pub(crate) struct Planned {
-    /// Its arguments, without those that name its parent and the coordinators.
-    pub(crate) arguments: Vec<OsString>,
-    /// Where it keeps its files.
-    pub(crate) directory: PathBuf,
-    /// Where it runs, if not where this process does.
-    pub(crate) namespace: Option<Namespace>,
-}
-
 /// Where a process runs and listens.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
-    /// Its address.
+    /// The address to listen on.
     pub(crate) ip: Ipv4Addr,
-    /// Where that is, if not here.
+    /// The network namespace. `None` for that of the parent.
     pub(crate) namespace: Option<Namespace>,
 }
 
 impl Host {
-    /// This machine, for itself alone.
+    /// This machine, not reachable from others.
     const LOOPBACK: Self = Self {
         ip: Ipv4Addr::LOCALHOST,
         namespace: None,
     };
 }
 
-impl ClusterPlan {
-    /// Checks what was asked for and makes directories. `hosts`: where the processes run, coordinators
-    /// first; those without one run on loopback.
-    pub(crate) fn new(args: &UpArgs, global: &Global, hosts: &[Host]) -> Result<Self, Failure> {
-        check(args)?;
-        let coordinator_ports = coordinator_ports(args)?;
-        let server_ports = server_ports(args)?;
-        let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
-        let mut hosts = hosts
-            .iter()
-            .cloned()
-            .chain(std::iter::repeat(Host::LOOPBACK));
-        let coordinator_at: Vec<(u32, Host, u16)> = (1..)
-            .zip(hosts.by_ref())
-            .zip(coordinator_ports)
-            .map(|((id, host), port)| (id, host, port))
-            .collect();
-        let peers = peers(&coordinator_at);
-        let makes = makes_cluster(args)?;
-        let coordinators = coordinator_at
-            .into_iter()
-            .map(|at| coordinator((args, global), at, &peers, makes, &place))
-            .collect::<Result<_, _>>()?;
-        let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
-        let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
-        let servers = masters
-            .chain(backups)
-            .zip(hosts.zip(server_ports))
-            .map(|((role, n), at)| server((args, global), role, n, at, &place))
-            .collect::<Result<_, _>>()?;
-        Ok(Self {
-            coordinators,
-            servers,
-            credentials: credentials(args, ramkeep_wire::Role::Operator, "operator", &place)?,
-            place,
-        })
+/// Checks the flags and creates the directories. `hosts` says where the processes run,
+/// coordinators first. Processes without a host run on loopback.
+pub(crate) fn plan_cluster(
+    args: &UpArgs,
+    global: &Global,
+    hosts: &[Host],
+) -> Result<ClusterPlan, Failure> {
+    check(args)?;
+    let coordinator_ports = coordinator_ports(args)?;
+    let server_ports = server_ports(args)?;
+    let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
+    let mut hosts = hosts
+        .iter()
+        .cloned()
+        .chain(std::iter::repeat(Host::LOOPBACK));
+    let coordinator_at: Vec<(u32, Host, u16)> = (1..)
+        .zip(hosts.by_ref())
+        .zip(coordinator_ports)
+        .map(|((id, host), port)| (id, host, port))
+        .collect();
+    let peers = peers(&coordinator_at);
+    let makes = makes_cluster(args)?;
+    let common = |role, name: String, host| planned(args, global, role, &name, host, &place);
+    let mut coordinators = Vec::new();
+    for (id, host, port) in coordinator_at {
+        let name = format!("coordinator-{id}");
+        let mut one = common(Role::Coordinator, name, host.namespace)?;
+        one.switch("--new-cluster", makes)
+            .flag("--listen", format!("{}:{port}", host.ip))
+            .flag("--id", id.to_string())
+            .flag("--peers", &peers)
+            .flag("--replicas", args.replicas.to_string())
+            .flag("--lease", format_duration(args.lease).to_string())
+            .flag(
+                "--backup-wait",
+                format_duration(args.backup_wait).to_string(),
+            );
+        coordinators.push(one);
     }
+    let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
+    let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
+    let mut servers = Vec::new();
+    for ((role, n), (host, port)) in masters.chain(backups).zip(hosts.zip(server_ports)) {
+        let name = format!("{}-{n}", role.name());
+        let mut one = common(Role::Server, name, host.namespace.clone())?;
+        one.flag("--listen", listen(&host, port, &one.directory))
+            .flag("--memory", args.memory.0.to_string())
+            .flag("--frames", frames_each(args).to_string())
+            .flag("--workers", args.workers.to_string())
+            .flag("--poll", args.poll.to_string())
+            .switch("--no-master", role == ProcessRole::Backup)
+            .switch("--prefault", args.prefault);
+        servers.push(one);
+    }
+    let own = credentials(args, Role::Operator, "operator", &place)?;
+    Ok(ClusterPlan {
+        coordinators,
+        servers,
+        identity: Box::new(move || own.identity().map_err(ClusterError::new)),
+        place,
+    })
 }
 
-/// With what a process proves itself: a certificate of its own where there is an authority, or the key.
+/// A process with its directory, and with the flags that coordinators and servers share.
+fn planned(
+    args: &UpArgs,
+    global: &Global,
+    role: Role,
+    name: &str,
+    namespace: Option<Namespace>,
+    place: &ClusterDirectory,
+) -> Result<Planned, Failure> {
+    let command = match role {
+        Role::Coordinator => "coordinator",
+        _ => "server",
+    };
+    let mut one = Planned {
+        arguments: vec![command.into(), "--json".into()],
+        directory: place.directory(name)?,
+        namespace,
+    };
+    let credentials = credentials(args, role, name, place)?;
+    one.flag("--data", one.directory.clone())
+        .flag("--segment-size", segment_size(args).to_string())
+        .switch("--verbose", global.verbose)
+        .optional("--trace", global.trace.as_ref())
+        .switch("--core-dumps", global.core_dumps)
+        .optional("--key-file", credentials.key_file)
+        .optional("--certificate", credentials.certificate)
+        .switch("--encrypt", credentials.encrypt)
+        .switch("--insecure", credentials.insecure);
+    Ok(one)
+}
+
+/// The credentials of a process: a new certificate if there is an authority, or else the key.
 fn credentials(
     args: &UpArgs,
-    role: ramkeep_wire::Role,
+    role: Role,
     name: &str,
     place: &ClusterDirectory,
 ) -> Result<CredentialArgs, Failure> {
-    /// Days. There are new ones whenever the cluster is started.
+    /// Days of validity. Every start of the cluster issues new certificates.
     const LIFE: u32 = 3_650;
     let certificate = match &args.authority {
         Some(authority) => {
@@ -193,8 +225,7 @@ fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     Ok(ports)
 }
 
-/// Ports that are free now, all held until the last is found. The coordinators must know each
-/// other's before they start.
+/// Finds distinct free ports. Coordinators must know each other's ports before they start.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let held: std::io::Result<Vec<TcpListener>> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
@@ -203,14 +234,14 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
 }
 
-/// The group as each coordinator is told of it.
+/// The value of `--peers`.
 fn peers(coordinators: &[(u32, Host, u16)]) -> String {
     let peers = coordinators.iter();
     let peers = peers.map(|(id, host, port)| format!("{id}={}:{port}", host.ip));
     peers.collect::<Vec<_>>().join(",")
 }
 
-/// Ports that are free now; a process that finds its port taken after all says so and ends.
+/// Finds ports that are free now. A server whose port is taken later fails with an error.
 fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     let wanted = (args.servers + args.backups) as usize;
     if args.port == 0 {
@@ -229,7 +260,7 @@ fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     Ok(ports)
 }
 
-/// Of the cluster that is there, or one that suits the masters' memory.
+/// The segment size of the existing cluster, or else a size that suits the masters' memory.
 fn segment_size(args: &UpArgs) -> u32 {
     let processes = ["server-1", "backup-1"];
     let mut known = processes.iter().filter_map(|process| {
@@ -240,7 +271,8 @@ fn segment_size(args: &UpArgs) -> u32 {
     size.unwrap_or(segment_size_for(args.memory.0))
 }
 
-/// A quarter of them is kept for recoveries; the rest has half as much again as an even share of all copies.
+/// Frames per backup. A quarter is reserved for recoveries. The rest holds 1.5 times an even share
+/// of all copies.
 fn frames_each(args: &UpArgs) -> u64 {
     let segments = args.memory.0.div_ceil(segment_size(args).into());
     let copies = segments * u64::from(args.replicas) * u64::from(args.servers);
@@ -248,7 +280,8 @@ fn frames_each(args: &UpArgs) -> u64 {
     2 * even + SPARE_FRAMES
 }
 
-/// Whether there is no cluster yet: no coordinator has anything in its journal, and no server frames.
+/// Whether the cluster is new: all coordinators' journals are empty. Frames without any journal are
+/// an error unless `--new-cluster` is given.
 fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
     let Some(data) = &args.data else {
         return Ok(true);
@@ -288,138 +321,24 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
     Ok(!journals)
 }
 
-/// What the frames take if every one is used to the end.
+/// Bytes that the frames take when all masters are full.
 fn bytes_of_frames(args: &UpArgs) -> u64 {
     let copies = args.memory.0 * u64::from(args.replicas) * u64::from(args.servers);
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
 }
 
-fn coordinator(
-    (args, global): (&UpArgs, &Global),
-    (id, host, port): (u32, Host, u16),
-    peers: &str,
-    makes_cluster: bool,
-    place: &ClusterDirectory,
-) -> Result<Planned, Failure> {
-    let name = format!("coordinator-{id}");
-    let directory = place.directory(&name)?;
-    let mut line = CommandLine::new("coordinator", global);
-    if makes_cluster {
-        line.0.push("--new-cluster".into());
-    }
-    line.flag("--listen", format!("{}:{port}", host.ip))
-        .flag("--id", id.to_string())
-        .flag("--peers", peers)
-        .flag("--data", &directory)
-        .flag("--replicas", args.replicas.to_string())
-        .flag("--segment-size", segment_size(args).to_string())
-        .flag(
-            "--lease",
-            humantime::format_duration(args.lease).to_string(),
-        )
-        .flag(
-            "--backup-wait",
-            humantime::format_duration(args.backup_wait).to_string(),
-        )
-        .proves(&credentials(
-            args,
-            ramkeep_wire::Role::Coordinator,
-            &name,
-            place,
-        )?);
-    Ok(Planned {
-        arguments: line.0,
-        directory,
-        namespace: host.namespace,
-    })
-}
-
-fn server(
-    (args, global): (&UpArgs, &Global),
-    role: ProcessRole,
-    number: u32,
-    (host, port): (Host, u16),
-    place: &ClusterDirectory,
-) -> Result<Planned, Failure> {
-    let name = format!("{}-{number}", role.name());
-    let directory = place.directory(&name)?;
-    let mut line = CommandLine::new("server", global);
-    line.flag("--listen", listen(&host, port, &directory))
-        .flag("--data", &directory)
-        .flag("--memory", args.memory.0.to_string())
-        .flag("--frames", frames_each(args).to_string())
-        .flag("--segment-size", segment_size(args).to_string())
-        .flag("--workers", args.workers.to_string())
-        .flag("--poll", args.poll.to_string())
-        .proves(&credentials(
-            args,
-            ramkeep_wire::Role::Server,
-            &name,
-            place,
-        )?);
-    if role == ProcessRole::Backup {
-        line.0.push("--no-master".into());
-    }
-    if args.prefault {
-        line.0.push("--prefault".into());
-    }
-    Ok(Planned {
-        arguments: line.0,
-        directory,
-        namespace: host.namespace,
-    })
-}
-
-/// The port, and for the other processes of this machine a quicker socket in the server's own
-/// directory, where its path is of a form that fits.
+/// The value of `--listen`: the TCP address and, if its path is usable, a faster Unix socket in the
+/// server's directory.
 fn listen(host: &Host, port: u16, data: &Path) -> String {
     let socket = data.join(SOCKET);
     let address = format!("{}:{port}", host.ip);
     match socket.to_str() {
-        // The file system is no network: it would lead past a namespace.
+        // A Unix socket would bypass the network namespace.
         _ if host.namespace.is_some() => address,
         Some(path) if path.len() <= MAX_SOCKET_PATH && !path.contains(',') => {
             format!("{address},unix:{path}")
         }
         _ => address,
-    }
-}
-
-struct CommandLine(Vec<OsString>);
-
-impl CommandLine {
-    fn new(command: &str, global: &Global) -> Self {
-        let mut line = Self(vec![command.into(), "--json".into()]);
-        if global.verbose {
-            line.0.push("--verbose".into());
-        }
-        if let Some(filter) = &global.trace {
-            line.flag("--trace", filter);
-        }
-        if global.core_dumps {
-            line.0.push("--core-dumps".into());
-        }
-        line
-    }
-
-    fn flag(&mut self, name: &str, value: impl Into<OsString>) -> &mut Self {
-        self.0.extend([name.into(), value.into()]);
-        self
-    }
-
-    fn proves(&mut self, credentials: &CredentialArgs) {
-        if let Some(file) = &credentials.key_file {
-            self.flag("--key-file", file);
-        }
-        if let Some(directory) = &credentials.certificate {
-            self.flag("--certificate", directory);
-        }
-        if credentials.encrypt {
-            self.0.push("--encrypt".into());
-        }
-        if credentials.insecure {
-            self.0.push("--insecure".into());
-        }
     }
 }
 
@@ -477,7 +396,7 @@ mod tests {
     #[test]
     fn each_process_gets_a_directory_and_the_ports_are_apart() {
         let args = args("--port 0 --servers 2 --backups 1 --replicas 2 --memory 64MiB");
-        let plan = ClusterPlan::new(&args, &Global::default(), &[]).unwrap();
+        let plan = plan_cluster(&args, &Global::default(), &[]).unwrap();
         let directories: std::collections::BTreeSet<_> = plan
             .coordinators
             .iter()

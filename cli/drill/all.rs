@@ -1,15 +1,15 @@
-//! `drill all`: every kind of death and damage, a few times each, and one table of what came of it.
+//! `drill all`: runs the crash, corrupt and cold drills several times, and prints one table.
 //!
 //! # Invariants
-//! 1. A drill that fails does not keep the others from running; the whole has then failed.
+//! 1. After a failed drill the others still run, and `drill all` fails at the end.
 
-use clap::{Args, Command, FromArgMatches, Subcommand};
+use clap::{Args, Parser};
 use serde_json::Value;
 
-use super::DrillArgs;
 use super::report::{Report, facts, table};
 use super::stage::Round;
 use super::timeline::Timeline;
+use super::{cold, corrupt, crash};
 use crate::failure::Failure;
 use crate::output::Printer;
 use crate::units::Size;
@@ -34,7 +34,7 @@ pub(crate) struct AllArgs {
     only: Option<String>,
 }
 
-/// The first of them runs more often.
+/// The command lines of the drills. The first runs `--crashes` times, the others `--rounds` times.
 const DRILLS: [&str; 10] = [
     "crash",
     "crash --kills 2 --at-once",
@@ -48,7 +48,15 @@ const DRILLS: [&str; 10] = [
     "cold",
 ];
 
-/// What the table shows of each.
+/// A parsed line of [`DRILLS`].
+#[derive(Parser)]
+enum SingleDrill {
+    Crash(crash::CrashArgs),
+    Corrupt(corrupt::CorruptArgs),
+    Cold(cold::ColdArgs),
+}
+
+/// The columns of the table.
 const SHOWN: [&str; 9] = [
     "command",
     "rounds",
@@ -62,7 +70,7 @@ const SHOWN: [&str; 9] = [
 ];
 
 impl AllArgs {
-    /// All drills.
+    /// Runs all drills.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let only = self.only.as_deref().unwrap_or_default();
         let wanted = DRILLS.iter().filter(|words| words.contains(only));
@@ -75,14 +83,14 @@ impl AllArgs {
                 self.rounds
             };
             for seed in round.seed..round.seed + u64::from(times) {
-                // What each of them tells is not told here.
+                // In JSON mode the timeline of the single drill prints nothing.
                 let timeline = Timeline::new(Printer::new(true));
                 let one = Round {
                     timeline,
                     seed,
                     ..round
                 };
-                match Box::pin(self.parse(words)?.round(one)).await {
+                match Box::pin(self.run_one(words, one)).await {
                     Ok(report) => done.push(report),
                     Err(why) => round
                         .timeline
@@ -114,18 +122,15 @@ impl AllArgs {
         Ok(report)
     }
 
-    fn parse(&self, words: &str) -> Result<DrillArgs, Failure> {
+    async fn run_one(&self, words: &str, round: Round<'_>) -> Result<Report, Failure> {
         let servers = u64::from(self.servers);
         // `cold` takes the size of all data, the others that of each master's.
-        let size = if words == "cold" {
-            self.size.0 * servers
-        } else {
-            self.size.0
-        };
+        let size = self.size.0 * if words == "cold" { servers } else { 1 };
         let flags = format!("drill {words} --servers {servers} --size {size}");
-        let command = DrillArgs::augment_subcommands(Command::new("drill"));
-        let matches = command.try_get_matches_from(flags.split(' '));
-        let parsed = matches.and_then(|matches| DrillArgs::from_arg_matches(&matches));
-        parsed.map_err(Failure::new)
+        match SingleDrill::try_parse_from(flags.split(' ')).map_err(Failure::new)? {
+            SingleDrill::Crash(args) => args.run(round).await,
+            SingleDrill::Corrupt(args) => args.run(round).await,
+            SingleDrill::Cold(args) => args.run(round).await,
+        }
     }
 }

@@ -1,25 +1,25 @@
-//! `drill outage`: every coordinator is gone for a long time, and nobody who reads and writes
-//! notices; then they come back, and so does what needs them.
+//! `drill outage`: kills all coordinators for a long time. Reads and writes must continue. After
+//! the restart, enlisting, creating tables and replacing backups must work again.
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::Client;
+use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState};
 
-use super::Common;
+use super::common::Common;
 use super::counts::ms;
 use super::report::{Facts, Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::TABLE;
-use crate::cluster::watch::PATIENCE;
 use crate::failure::Failure;
 
 /// Backups beside the servers: two are killed in the end, one is started then.
 const BACKUPS: u32 = 3;
-/// How often the timeline says that the outage goes on.
+/// The number of progress lines in the timeline.
 const REPORTS: u32 = 10;
-/// Added to the outage: loading, and what comes after.
+/// Extra seconds for loading and for the end of the drill.
 const SECONDS_AROUND: u64 = 60;
 
 /// Flags of `drill outage`.
@@ -33,12 +33,12 @@ pub(crate) struct OutageArgs {
 }
 
 impl OutageArgs {
-    /// The drill.
+    /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let mut setup = self.common.setup(self.seconds + SECONDS_AROUND, 0)?;
         setup.cluster.backups = BACKUPS;
         setup.sets_one_aside = true;
-        let mut stage = Stage::begin("outage", round, &self.common, setup).await?;
+        let mut stage = Stage::begin("outage", round, setup).await?;
         let client = stage.reach.connect().await?;
 
         let timeline = stage.timeline;
@@ -52,12 +52,11 @@ impl OutageArgs {
             let (done, failed) = (tally.operations, tally.failed);
             timeline.tell(format_args!("{done} operations, {failed} failed"));
         }
-        stage.workload.goes_on(|_| true).await?;
+        stage.workload.progress(|_| true).await?;
         let resumed = resume(&mut stage, &client).await?;
         stage.report.add(facts! { seconds: self.seconds });
         stage.report.add(resumed);
-        let tally = stage.read_back().await?;
-        stage.end(tally)
+        stage.finish().await
     }
 }
 
@@ -77,7 +76,7 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
         Ok::<_, Failure>(began.elapsed())
     });
     cluster.restart_dead_coordinators().await?;
-    let leader = cluster.led().await?.at.duration_since(began);
+    let leader = cluster.leader().await?.at.duration_since(began);
     stage.timeline.note(Instant::now(), "coordinators started");
     let (spare, enlisted) = enlisting.await??;
     let created = creating.await??;
@@ -100,8 +99,8 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
     })
 }
 
-/// Kills the backups one after the other. The longest time until each server acknowledged a write
-/// that was begun after a death.
+/// Kills the backups one after the other. Returns the longest time from a kill until every server
+/// had acknowledged a new write.
 async fn lose_backups(stage: &mut Stage, client: &Client) -> Result<Duration, Failure> {
     let table = client.table(TABLE).await?;
     let mut longest = Duration::ZERO;

@@ -1,8 +1,8 @@
-//! Whether writes work everywhere: some to each tablet that is served.
+//! Checks that every served tablet accepts writes.
 
 use std::time::Duration;
 
-use ramkeep_client::{Error, Table, Version};
+use ramkeep_client::{Error, Version};
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
 use tokio::task::{JoinError, JoinSet};
@@ -12,16 +12,16 @@ use crate::failure::Failure;
 
 /// Writes to each tablet.
 const PUTS_PER_TABLET: usize = 4;
-/// Bytes of each.
+/// Bytes of each value.
 const VALUE: usize = 1_000;
-/// How long one may take when nothing is recovered any more.
+/// Timeout of a write. No recovery runs at this time.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Under way at the same time.
+/// Writes in flight at most.
 const AT_ONCE: usize = 64;
-/// After so many failures the rest is not tried, and counts as failed.
+/// After this many failures the rest is not tried, and counts as failed.
 const ENOUGH: usize = 256;
 
-/// What came of them.
+/// Counts of these writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Puts {
     pub(super) wanted: usize,
@@ -48,7 +48,8 @@ impl Puts {
                     }
                     puts.wanted += 1;
                     if puts.failed < ENOUGH {
-                        running.spawn(put(handle.clone(), key));
+                        let table = handle.clone();
+                        running.spawn(async move { table.write(key, [b'a'; VALUE]).await });
                     } else {
                         puts.failed += 1;
                     }
@@ -63,7 +64,7 @@ impl Puts {
 
     fn count(&mut self, ended: Option<Put>) -> Result<(), Failure> {
         if let Some(Err(error)) = ended.transpose()? {
-            tracing::warn!(%error, "a write after the recovery");
+            tracing::warn!(%error, "a write after the recovery failed");
             self.failed += 1;
         }
         Ok(())
@@ -76,8 +77,4 @@ fn keys(hasher: KeyHasher, tablet: &Tablet) -> impl Iterator<Item = String> {
     let keys = (0u64..).map(|number| format!("afterwards {number}"));
     let own = keys.filter(move |key| range.contains(&hasher.hash(table, key.as_bytes())));
     own.take(PUTS_PER_TABLET)
-}
-
-async fn put(table: Table, key: String) -> Result<Version, Error> {
-    table.write(key, [b'a'; VALUE]).await
 }

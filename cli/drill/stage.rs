@@ -3,29 +3,30 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Common;
-use super::cluster;
+use paxos::rng::SplitMix;
+use ramkeep_cluster::Cluster;
+
+use super::common::Common;
 use super::counts::{Tally, ms};
 use super::down::Down;
 use super::picture;
+use super::ports::free_ports;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
-use super::values::Random;
 use super::workload::{
     ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
 };
-use crate::args::Global;
-use crate::cluster::Cluster;
 use crate::cluster::args::UpArgs;
-use crate::cluster::plan::Host;
+use crate::cluster::plan::{Host, plan_cluster};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::units::Size;
 
 /// Bytes of log that loaded data takes at most for each of its bytes, with keys and headers.
 const LOAD_TAKES: u64 = 2;
 /// Bytes of log that the workload writes to one master in a second, at most.
 const WRITES_PER_SECOND: u64 = 256 << 10;
-/// Memory that a master has in any case.
+/// Minimum memory of a master.
 pub(super) const LEAST_MEMORY: u64 = 128 << 20;
 
 /// One round of a drill.
@@ -33,7 +34,7 @@ pub(super) const LEAST_MEMORY: u64 = 128 << 20;
 pub(super) struct Round<'a> {
     pub(super) global: &'a Global,
     pub(super) timeline: Timeline,
-    /// Repeats what is left to chance.
+    /// The seed of the drill's random choices.
     pub(super) seed: u64,
 }
 
@@ -48,13 +49,14 @@ pub(super) struct DrillSetup {
     pub(super) sets_one_aside: bool,
     /// Where the processes run; without any, on loopback.
     pub(super) hosts: Vec<Host>,
-    /// Where clients run, and how they prove themselves.
+    /// The namespace and the credentials of the clients.
     pub(super) clients: ClusterAccess,
+    svg: Option<PathBuf>,
 }
 
 impl Common {
-    /// With memory for `seconds` of writes, and for as many bytes as one master may take over from dead
-    /// ones; 0 where no master dies.
+    /// A setup in which each master has memory for `seconds` of writes, and for `taken_over` bytes
+    /// from crashed masters. `taken_over` is 0 if no master is killed.
     pub(super) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
         if self.coordinators < 3 {
             return Err(Failure::usage(
@@ -80,19 +82,19 @@ impl Common {
             sets_one_aside: false,
             hosts: Vec::new(),
             clients: ClusterAccess::default(),
+            svg: self.svg.clone(),
         })
     }
 }
 
 /// A drill under way.
-#[derive(Debug)]
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) workload: VerifiedWorkload,
     pub(super) timeline: Timeline,
-    pub(super) random: Random,
+    pub(super) random: SplitMix,
     pub(super) report: Report,
-    /// What nobody serves after the last fault.
+    /// The tablets that are down after the last fault.
     pub(super) down: Down,
     /// How clients reach the cluster.
     pub(super) reach: ClusterAccess,
@@ -104,11 +106,13 @@ impl Stage {
     pub(super) async fn begin(
         drill: &'static str,
         round: Round<'_>,
-        common: &Common,
-        setup: DrillSetup,
+
+        mut setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
-        let mut cluster = cluster::start(setup.cluster, round.global, &setup.hosts).await?;
+        setup.cluster.port = free_ports()?;
+        let plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        let mut cluster = Cluster::start(plan, |_| {}).await?;
         if setup.sets_one_aside {
             cluster.set_aside_last().await?;
         }
@@ -126,18 +130,18 @@ impl Stage {
             cluster,
             workload,
             timeline,
-            random: Random(round.seed),
+            random: SplitMix(round.seed),
             report,
             down: Down::default(),
             reach,
-            svg: common.svg.clone(),
+            svg: setup.svg,
         })
     }
 
-    /// Ends the workload, and reads back every key that is served. What was found of all keys.
+    /// Stops the workload, reads back every served key, and returns the tally of all keys.
     pub(super) async fn read_back(&mut self) -> Result<Tally, Failure> {
         if self.svg.is_some() {
-            // A picture has something of the time after.
+            // The picture also shows some time after the last event.
             tokio::time::sleep(picture::AFTER).await;
         }
         self.workload.finish().await?;
@@ -145,6 +149,12 @@ impl Stage {
         let read = read_back(&self.reach, shared, &self.down).await?;
         self.timeline.tell(format_args!("{read} objects read back"));
         Ok(shared.tally(|_| true))
+    }
+
+    /// Reads back all keys and completes the report, in a drill that excuses no failure.
+    pub(super) async fn finish(mut self) -> Result<Report, Failure> {
+        let tally = self.read_back().await?;
+        self.end(tally)
     }
 
     /// The report, with what the workload found.
@@ -159,7 +169,7 @@ impl Stage {
             self.report.check(facts! { tablets_unserved: unserved });
         }
         if let Some(path) = &self.svg {
-            let what = (self.report.drill(), self.report.ms("unavailable_ms"));
+            let what = (self.report.drill, self.report.ms("unavailable_ms"));
             let gone = &self.cluster.gone;
             let hurt = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
             self.timeline

@@ -107,8 +107,7 @@ fn segments(inventory: &[ReplicaInfo]) -> BTreeSet<SegmentId> {
     inventory.iter().map(|replica| replica.segment).collect()
 }
 
-/// What a backup holds of `master`, asked in that master's name: anybody else's question would
-/// fence it.
+/// The replicas of `master` on a backup. Asks as that master: any other sender would fence it.
 async fn inventory(backup: &Member, master: ServerId) -> Vec<ReplicaInfo> {
     let identity = Identity::new(None).with_party(Party::server(master));
     let link = backup.link(&identity).await;
@@ -181,7 +180,7 @@ fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
         .args(put)
         .args(["--coordinators", &cluster.coordinators]);
     let mut waits = waits.spawn().unwrap();
-    let status = backup.process.wait().unwrap();
+    let status = backup.process.child.wait().unwrap();
     waits.kill().unwrap();
     waits.wait().unwrap();
     let said = std::fs::read_to_string(&log).unwrap();

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
 
+use ramkeep_cluster::blocking::PATIENCE;
 use ramkeep_rpc::{CallError, Caller, Closed, Identity};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::Kind;
@@ -14,7 +15,7 @@ use ramkeep_wire::{
 };
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Done, Member, PATIENCE, run};
+use crate::harness::{Cluster, Done, Member, run};
 
 /// An authority, and a certificate for each of these.
 fn certify(directory: &Path, who: &[(&str, &str)]) {
@@ -35,7 +36,7 @@ fn certify(directory: &Path, who: &[(&str, &str)]) {
     }
 }
 
-/// Everybody in it needs a certificate.
+/// Starts a cluster in which every process and client needs a certificate.
 struct Guarded<'a> {
     cluster: Cluster,
     directory: &'a Path,
@@ -110,7 +111,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
     guarded.may("bob", "get orders k");
     guarded.may_not("bob", "put orders k x");
     guarded.may_not("alice", "table drop orders");
-    // Who administers a table says what others may do with it, and with no other.
+    // A table's administrator grants rights on that table only.
     guarded.may("olga", "table create stock");
     guarded.may("olga", "grant admin --user bob --table stock");
     guarded.may("bob", "grant write --user alice --table stock");

@@ -1,19 +1,19 @@
-//! Frames of a backup that runs, through its file: the mapping is shared, so that what is written to
-//! the file is what the backup has.
+//! Reads and changes the frame file of a running backup. The backup maps the file as shared memory,
+//! so it sees every change.
 //!
 //! # Invariants
-//! 1. Only bytes under a certificate are damaged: others prove nothing, and may yet be written.
+//! 1. Only certified bytes are damaged. Other bytes are not checked and may still be overwritten.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use paxos::rng::SplitMix;
 use ramkeep_backup::layout::{
     CertificateSlot, FRAME_FILE, FrameHeader, Geometry, HEADER, SUPERBLOCK_AREA, Superblock,
 };
-use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::ServerId;
 
-use crate::drill::values::Random;
 use crate::failure::Failure;
 
 /// Places in a replica at which a bit is flipped.
@@ -30,32 +30,18 @@ pub(super) struct FrameFile {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FramedReplica {
     frame: u32,
-    slot: CertificateSlot,
+    pub(super) slot: CertificateSlot,
 }
 
-/// A frame as it was once, header page and contents.
+/// A saved copy of a frame: header page and contents.
 #[derive(Debug)]
 pub(super) struct SavedFrame {
     frame: u32,
     bytes: Vec<u8>,
 }
 
-impl FramedReplica {
-    pub(super) fn segment(&self) -> SegmentId {
-        self.slot.segment
-    }
-
-    pub(super) fn epoch(&self) -> ReplicationEpoch {
-        self.slot.epoch
-    }
-
-    pub(super) fn is_closed(&self) -> bool {
-        self.slot.closed
-    }
-}
-
 impl FrameFile {
-    /// Of the backup with this directory.
+    /// Opens the frame file in a backup's directory.
     pub(super) fn open(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(FRAME_FILE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
@@ -84,15 +70,19 @@ impl FrameFile {
     }
 
     /// Flips a few bits of a replica.
-    pub(super) fn damage(&self, held: &FramedReplica, random: &mut Random) -> Result<(), Failure> {
-        // The same bit twice would be none.
+    pub(super) fn damage(
+        &self,
+        held: &FramedReplica,
+        random: &mut SplitMix,
+    ) -> Result<(), Failure> {
+        // Each flip has its own part: two flips of one bit would cancel out.
         let part = u64::from(held.slot.length) / FLIPS;
         for flip in 0..FLIPS.min(u64::from(held.slot.length)) {
-            let offset = flip * part + random.next() % part.max(1);
+            let offset = flip * part + random.draw() % part.max(1);
             let at = self.at(held.frame) + HEADER as u64 + offset;
             let mut byte = [0];
             self.file.read_exact_at(&mut byte, at)?;
-            byte[0] ^= 1 << (random.next() % 8);
+            byte[0] ^= 1 << (random.draw() % 8);
             self.file.write_all_at(&byte, at)?;
         }
         Ok(())
@@ -102,7 +92,7 @@ impl FrameFile {
     pub(super) fn save(&self, held: &FramedReplica) -> Result<SavedFrame, Failure> {
         let mut bytes = vec![0; self.geometry.frame_len()];
         self.file.read_exact_at(&mut bytes, self.at(held.frame))?;
-        // Both slots were perhaps rewritten meanwhile; what counts is what the copy says.
+        // The backup may have rewritten both slots meanwhile, so check the header of the copy.
         let header = FrameHeader::read(&bytes[..HEADER], self.geometry.segment_size());
         if header.state.is_none() {
             return Err(Failure::new("a frame was freed while it was copied"));
@@ -113,7 +103,7 @@ impl FrameFile {
         })
     }
 
-    /// Makes a frame what it was.
+    /// Restores a frame from its saved copy.
     pub(super) fn bring_back(&self, saved: &SavedFrame) -> Result<(), Failure> {
         Ok(self.file.write_all_at(&saved.bytes, self.at(saved.frame))?)
     }
@@ -127,7 +117,7 @@ impl FrameFile {
 mod tests {
     use super::*;
     use ramkeep_backup::layout::{PAGE, SUPERBLOCK_SLOT};
-    use ramkeep_wire::{BootId, Certificate, ClusterId, ReplicationEpoch, SegmentKind};
+    use ramkeep_wire::{BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind};
 
     const LENGTH: u32 = 100;
 
@@ -176,9 +166,9 @@ mod tests {
         let [held] = &held[..] else {
             panic!("{held:?}")
         };
-        assert_eq!((held.segment(), held.is_closed()), (SegmentId(3), true));
+        assert_eq!((held.slot.segment, held.slot.closed), (SegmentId(3), true));
         let saved = file.save(held).unwrap();
-        file.damage(held, &mut Random(1)).unwrap();
+        file.damage(held, &mut SplitMix(1)).unwrap();
         let after = file.save(held).unwrap();
         let changed: Vec<usize> = (0..saved.bytes.len())
             .filter(|at| saved.bytes[*at] != after.bytes[*at])

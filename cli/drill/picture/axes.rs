@@ -1,6 +1,8 @@
-//! From values to pixels, and where the ticks are.
+//! Maps values to pixels, and chooses the ticks of an axis.
 
-/// A straight or logarithmic scale.
+use std::time::Instant;
+
+/// A linear or logarithmic scale.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scale {
     from: f64,
@@ -25,11 +27,8 @@ impl Scale {
     /// As [`Scale::linear`], by powers of ten. Both ends are above 0.
     pub(super) fn log(from: f64, to: f64, start: f64, end: f64) -> Self {
         Self {
-            from: from.log10(),
-            to: to.log10(),
-            start,
-            end,
             log: true,
+            ..Self::linear(from.log10(), to.log10(), start, end)
         }
     }
 
@@ -54,11 +53,8 @@ impl Scale {
 pub(super) fn ticks(first: f64, last: f64, count: u32) -> Vec<(f64, String)> {
     let rough = (last - first).max(1e-9) / f64::from(count.max(1));
     let power = 10f64.powf(rough.log10().floor());
-    let round = [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power);
-    let step = round
-        .into_iter()
-        .find(|step| *step >= rough)
-        .unwrap_or(rough);
+    let mut round = [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power);
+    let step = round.find(|step| *step >= rough).unwrap_or(rough);
     let digits = (-step.log10().floor()).max(0.0) as usize;
     let from = (first / step).ceil() as i64;
     let to = (last / step + 1e-9).floor() as i64;
@@ -70,7 +66,7 @@ pub(super) fn ticks(first: f64, last: f64, count: u32) -> Vec<(f64, String)> {
         .collect()
 }
 
-/// Powers of ten of milliseconds that hold `least` and `most`.
+/// The powers of ten that enclose `least` and `most`, with their labels.
 pub(super) fn decades(least: f64, most: f64) -> Vec<(f64, String)> {
     let from = least.max(1e-3).log10().floor() as i32;
     let to = most.max(1e-3).log10().ceil() as i32;
@@ -81,6 +77,32 @@ pub(super) fn decades(least: f64, most: f64) -> Vec<(f64, String)> {
             (value, format!("{value:.digits$}"))
         })
         .collect()
+}
+
+/// The ends of the time axis, in pixels.
+pub(super) const LEFT: f64 = 64.0;
+pub(super) const RIGHT: f64 = 880.0;
+/// The top and the bottom of the throughput panel and of the latency panel, in pixels.
+pub(super) const UPPER: (f64, f64) = (176.0, 346.0);
+pub(super) const LOWER: (f64, f64) = (380.0, 550.0);
+
+/// Maps times to pixels. Zero is the first mark.
+pub(super) struct TimeAxis {
+    pub(super) time: Scale,
+    pub(super) zero: Instant,
+}
+
+impl TimeAxis {
+    pub(super) fn seconds(&self, at: Instant) -> f64 {
+        match at.checked_duration_since(self.zero) {
+            Some(after) => after.as_secs_f64(),
+            None => -self.zero.duration_since(at).as_secs_f64(),
+        }
+    }
+
+    pub(super) fn x(&self, at: Instant) -> f64 {
+        self.time.place(self.seconds(at))
+    }
 }
 
 #[cfg(test)]

@@ -7,15 +7,16 @@
 
 mod axes;
 mod panels;
+mod scene;
 mod windows;
 
 use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::samples::LatencySample;
 use crate::failure::Failure;
-use axes::{Scale, ticks};
+use axes::{LEFT, LOWER, RIGHT, Scale, TimeAxis, UPPER, ticks};
+pub(super) use scene::{Mark, Part, Scene};
 use windows::windows;
 
 /// Shown before the first mark.
@@ -25,42 +26,10 @@ pub(super) const AFTER: Duration = Duration::from_secs(2);
 
 /// Pixels.
 const WIDTH: f64 = 900.0;
-const LEFT: f64 = 64.0;
-const RIGHT: f64 = 880.0;
-const LABELS: f64 = 176.0;
-const PANEL: f64 = 170.0;
-const GAP: f64 = 34.0;
-/// Between the feet of two labels.
+/// Minimum distance between two labels.
 const LABEL_APART: f64 = 15.0;
 
-/// Something that happened.
-#[derive(Clone, Debug)]
-pub(super) struct Mark {
-    pub(super) at: Instant,
-    pub(super) name: String,
-}
-
-/// What took a while.
-#[derive(Clone, Debug)]
-pub(super) struct Part {
-    pub(super) name: String,
-    pub(super) from: Instant,
-    pub(super) to: Instant,
-}
-
-/// What a picture shows.
-#[derive(Debug)]
-pub(super) struct Scene<'a> {
-    pub(super) title: &'a str,
-    pub(super) marks: &'a [Mark],
-    pub(super) parts: &'a [Part],
-    /// Those between [`span`]'s two moments.
-    pub(super) samples: &'a [LatencySample],
-    /// Whether a group's keys are those that are hurt.
-    pub(super) hurt: &'a [bool],
-}
-
-/// From when to when a picture with these marks reaches. `None`: nothing is marked.
+/// The interval that a picture of these marks covers. `None` if there are no marks.
 pub(super) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
     let first = marks.iter().map(|mark| mark.at).min()?;
     let last = marks.iter().map(|mark| mark.at).max()?;
@@ -74,25 +43,6 @@ pub(super) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format_args!("--svg {}: {error}", path.display())))
 }
 
-/// Where the time axis is, in seconds from the first mark.
-struct TimeAxis {
-    time: Scale,
-    zero: Instant,
-}
-
-impl TimeAxis {
-    fn seconds(&self, at: Instant) -> f64 {
-        match at.checked_duration_since(self.zero) {
-            Some(after) => after.as_secs_f64(),
-            None => -self.zero.duration_since(at).as_secs_f64(),
-        }
-    }
-
-    fn x(&self, at: Instant) -> f64 {
-        self.time.place(self.seconds(at))
-    }
-}
-
 fn draw(scene: &Scene<'_>) -> Option<String> {
     let (from, to) = span(scene.marks)?;
     let zero = scene.marks.iter().map(|mark| mark.at).min()?;
@@ -103,14 +53,12 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
     let (first, last) = (frame.seconds(from), frame.seconds(to));
     frame.time = Scale::linear(first, last, LEFT, RIGHT);
     let windows = windows(scene, from, to);
-    let top = LABELS;
-    let second = top + PANEL + GAP;
-    let bottom = second + PANEL;
+    let (top, bottom) = (UPPER.0, LOWER.1);
     let height = bottom + 48.0 + legend_height(scene);
     let mut svg = head(scene.title, height);
     parts(&mut svg, scene, &frame, (top, bottom));
-    panels::throughput(&mut svg, &frame, &windows, (top, top + PANEL));
-    panels::latency(&mut svg, &frame, &windows, (second, bottom));
+    panels::throughput(&mut svg, &frame, &windows);
+    panels::latency(&mut svg, &frame, &windows);
     time_axis(&mut svg, &frame, (first, last), bottom);
     marks(&mut svg, scene, &frame, (top, bottom));
     legend(&mut svg, scene, bottom + 52.0);
@@ -227,7 +175,7 @@ fn legend(svg: &mut String, scene: &Scene<'_>, top: f64) {
         let (text, base) = (x + 18.0, y + 10.0);
         let colour = at % PART_COLOURS;
         let ms = part.to.duration_since(part.from).as_secs_f64() * 1e3;
-        let name = escaped(&part.name);
+        let name = escaped(part.name);
         let _ = writeln!(
             svg,
             "<rect class=\"p{colour}\" style=\"opacity:.6\" x=\"{x:.1}\" y=\"{y}\" width=\"12\" \
@@ -245,6 +193,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::drill::samples::LatencySample;
 
     #[test]
     fn labels_keep_their_distance_within_the_picture() {
@@ -269,7 +218,7 @@ mod tests {
             name: name.into(),
         });
         let parts = [Part {
-            name: "detect".into(),
+            name: "detect",
             from: at(0),
             to: at(200),
         }];

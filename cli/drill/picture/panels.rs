@@ -2,20 +2,15 @@
 
 use std::fmt::Write;
 
-use super::axes::{Scale, decades, ticks};
+use super::axes::{LEFT, LOWER, RIGHT, Scale, TimeAxis, UPPER, decades, ticks};
 use super::windows::{Window, Windows};
-use super::{LEFT, RIGHT, TimeAxis};
 
-/// The axis of throughput goes so far above the most, for the names of the lines.
+/// The throughput axis exceeds the maximum by this factor, to leave room for the legend.
 const HEAD_ROOM: f64 = 1.2;
 
 /// Operations a second.
-pub(super) fn throughput(
-    svg: &mut String,
-    frame: &TimeAxis,
-    windows: &Windows,
-    (top, bottom): (f64, f64),
-) {
+pub(super) fn throughput(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
+    let (top, bottom) = UPPER;
     let most = windows.all.iter().map(|one| one.all).fold(1.0, f64::max) * HEAD_ROOM;
     let scale = Scale::linear(0.0, most, bottom, top);
     grid(svg, &scale, ticks(0.0, most, 4), (top, bottom));
@@ -32,12 +27,8 @@ pub(super) fn throughput(
 }
 
 /// Milliseconds, by powers of ten.
-pub(super) fn latency(
-    svg: &mut String,
-    frame: &TimeAxis,
-    windows: &Windows,
-    (top, bottom): (f64, f64),
-) {
+pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
+    let (top, bottom) = LOWER;
     let known = || windows.all.iter().filter_map(|one| one.latency);
     let least = known().map(|[p50, ..]| p50).fold(1.0, f64::min);
     let most = known().map(|[.., max]| max).fold(1.0, f64::max);
@@ -84,7 +75,7 @@ fn axis_title(svg: &mut String, text: &str, (top, bottom): (f64, f64)) {
     );
 }
 
-/// A line with a gap, or a dot where there is no neighbour, for each point that is not known.
+/// Draws a line with gaps at missing points. An isolated point becomes a dot.
 fn path(svg: &mut String, class: &str, points: impl Iterator<Item = Option<(f64, f64)>>) {
     let mut data = String::new();
     let mut pen = 'M';

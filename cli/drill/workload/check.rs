@@ -1,6 +1,7 @@
-//! What a read may find, and what must be there in the end.
+//! Checks reads during the workload, and all keys at its end.
 
-use super::{BATCH, ClusterAccess, KeyGroup, WorkloadState};
+use super::access::ClusterAccess;
+use super::state::{BATCH, KeyGroup, WorkloadState};
 use crate::drill::counts::Finding;
 use crate::drill::down::Down;
 use crate::drill::record::{ReadValue, ReadVerdict, TrackedObject};
@@ -8,7 +9,7 @@ use crate::drill::values::{key, sequence_of};
 use crate::failure::Failure;
 use ramkeep_client::{Object, Table};
 
-/// What a read of an object shows.
+/// Decodes the result of reading an object.
 pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>) -> ReadValue {
     match found {
         None => ReadValue::Absent,
@@ -19,7 +20,7 @@ pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>
     }
 }
 
-/// What a read of a counter shows.
+/// Decodes the result of reading a counter.
 pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     let Some(object) = found else {
         return ReadValue::Sum(0);
@@ -30,17 +31,18 @@ pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     })
 }
 
-/// Judges a read that began when the record's floor was `floor`.
+/// Judges a read that began when the record's floor was `floor`. An older value is `if_old`.
 pub(super) fn judge(
     group: &KeyGroup,
     record: &TrackedObject,
     floor: u64,
     name: &str,
     found: ReadValue,
+    if_old: Finding,
 ) {
     let finding = match record.judge(floor, found) {
         ReadVerdict::Fine => return,
-        ReadVerdict::Stale => Finding::Stale,
+        ReadVerdict::Stale => if_old,
         ReadVerdict::Wrong => Finding::Wrong,
     };
     let attempted = record.attempted();
@@ -48,8 +50,8 @@ pub(super) fn judge(
     group.counts.find(finding, what);
 }
 
-/// Reads back every key but those that nobody serves, and counts what is lost. How many objects that are.
-pub(in crate::drill) async fn read_back(
+/// Reads back every served key and counts lost writes. Returns the number of objects read.
+pub(crate) async fn read_back(
     reach: &ClusterAccess,
     shared: &WorkloadState,
     down: &Down,
@@ -79,7 +81,7 @@ pub(in crate::drill) async fn read_back(
     Ok(read)
 }
 
-/// Reads objects of one table that nobody writes meanwhile.
+/// Checks objects of one table that are not being written.
 pub(super) async fn objects_kept(
     shared: &WorkloadState,
     group: &KeyGroup,
@@ -98,14 +100,8 @@ pub(super) async fn objects_kept(
     }
 }
 
-/// Nobody writes it meanwhile: what was acknowledged is there, or one more that may have run.
+/// Checks that an idle key has its last acknowledged write, or a later attempted write.
 fn is_kept(group: &KeyGroup, record: &TrackedObject, name: &str, found: ReadValue) {
-    let (least, most) = (record.acknowledged(), record.attempted());
-    let finding = match record.judge(least, found) {
-        ReadVerdict::Fine => return,
-        ReadVerdict::Stale => Finding::Lost,
-        ReadVerdict::Wrong => Finding::Wrong,
-    };
-    let what = format_args!("{name}, at rest: {found:?}, not {least} to {most}");
-    group.counts.find(finding, what);
+    let floor = record.acknowledged();
+    judge(group, record, floor, name, found, Finding::Lost);
 }

@@ -5,19 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use paxos::rng::SplitMix;
 use ramkeep_client::{Error, Object, Reject, Table, Version};
 use tokio::task::JoinSet;
 
-use super::{BATCH, ClusterAccess, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState, check};
+use super::access::ClusterAccess;
+use super::check;
+use super::state::{BATCH, KeyGroup, PACE, TASKS_PER_SERVER, WorkloadState};
 use crate::drill::background::Stop;
 use crate::drill::counts::Finding;
-use crate::drill::record::{TrackedObject, removes};
-use crate::drill::values::{Random, key, length, value};
+use crate::drill::record::{ReadValue, TrackedObject, removes};
+use crate::drill::values::{key, length, pick, value};
 use crate::failure::Failure;
 
 /// Bytes of a value written later. Short: a drill may write for long.
 const WRITTEN_VALUE: usize = 100;
-/// Of the batches of a writer that churns, one in so many is read before it is written.
+/// A churning writer checks one in this many batches before it writes the batch.
 const READ_EVERY: u64 = 4;
 /// Clients that the tasks share.
 const CLIENTS: usize = 2;
@@ -43,7 +46,7 @@ pub(super) async fn run(
                 group,
                 part,
                 number,
-                random: Random((group as u64) << 32 | part),
+                random: SplitMix((group as u64) << 32 | part),
                 stop: stop.clone(),
             };
             let at = (group + part as usize) % CLIENTS;
@@ -63,21 +66,21 @@ pub(super) async fn run(
 
 /// One writer or reader.
 struct WorkloadTask {
-    /// Those that have objects.
+    /// The tables that have objects.
     tables: Arc<[Table]>,
     shared: Arc<WorkloadState>,
     group: usize,
     part: u64,
-    /// Among the tasks of its group.
+    /// The index among the tasks of its group.
     number: u64,
-    random: Random,
+    random: SplitMix,
     stop: Stop,
 }
 
 /// What a writer knows of one of its keys.
 #[derive(Clone, Copy)]
 struct KnownKey {
-    /// The version of the last write; that of a removed object if there is none.
+    /// The version of the last write, also after a removal.
     version: Version,
     exists: bool,
 }
@@ -129,11 +132,11 @@ impl WorkloadTask {
             .collect();
         let mut counts = true;
         while !self.stop.is_set() {
-            let choice = self.random.next() % 10;
+            let choice = self.random.draw() % 10;
             if choice == 0 && counts {
                 counts = self.increment().await;
             } else if !own.is_empty() {
-                let at = (self.random.next() % own.len() as u64) as usize;
+                let at = self.random.below(own.len() as u64) as usize;
                 let (number, known) = own[at];
                 match known {
                     Some(known) if choice == 1 => self.refused(number, known).await,
@@ -150,9 +153,9 @@ impl WorkloadTask {
         let table = self.tables[0].clone();
         let mut own: Vec<u64> = self.own().collect();
         while !self.stop.is_set() && !own.is_empty() {
-            let some = (0..BATCH).map(|_| *self.random.pick(&own));
+            let some = (0..BATCH).map(|_| *pick(&mut self.random, &own));
             let some: Vec<u64> = some.collect::<BTreeSet<u64>>().into_iter().collect();
-            if self.random.next().is_multiple_of(READ_EVERY) {
+            if self.random.draw().is_multiple_of(READ_EVERY) {
                 let began = Instant::now();
                 check::objects_kept(&self.shared, self.group(), &table, &some).await;
                 self.group().counts.read(began.elapsed());
@@ -164,7 +167,7 @@ impl WorkloadTask {
         }
     }
 
-    /// The next write of each, which is a removal now and then. Those of which nobody knows whether it ran.
+    /// Writes or removes each object. Returns the objects whose outcome is unknown.
     async fn overwrite(&mut self, table: &Table, some: &[u64]) -> Vec<u64> {
         let (shared, began) = (self.shared.clone(), Instant::now());
         let record = |number: u64| &shared.records[number as usize].0;
@@ -205,7 +208,7 @@ impl WorkloadTask {
         doubtful
     }
 
-    /// The key's next write, which is a removal now and then.
+    /// Writes or removes the object. Returns its new state, or `None` if that is unknown.
     async fn change(&self, number: u64, known: KnownKey, conditional: bool) -> Option<KnownKey> {
         let record = &self.shared.records[number as usize].0;
         let sequence = record.begin();
@@ -268,7 +271,7 @@ impl WorkloadTask {
         })
     }
 
-    /// A write that must be refused, with the version that is known.
+    /// Checks that a conditional write is rejected with the known version.
     async fn refused(&self, number: u64, known: KnownKey) {
         let counts = &self.group().counts;
         let rule = match known.exists {
@@ -290,7 +293,7 @@ impl WorkloadTask {
         }
     }
 
-    /// Whether it is known that it ran.
+    /// Increments this task's counter. Returns whether the increment was acknowledged.
     async fn increment(&self) -> bool {
         let group = self.group();
         let Some((name, record)) = group.counters.get(self.part as usize) else {
@@ -320,14 +323,14 @@ impl WorkloadTask {
         while !self.stop.is_set() {
             let shared = self.shared.clone();
             let group = &shared.groups[self.group];
-            let counter =
-                (self.random.next().is_multiple_of(10)).then(|| self.random.pick(&group.counters));
-            let number = *self.random.pick(&group.keys);
+            let counter = (self.random.draw().is_multiple_of(10))
+                .then(|| pick(&mut self.random, &group.counters));
+            let number = *pick(&mut self.random, &group.keys);
             let began = Instant::now();
             let done = match counter {
                 Some((name, record)) => {
-                    let seen = |found: Option<&Object>| check::counter(found);
-                    self.read_one(&self.tables[0], record, name, seen).await
+                    self.read_one(&self.tables[0], record, name, check::counter)
+                        .await
                 }
                 None => {
                     let seen = |found: Option<&Object>| check::object(&shared, number, found);
@@ -349,12 +352,12 @@ impl WorkloadTask {
         table: &Table,
         record: &TrackedObject,
         name: &str,
-        seen: impl Fn(Option<&Object>) -> crate::drill::record::ReadValue,
+        seen: impl Fn(Option<&Object>) -> ReadValue,
     ) -> Result<(), Error> {
         let floor = record.floor();
         let found = table.read(name).await?;
         let found = seen(found.as_ref());
-        check::judge(self.group(), record, floor, name, found);
+        check::judge(self.group(), record, floor, name, found, Finding::Stale);
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! Where the processes of `up` keep their files.
 //!
-//! Without `--data` that is a fresh directory in memory (tmpfs), which ends with `up`. An `up` that
-//! is killed cannot clear up, so each holds a lock in its directory for life, and the next `up` of the
-//! same user removes those whose lock is free. What others have put there is not touched.
+//! Without `--data` they use a new directory in memory (tmpfs), which `up` removes at its end. A
+//! killed `up` cannot do that. So each `up` holds a lock in its directory, and the next `up`
+//! removes the directories whose lock is free. Files of other users are never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use ramkeep_rpc::private::{is_mine, take_directory};
 
-use crate::failure::Failure;
+use crate::error::ClusterError;
 
 const SHARED_MEMORY: &str = "/dev/shm";
 const PREFIX: &str = "ramkeep-up-";
@@ -18,19 +18,19 @@ const LOCK: &str = "lock";
 
 /// A directory for the files of a cluster's processes.
 #[derive(Debug)]
-pub(crate) struct ClusterDirectory {
+pub struct ClusterDirectory {
     root: PathBuf,
-    /// Held for life when the directory ends with this.
+    /// The lock of a temporary directory. `None` for a directory that is kept.
     temporary: Option<File>,
 }
 
 impl ClusterDirectory {
-    /// `data`, which is kept, or else a fresh directory with room for `bytes`, in memory if there
-    /// is enough.
-    pub(crate) fn open(data: Option<&Path>, bytes: u64) -> Result<Self, Failure> {
+    /// Opens `data`, which is kept. Without `data`, creates a temporary directory: in memory if
+    /// `bytes` are free there.
+    pub fn open(data: Option<&Path>, bytes: u64) -> Result<Self, ClusterError> {
         let opened = match data {
             Some(data) => take_directory(data).and_then(|()| {
-                // Processes are told of it whatever directory they run in.
+                // An absolute path is valid in every working directory.
                 Ok(Self {
                     root: fs::canonicalize(data)?,
                     temporary: None,
@@ -40,29 +40,27 @@ impl ClusterDirectory {
         };
         opened.map_err(|error| {
             let shown = data.map_or("a temporary directory".into(), Path::to_string_lossy);
-            Failure::new(format_args!(
+            ClusterError(format!(
                 "cannot use {shown} for the cluster's files: {error}"
             ))
         })
     }
 
     /// The directory of one process, made if it is not there yet.
-    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf, Failure> {
+    pub fn directory(&self, name: &str) -> Result<PathBuf, ClusterError> {
         let path = self.root.join(name);
-        take_directory(&path).map_err(|error| {
-            Failure::new(format_args!("cannot make {}: {error}", path.display()))
-        })?;
+        take_directory(&path)
+            .map_err(|error| ClusterError(format!("cannot make {}: {error}", path.display())))?;
         Ok(path)
     }
 
     fn temporary(bytes: u64) -> io::Result<Self> {
         let parent = roomy(bytes);
         sweep(&parent);
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(io::Error::other)?;
-        let name = format!("{PREFIX}{:016x}", u64::from_le_bytes(random));
+        let random = getrandom::u64().map_err(io::Error::other)?;
+        let name = format!("{PREFIX}{random:016x}");
         let root = parent.join(&name);
-        // It has its name only once its lock is held: another `up` may be sweeping just now.
+        // Rename only after locking: another `up` may be removing unlocked directories now.
         let unlocked = parent.join(format!(".{name}"));
         take_directory(&unlocked)?;
         let lock = File::create(unlocked.join(LOCK))?;
@@ -113,14 +111,14 @@ fn sweep(parent: &Path) {
         {
             continue;
         }
-        // Without its lock file it is being removed just now.
+        // A directory without its lock file is being removed by another process.
         let lock = path.join(LOCK);
         let is_file = lock.symlink_metadata().is_ok_and(|found| found.is_file());
         let Some(lock) = is_file.then(|| File::open(lock).ok()).flatten() else {
             continue;
         };
         if lock.try_lock().is_ok() {
-            tracing::info!(path = %path.display(), "removing what a killed cluster left");
+            tracing::info!(path = %path.display(), "removing the files of a killed cluster");
             drop(fs::remove_dir_all(&path));
         }
     }
@@ -177,7 +175,7 @@ mod tests {
         std::os::unix::fs::symlink(elsewhere.path(), &linked).unwrap();
         fs::create_dir(&theirs).unwrap();
         File::create(theirs.join(LOCK)).unwrap();
-        // Only the superuser can give a directory away; for others this one is left by themselves.
+        // Only root can change the owner. For other users this directory stays their own.
         let is_theirs = std::os::unix::fs::chown(&theirs, Some(12_345), None).is_ok();
         sweep(parent.path());
         assert!(piped.exists() && linked.exists() && elsewhere.path().exists());

@@ -1,0 +1,234 @@
+//! Starts, kills, restarts and stops one process of a cluster.
+//!
+//! # Invariants
+//! 1. A process is signalled only while it has not been waited for, so that its pid is still its
+//!    own.
+//! 2. A child ends when its [`ChildProcess`] is dropped. It also watches its parent and ends with
+//!    it, even if the parent is killed.
+//! 3. A restarted process has the same arguments, and so the same directory and port.
+
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+
+use crate::error::ClusterError;
+use crate::event::{Announcement, ClusterEvent, ProcessRole};
+use crate::namespace::Namespace;
+
+/// Time between SIGTERM and SIGKILL.
+const STOP_PATIENCE: Duration = Duration::from_secs(5);
+/// Longest wait for a new process to announce itself.
+const START_PATIENCE: Duration = Duration::from_secs(20);
+/// Prefix of the variables that hold settings. A child gets its settings only as flags.
+const SETTINGS: &str = "RAMKEEP_";
+
+/// One process to start.
+#[derive(Clone, Debug)]
+pub struct Planned {
+    /// Its arguments, without those that name its parent and the coordinators.
+    pub arguments: Vec<OsString>,
+    /// The directory of its files.
+    pub directory: PathBuf,
+    /// Its network namespace. `None` for that of the parent.
+    pub namespace: Option<Namespace>,
+}
+
+impl Planned {
+    /// Adds a flag with a value.
+    pub fn flag(&mut self, name: &str, value: impl Into<OsString>) -> &mut Self {
+        self.optional(name, Some(value))
+    }
+
+    /// Adds a flag if there is a value for it.
+    pub fn optional(&mut self, name: &str, value: Option<impl Into<OsString>>) -> &mut Self {
+        if let Some(value) = value {
+            self.arguments.extend([name.into(), value.into()]);
+        }
+        self
+    }
+
+    /// Adds a flag without a value if `is_on`.
+    pub fn switch(&mut self, name: &str, is_on: bool) -> &mut Self {
+        self.arguments.extend(is_on.then(|| name.into()));
+        self
+    }
+}
+
+/// A process, which may be down.
+#[derive(Debug)]
+pub struct ChildProcess {
+    planned: Planned,
+    process: Child,
+    /// The unread lines of its standard output.
+    lines: Lines<BufReader<ChildStdout>>,
+    /// Its latest announcement.
+    pub announcement: Announcement,
+}
+
+impl ChildProcess {
+    /// Starts the current executable as planned, and waits until the child announces itself.
+    pub(crate) async fn start(planned: Planned) -> Result<Self, ClusterError> {
+        let mut command = command(&planned.arguments)?;
+        let spawned = match &planned.namespace {
+            Some(namespace) => namespace.within(|| command.spawn())?,
+            None => command.spawn(),
+        };
+        let mut process =
+            spawned.map_err(|error| ClusterError(format!("cannot start a process: {error}")))?;
+        let name = planned.arguments[0].to_string_lossy();
+        let stdout = process.stdout.take().expect("standard output is piped");
+        let mut lines = BufReader::new(stdout).lines();
+        match tokio::time::timeout(START_PATIENCE, announcement(&mut lines)).await {
+            Ok(Some(announcement)) => Ok(Self {
+                planned,
+                process,
+                lines,
+                announcement,
+            }),
+            Ok(None) => {
+                let status = process.wait().await.map(describe).unwrap_or_default();
+                Err(ClusterError(format!(
+                    "a {name} did not start ({status}); see its error message above"
+                )))
+            }
+            Err(_) => Err(ClusterError(format!(
+                "a {name} is not in service after {START_PATIENCE:?}; RAMKEEP_TRACE=debug shows more"
+            ))),
+        }
+    }
+
+    /// Starts the process again with the same arguments.
+    pub async fn restart(&mut self) -> Result<(), ClusterError> {
+        *self = Self::start(self.planned.clone()).await?;
+        Ok(())
+    }
+
+    /// The address on which the process listens.
+    pub fn address(&self) -> String {
+        self.announcement.address.clone()
+    }
+
+    /// The directory of its files.
+    pub fn directory(&self) -> &Path {
+        &self.planned.directory
+    }
+
+    /// Whether the process runs only a backup.
+    pub fn is_backup(&self) -> bool {
+        self.announcement.role == ProcessRole::Backup
+    }
+
+    /// Whether the process has ended and was waited for.
+    pub(crate) fn is_down(&self) -> bool {
+        self.process.id().is_none()
+    }
+
+    /// Waits until the process ends, or announces itself again as a new server. Cancel safe.
+    pub(crate) async fn next(&mut self) -> ClusterEvent {
+        let mut talks = true;
+        loop {
+            tokio::select! {
+                status = self.process.wait() => return ClusterEvent::Exited {
+                    role: self.announcement.role,
+                    id: self.announcement.id,
+                    pid: self.announcement.pid,
+                    status: status.map_or_else(|error| format!("unknown ({error})"), describe),
+                },
+                line = self.lines.next_line(), if talks => match line {
+                    Ok(Some(line)) => if let Some(announcement) = Announcement::parse(&line) {
+                        self.announcement = announcement.clone();
+                        return ClusterEvent::Process(announcement);
+                    },
+                    Ok(None) | Err(_) => talks = false,
+                },
+            }
+        }
+    }
+
+    /// The exit status, if the process has ended.
+    pub fn ended(&mut self) -> Option<String> {
+        self.process.try_wait().ok().flatten().map(describe)
+    }
+
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
+        let process = self.announcement.text();
+        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid = pid.ok_or_else(|| ClusterError(format!("{process} has ended")))?;
+        kill_process(pid, signal)
+            .map_err(|error| ClusterError(format!("no signal can be sent to {process}: {error}")))
+    }
+
+    /// Kills the process, if it runs, and waits until it has ended.
+    pub async fn kill(&mut self) -> Result<(), ClusterError> {
+        if self.is_down() {
+            return Ok(());
+        }
+        self.process.kill().await.map_err(|error| {
+            let process = self.announcement.text();
+            ClusterError(format!("{process} cannot be killed: {error}"))
+        })
+    }
+
+    /// Sends SIGTERM and waits. Kills the process if it takes too long.
+    pub(crate) async fn stop(mut self) {
+        if self.is_down() {
+            return;
+        }
+        if self.signal(Signal::TERM).is_ok() {
+            let stopped = tokio::time::timeout(STOP_PATIENCE, self.process.wait());
+            if stopped.await.is_ok() {
+                return;
+            }
+        }
+        tracing::warn!(process = ?self.announcement, "the process ignores SIGTERM; killing it");
+        if let Err(failure) = self.kill().await {
+            tracing::warn!(%failure);
+        }
+    }
+
+    /// The process id, unless the process is known to have ended.
+    pub fn pid(&self) -> Option<u32> {
+        self.process.id()
+    }
+}
+
+fn command(arguments: &[OsString]) -> Result<Command, ClusterError> {
+    let program = std::env::current_exe()
+        .map_err(|error| ClusterError(format!("cannot find this program's file: {error}")))?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .arg("--parent")
+        .arg(std::process::id().to_string())
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        // Ctrl-C in a terminal is for the parent alone, which stops its children in order.
+        .process_group(0)
+        .kill_on_drop(true);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(SETTINGS) {
+            command.env_remove(name);
+        }
+    }
+    Ok(command)
+}
+
+async fn announcement(lines: &mut Lines<BufReader<ChildStdout>>) -> Option<Announcement> {
+    let line = lines.next_line().await.ok()??;
+    Announcement::parse(&line)
+}
+
+fn describe(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "unknown".to_owned(),
+    }
+}
