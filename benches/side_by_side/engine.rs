@@ -184,7 +184,7 @@ impl ProtocolConnection {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     self.wait.pause();
                     polls += 1;
-                    if polls.is_multiple_of(POLLS_PER_LOOK) {
+                    if self.wait == Wait::Block || polls.is_multiple_of(POLLS_PER_LOOK) {
                         let since = *silent_since.get_or_insert_with(Instant::now);
                         if since.elapsed() > SILENCE {
                             return Err("the server stopped answering".into());

@@ -96,24 +96,27 @@ impl Series {
 
     fn round(self, args: &UtilizationArgs) -> BenchResult<Vec<Point>> {
         let own = Own::start(self.replicas, &args.memory)?;
-        let load = |keys, more: &str| {
+        let load = |own: &Own, keys, more: &str| {
             let (value, workload, seconds) = (self.value, self.workload, args.seconds);
             own.bench(&format!(
                 "--workload {workload} --keys {keys} --value-size {value} --seconds {seconds} {more}"
             ))
         };
-        load(FIRST_KEYS, "")?;
+        load(&own, FIRST_KEYS, "")?;
         let fits = own.objects_that_fit()?;
         // The paced runs need the baseline's throughput.
         let keys = |percent: u64| fits * percent / 100;
-        let half = load(keys(HALF), "")?.each_second;
+        let half = load(&own, keys(HALF), "")?.each_second;
+        // A load never removes objects, so the points below the baseline need an empty cluster.
+        drop(own);
+        let own = Own::start(self.replicas, &args.memory)?;
         let mut points = Vec::new();
         for percent in FILLED {
             // Warm up until the ages of the segments are stable.
-            load(keys(percent), "")?;
-            let most = load(keys(percent), "--no-fill")?;
+            load(&own, keys(percent), "")?;
+            let most = load(&own, keys(percent), "--no-fill")?;
             let rate = half / 2.0;
-            let paced = load(keys(percent), &format!("--no-fill --rate {rate}"))?;
+            let paced = load(&own, keys(percent), &format!("--no-fill --rate {rate}"))?;
             points.push(Point {
                 percent,
                 each_second: most.each_second,
