@@ -82,9 +82,9 @@ impl ReceiveBuffer {
         if wanted > self.bytes.len() {
             self.bytes.resize(wanted, 0);
             self.small_reads = 0;
-        } else if wanted < self.bytes.len() {
-            self.small_reads += 1;
-            if self.small_reads >= READS_BEFORE_SHRINKING && self.end <= RECEIVE_BUFFER {
+        } else if wanted == RECEIVE_BUFFER {
+            self.small_reads = self.small_reads.saturating_add(1);
+            if self.small_reads >= READS_BEFORE_SHRINKING && self.end < RECEIVE_BUFFER {
                 self.bytes.truncate(RECEIVE_BUFFER);
                 self.bytes.shrink_to_fit();
             }
@@ -174,5 +174,18 @@ mod tests {
         let mut buffer = ReceiveBuffer::new(&bytes[..1_000]);
         assert_eq!(pass(&mut buffer, &bytes[1_000..]), (50, None));
         assert_eq!(buffer.bytes.len(), RECEIVE_BUFFER);
+    }
+
+    #[test]
+    fn a_buffer_keeps_its_room_while_a_large_envelope_arrives() {
+        let mut buffer = ReceiveBuffer::new(&[]);
+        assert_eq!(pass(&mut buffer, &order(&vec![1; MAX_PAYLOAD])), (1, None));
+        let large = order(&vec![1; 2 * RECEIVE_BUFFER]);
+        assert_eq!(pass(&mut buffer, &large[..RECEIVE_BUFFER]), (0, None));
+        for _ in 0..1_000 {
+            buffer.make_room();
+            assert!(buffer.bytes.len() >= large.len());
+        }
+        assert_eq!(pass(&mut buffer, &large[RECEIVE_BUFFER..]), (1, None));
     }
 }
