@@ -9,11 +9,12 @@ use zeroize::Zeroizing;
 
 const GROUP_WRITES: u32 = 0o020;
 const ALL_WRITE: u32 = 0o002;
+const GROUP_AND_OTHERS: u32 = 0o077;
 /// In a sticky directory, users cannot remove or rename each other's files.
 const STICKY: u32 = 0o1000;
 
 /// Creates a directory and its parents with mode 0700. An existing directory must belong to this
-/// user or root and must not be world-writable. If it is this user's, its group loses write access.
+/// user or root and must not be world-writable. If it is this user's, its mode becomes 0700.
 ///
 /// # Errors
 /// When a system call fails, or the owner or the permissions are wrong.
@@ -21,28 +22,26 @@ pub fn take_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let found = fs::metadata(path)?;
     check_writers(&found, ALL_WRITE)?;
-    if found.mode() & GROUP_WRITES != 0 && is_mine(&found) {
-        let others_read = found.mode() & !GROUP_WRITES;
-        fs::set_permissions(path, Permissions::from_mode(others_read))?;
+    if found.mode() & GROUP_AND_OTHERS != 0 && is_mine(&found) {
+        let private = found.mode() & !GROUP_AND_OTHERS;
+        fs::set_permissions(path, Permissions::from_mode(private))?;
     }
     Ok(())
 }
 
-/// Checks that a file or directory belongs to this user or root and is not world-writable. The
-/// sticky bit waives the second check, because Kubernetes mounts secrets that way.
+/// Checks that a file or directory belongs to this user or root, and that only its owner may write
+/// to it. Others may write to a sticky directory, because Kubernetes mounts secrets that way.
 ///
 /// # Errors
 /// As [`take_directory`].
 pub fn check(path: &Path) -> io::Result<()> {
+    // Another user can put a link into a sticky directory, and change it after this check.
+    check_owner(&fs::symlink_metadata(path)?)?;
     let found = fs::metadata(path)?;
-    check_writers(
-        &found,
-        if found.mode() & STICKY == 0 {
-            ALL_WRITE
-        } else {
-            0
-        },
-    )
+    if found.is_dir() && found.mode() & STICKY != 0 {
+        return check_owner(&found);
+    }
+    check_writers(&found, GROUP_WRITES | ALL_WRITE)
 }
 
 fn check_writers(found: &Metadata, refused: u32) -> io::Result<()> {
@@ -50,7 +49,7 @@ fn check_writers(found: &Metadata, refused: u32) -> io::Result<()> {
     if found.mode() & refused == 0 {
         return Ok(());
     }
-    refuse("every user may write to it: use another, or `chmod o-w` it if you trust its contents")
+    refuse("others may write to it: use another, or `chmod go-w` it if you trust its contents")
 }
 
 /// Reads a key file that only its owner may read. If root owns it, its group may read it too.
@@ -92,7 +91,7 @@ fn refuse<T>(why: &str) -> io::Result<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::chown;
+    use std::os::unix::fs::{chown, lchown, symlink};
 
     fn give(path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
@@ -108,15 +107,15 @@ mod tests {
         let path = parent.path().join("new").join("data");
         take_directory(&path).unwrap();
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o700, 0o700));
-        for (found, left) in [(0o755, 0o755), (0o775, 0o755)] {
+        for found in [0o755, 0o775, 0o710] {
             give(&path, found);
             take_directory(&path).unwrap();
-            assert_eq!(mode(&path), left);
+            assert_eq!(mode(&path), 0o700);
         }
         for open in [0o777, 0o1777] {
             give(&path, open);
             let refused = take_directory(&path).unwrap_err().to_string();
-            assert!(refused.contains("`chmod o-w` it"), "{refused}");
+            assert!(refused.contains("`chmod go-w` it"), "{refused}");
             assert_eq!(check(&path).is_ok(), open == 0o1777);
         }
     }
@@ -128,7 +127,13 @@ mod tests {
         fs::write(&key, "a key of sixteen bytes").unwrap();
         give(&key, 0o600);
         assert!(read_key(&key).is_ok());
+        let link = parent.path().join("link");
+        symlink(&key, &link).unwrap();
+        assert!(check(&link).is_ok());
         // Only the superuser can give a file away.
+        if lchown(&link, Some(12_345), None).is_ok() {
+            assert!(check(&link).is_err());
+        }
         if chown(&key, Some(12_345), None).is_ok() {
             chown(parent.path(), Some(12_345), None).unwrap();
             for refused in [read_key(&key).map(drop), take_directory(parent.path())] {

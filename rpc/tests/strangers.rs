@@ -57,15 +57,22 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         std::fs::write(directory.join(AUTHORITY_FILE), &self.pem).unwrap();
         std::fs::write(directory.join(CERTIFICATE_FILE), certificate.pem()).unwrap();
-        let path = directory.join(KEY_FILE);
-        std::fs::write(&path, key.serialize_pem()).unwrap();
-        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
+        std::fs::write(directory.join(KEY_FILE), key.serialize_pem()).unwrap();
+        make_private(directory);
     }
 
     fn identity(&self, role: Role) -> Identity {
         let directory = tempfile::tempdir().unwrap();
         self.certify(role, directory.path());
         identity(Credentials::from_directory(directory.path()).unwrap())
+    }
+}
+
+/// Sets the modes that `ramkeep cert` sets, whatever the umask is.
+fn make_private(directory: &Path) {
+    std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700)).unwrap();
+    for file in std::fs::read_dir(directory).unwrap() {
+        std::fs::set_permissions(file.unwrap().path(), PermissionsExt::from_mode(0o600)).unwrap();
     }
 }
 
@@ -336,15 +343,21 @@ fn nobody_starts_with_a_certificate_whose_time_is_over() {
 }
 
 #[test]
-fn no_authority_is_believed_that_every_user_can_have_put_there() {
+fn no_authority_is_believed_that_another_user_can_have_put_there() {
     let directory = tempfile::tempdir().unwrap();
     Authority::new("ours").certify(Role::Client, directory.path());
     assert!(Credentials::from_directory(directory.path()).is_ok());
     let file = directory.path().join(AUTHORITY_FILE);
-    for (path, open, closed) in [(&*file, 0o646, 0o644), (directory.path(), 0o707, 0o700)] {
+    for (path, open, closed) in [
+        (&*file, 0o646, 0o644),
+        (&*file, 0o664, 0o644),
+        (&*file, 0o1646, 0o644),
+        (directory.path(), 0o770, 0o700),
+        (directory.path(), 0o707, 0o700),
+    ] {
         std::fs::set_permissions(path, PermissionsExt::from_mode(open)).unwrap();
         let error = Credentials::from_directory(directory.path()).unwrap_err();
-        assert!(error.to_string().contains("chmod o-w"), "{error}");
+        assert!(error.to_string().contains("chmod go-w"), "{error}");
         std::fs::set_permissions(path, PermissionsExt::from_mode(closed)).unwrap();
     }
 }
@@ -525,6 +538,7 @@ fn believing(members: &str, clients: &str, by: &Authority, role: Role) -> Identi
     by.certify(role, directory.path());
     std::fs::write(directory.path().join(AUTHORITY_FILE), members).unwrap();
     std::fs::write(directory.path().join(CLIENTS_FILE), clients).unwrap();
+    make_private(directory.path());
     identity(Credentials::from_directory(directory.path()).unwrap())
 }
 
