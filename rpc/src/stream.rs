@@ -5,7 +5,7 @@
 //! which clears a stale readiness.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream as StdUnix;
 use std::task::{Context, Poll};
@@ -47,6 +47,8 @@ impl From<IpAddr> for Source {
     fn from(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            // Every local user can send from all of 127.0.0.0/8.
+            IpAddr::V4(address) if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
             address @ IpAddr::V4(_) => address,
         })
     }
@@ -261,5 +263,18 @@ fn nonblocking(
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_ipv4_loopback_addresses_are_one_source() {
+        let source = |text: &str| Source::from(text.parse::<IpAddr>().unwrap());
+        assert_eq!(source("127.0.0.1"), source("127.8.9.1"));
+        assert_eq!(source("127.0.0.1"), source("::ffff:127.0.0.2"));
+        assert_ne!(source("192.0.2.1"), source("192.0.2.2"));
     }
 }
