@@ -4,6 +4,9 @@
 //! seals and masters check them with one shared secret, and neither stores them. If the holder has
 //! a client certificate, the seal also covers its name, so a client with another name cannot use
 //! the lease.
+//!
+//! One client can have a name on its TLS connections and none on its local ones. So a lease without
+//! a name is valid for every sender, and a sender without a name is checked by the id's bits only.
 
 use std::fmt;
 
