@@ -109,7 +109,7 @@ impl fmt::Display for Ballot {
 }
 
 /// The role of a peer in a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Without an id: a client that has no lease, a server that is not enlisted, a person.
     Unknown,

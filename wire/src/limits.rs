@@ -114,6 +114,10 @@ pub const MAX_CONNECTIONS: usize = 4_096;
 /// Further connections of one process: of servers and coordinators, and of those in their
 /// handshake.
 pub const RESERVED_CONNECTIONS: usize = 512;
+/// The part of [`RESERVED_CONNECTIONS`] that is kept for handshakes.
+pub const HANDSHAKE_CONNECTIONS: usize = 256;
+/// Connections that one server, coordinator or operator certificate gets even from a full listener.
+pub const ASSURED_CONNECTIONS: usize = 16;
 /// A hello must be complete within this many bytes.
 pub const MAX_HELLO: usize = 1_024;
 /// Longest address, in bytes.
@@ -138,6 +142,7 @@ const _: () = assert!(MAX_CLIENTS_NAMED * 10 + 64 < (64 << 10));
 // A tablet with a position takes at most 45 bytes.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * 45 + 1_024 < MAX_PAYLOAD);
 const _: () = assert!(MIN_UNSENT < MAX_UNSENT && MAX_UNSENT <= MAX_UNREAD);
+const _: () = assert!(HANDSHAKE_CONNECTIONS + ASSURED_CONNECTIONS < RESERVED_CONNECTIONS);
 const _: () = assert!(MAX_ITEMS <= MAX_IN_FLIGHT_ITEMS);
 
 /// The largest accepted step of a number that only grows: a ballot's round, a list version, a

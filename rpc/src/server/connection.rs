@@ -9,7 +9,8 @@
 //!    misses no bytes and no wake.
 //! 4. A peer that sends nothing more still gets its replies, within [`HALF_CLOSED_GRACE`].
 //! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
-//! 6. An evicted connection frees its unread replies at once.
+//! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
+//!    reads.
 
 use std::future::poll_fn;
 use std::io;
@@ -36,7 +37,7 @@ use crate::socket::{Socket, Transferred, Unwatched};
 
 /// The polling interval of a connection that is about to end.
 const ENDING_TICK: Duration = Duration::from_millis(1);
-/// How long replies may take that are held or unsent when the peer has ended its side.
+/// How long replies may take that are held or unsent when no more requests are taken.
 const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct Connection {
@@ -130,7 +131,7 @@ impl Connection {
         address: &str,
     ) -> Option<Opened> {
         match handshake::accept(socket, &shared.identity).await {
-            Ok(opened) if place.prove(clock::now(), opened.role()) => return Some(opened),
+            Ok(opened) if place.prove(clock::now(), &opened) => return Some(opened),
             Ok(opened) => {
                 let refusal = refusal_envelope(&Refusal::Busy, opened.local, opened.peer);
                 // Best effort: else the peer sees it closed.
@@ -182,8 +183,8 @@ impl Connection {
                 self.finish_held(self.shared.stop_by()).await;
                 break CloseReason::Refuse(Refusal::Stopping);
             }
-            // An evicted connection waits for held replies only while its peer reads.
-            if self.place.is_evicted() && (!self.dispatch.holds() || !self.may_read()) {
+            if self.place.is_evicted() {
+                self.finish_held(clock::now() + HALF_CLOSED_GRACE).await;
                 break match self.out.unsent() {
                     0 => CloseReason::Refuse(Refusal::Busy),
                     unread => CloseReason::Stalled(unread),
@@ -357,7 +358,8 @@ impl Connection {
             self.count_unread();
             let by = by.min(self.shared.stop_by());
             let is_done = !self.dispatch.holds() && self.out.unsent() == 0;
-            if is_done || now >= by || (self.place.is_evicted() && !self.may_read()) {
+            let is_cut = self.place.is_evicted() && (!self.dispatch.holds() || !self.may_read());
+            if is_done || is_cut || now >= by {
                 return;
             }
             tokio::time::sleep(ENDING_TICK).await;

@@ -3,12 +3,13 @@
 //! # Invariants
 //! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more places are
 //!    kept for servers, coordinators, operators and unauthenticated peers.
-//! 2. When client places or file descriptors run out, a new client evicts the client that was idle
-//!    longest, if that was idle for at least [`IDLE`].
+//! 2. When places or file descriptors run out, an authenticated peer evicts the client that was
+//!    idle longest, if that was idle for at least [`IDLE`]. Otherwise the peer takes a place from
+//!    the [`Tenant`] that has the most, if that makes their shares more even.
 //! 3. A new connection evicts an unauthenticated one before any client: the oldest from the source
 //!    that has the most.
-//! 4. Servers, coordinators and operators are never evicted for lack of places, and get in while
-//!    file descriptors are scarce.
+//! 4. A server, coordinator or operator with at most [`ASSURED_CONNECTIONS`] gets in, and is never
+//!    evicted for lack of places. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] places.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,14 +17,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
+use ramkeep_wire::limits::{
+    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, RESERVED_CONNECTIONS,
+};
 use ramkeep_wire::{Micros, Role};
 
+use crate::proved::Proved;
 use crate::stream::Source;
 use crate::wake::Wake;
 
 /// A connection on which nothing moved for this long may be closed for another.
 const IDLE: Duration = Duration::from_secs(1);
+/// The places for authenticated peers.
+const MAX_PROVED: usize = MAX_CONNECTIONS + RESERVED_CONNECTIONS - HANDSHAKE_CONNECTIONS;
 
 /// Names a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,13 +46,39 @@ pub(super) struct Use {
     pub(super) leaves: AtomicBool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The peers whose connections are counted together: those with one role and one name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Tenant {
+    role: Role,
+    /// The name in the certificate; none for trusted peers.
+    name: Option<String>,
+}
+
+impl Tenant {
+    pub(super) fn new(role: Role, proved: &Proved) -> Self {
+        let name = match proved {
+            Proved::Trusted => None,
+            Proved::Certified { name, .. } => Some(name.clone()),
+        };
+        Self { role, name }
+    }
+
+    fn is_client(&self) -> bool {
+        matches!(self.role, Role::Client | Role::Unknown)
+    }
+
+    /// Whether the tenant may have this many connections whatever others need. Trusted servers and
+    /// coordinators have no names to tell them apart, so they have no limit.
+    fn is_assured(&self, connections: usize) -> bool {
+        !self.is_client() && (self.name.is_none() || connections <= ASSURED_CONNECTIONS)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Standing {
     /// Not authenticated yet.
     Unproved(Source),
-    Client,
-    /// A server, a coordinator or an operator.
-    Member,
+    Proved(Tenant),
     /// Evicted, but not closed yet.
     Leaving,
 }
@@ -72,6 +104,9 @@ impl Occupant {
 pub(super) struct Places {
     taken: BTreeMap<PlaceId, Occupant>,
     unproved: BTreeMap<Source, BTreeSet<PlaceId>>,
+    tenants: BTreeMap<Tenant, BTreeSet<PlaceId>>,
+    /// The number of connections in `tenants`, and how many of them are clients.
+    proved: usize,
     clients: usize,
     /// The number of evicted connections in `taken`.
     leaving: usize,
@@ -115,23 +150,50 @@ impl Places {
         Some((id, used))
     }
 
-    /// Records the authenticated role, and returns whether the connection may stay. May evict an
-    /// idle client.
-    pub(super) fn prove(&mut self, id: PlaceId, now: Micros, role: Role) -> bool {
-        let is_client = matches!(role, Role::Client | Role::Unknown);
-        let is_short = self.are_scarce || (is_client && self.clients >= MAX_CONNECTIONS);
-        if is_short && !self.evict_idle(now) && is_client {
-            return false;
-        }
+    /// Records the authenticated peer, and returns whether the connection may stay. May evict
+    /// another connection.
+    pub(super) fn prove(&mut self, id: PlaceId, now: Micros, tenant: Tenant) -> bool {
         let waits = |entry: &Occupant| matches!(entry.standing, Standing::Unproved(_));
-        if !self.taken.get(&id).is_some_and(waits) {
+        if !self.taken.get(&id).is_some_and(waits) || !self.make_room(now, &tenant) {
             return false;
         }
-        match is_client {
-            true => self.change(id, Standing::Client),
-            false => self.change(id, Standing::Member),
-        };
+        self.proved += 1;
+        self.clients += usize::from(tenant.is_client());
+        self.tenants.entry(tenant.clone()).or_default().insert(id);
+        self.change(id, Standing::Proved(tenant));
         true
+    }
+
+    /// Returns whether `tenant` may have one more connection, and evicts another if necessary.
+    fn make_room(&mut self, now: Micros, tenant: &Tenant) -> bool {
+        let needs_client_place = tenant.is_client() && self.clients >= MAX_CONNECTIONS;
+        let is_short = self.are_scarce || needs_client_place || self.proved >= MAX_PROVED;
+        if !is_short || self.evict_idle(now) {
+            return true;
+        }
+        let wanted = self.tenants.get(tenant).map_or(0, BTreeSet::len) + 1;
+        let is_assured = tenant.is_assured(wanted);
+        let largest = self
+            .evictable()
+            .filter(|(other, _)| other.is_client() || !needs_client_place)
+            .max_by_key(|(_, ids)| ids.len())
+            .filter(|(_, ids)| is_assured || ids.len() > wanted);
+        match largest.and_then(|(_, ids)| self.idlest(now, ids.iter())) {
+            Some(id) => self.evict(id),
+            None => is_assured,
+        }
+    }
+
+    /// The tenants that may lose a connection to others, with their places.
+    fn evictable(&self) -> impl Iterator<Item = (&Tenant, &BTreeSet<PlaceId>)> {
+        let tenants = self.tenants.iter();
+        tenants.filter(|(tenant, ids)| !tenant.is_assured(ids.len()))
+    }
+
+    /// The connection among `ids` that was idle longest.
+    fn idlest<'a>(&self, now: Micros, ids: impl Iterator<Item = &'a PlaceId>) -> Option<PlaceId> {
+        ids.copied()
+            .max_by_key(|id| (self.taken[id].idle(now), Reverse(*id)))
     }
 
     /// Evicts an unauthenticated connection, if there is one.
@@ -145,10 +207,9 @@ impl Places {
 
     /// Evicts the client that was idle longest, if it was idle for at least [`IDLE`].
     fn evict_idle(&mut self, now: Micros) -> bool {
-        let clients = self.taken.iter();
-        let clients = clients.filter(|(_, entry)| entry.standing == Standing::Client);
-        match clients.max_by_key(|(id, entry)| (entry.idle(now), Reverse(**id))) {
-            Some((id, entry)) if entry.idle(now) >= IDLE => self.evict(*id),
+        let clients = self.tenants.iter().filter(|(tenant, _)| tenant.is_client());
+        match self.idlest(now, clients.flat_map(|(_, ids)| ids)) {
+            Some(id) if self.taken[&id].idle(now) >= IDLE => self.evict(id),
             _ => false,
         }
     }
@@ -168,6 +229,7 @@ impl Places {
 
     /// Tells the connection to close.
     fn evict(&mut self, id: PlaceId) -> bool {
+        self.leaving += 1;
         let entry = self.change(id, Standing::Leaving);
         entry.used.leaves.store(true, Ordering::Relaxed);
         entry.wake.wake();
@@ -175,11 +237,6 @@ impl Places {
     }
 
     fn change(&mut self, id: PlaceId, to: Standing) -> &Occupant {
-        match to {
-            Standing::Client => self.clients += 1,
-            Standing::Leaving => self.leaving += 1,
-            Standing::Unproved(_) | Standing::Member => {}
-        }
         let entry = self.taken.get_mut(&id).expect("it has a place");
         let was = std::mem::replace(&mut entry.standing, to);
         self.uncount(id, was);
@@ -188,17 +245,13 @@ impl Places {
 
     fn uncount(&mut self, id: PlaceId, was: Standing) {
         match was {
-            Standing::Unproved(source) => {
-                if let Some(ids) = self.unproved.get_mut(&source) {
-                    ids.remove(&id);
-                    if ids.is_empty() {
-                        self.unproved.remove(&source);
-                    }
-                }
+            Standing::Unproved(source) => remove_place(&mut self.unproved, &source, id),
+            Standing::Proved(tenant) => {
+                self.proved -= 1;
+                self.clients -= usize::from(tenant.is_client());
+                remove_place(&mut self.tenants, &tenant, id);
             }
-            Standing::Client => self.clients -= 1,
             Standing::Leaving => self.leaving -= 1,
-            Standing::Member => {}
         }
     }
 
@@ -212,6 +265,16 @@ impl Places {
     pub(super) fn wake_all(&self) -> bool {
         self.taken.values().for_each(|entry| entry.wake.wake());
         !self.taken.is_empty()
+    }
+}
+
+/// Removes a place from its group, and the group once it is empty.
+fn remove_place<K: Ord>(groups: &mut BTreeMap<K, BTreeSet<PlaceId>>, key: &K, id: PlaceId) {
+    if let Some(ids) = groups.get_mut(key) {
+        ids.remove(&id);
+        if ids.is_empty() {
+            groups.remove(key);
+        }
     }
 }
 
@@ -242,11 +305,26 @@ mod tests {
     fn come(places: &mut Places, now: Micros, role: Role) -> Option<(Taken, bool)> {
         let taken = take(places, HERE, false)?;
         taken.used.at.store(now.0, Ordering::Relaxed);
-        let stays = places.prove(taken.id, now, role);
+        let stays = places.prove(taken.id, now, trusted(role));
         if !stays {
             places.give_back(taken.id);
         }
         Some((taken, stays))
+    }
+
+    fn trusted(role: Role) -> Tenant {
+        Tenant::new(role, &Proved::Trusted)
+    }
+
+    /// Connects with a certificate. `None`: the peer is refused.
+    fn enter(places: &mut Places, role: Role, name: &str, are_scarce: bool) -> Option<Taken> {
+        let taken = take(places, HERE, are_scarce)?;
+        let name = Some(name.to_owned());
+        if places.prove(taken.id, NOW, Tenant { role, name }) {
+            return Some(taken);
+        }
+        places.give_back(taken.id);
+        None
     }
 
     fn with_clients(count: usize) -> (Places, Vec<Taken>) {
@@ -272,16 +350,19 @@ mod tests {
     #[test]
     fn members_get_in_when_clients_have_taken_every_place() {
         let (mut places, clients) = full();
-        for role in [Role::Client, Role::Unknown] {
-            let (_, stays) = come(&mut places, NOW, role).unwrap();
-            assert!(!stays, "all clients have just moved something");
-        }
+        let (_, stays) = come(&mut places, NOW, Role::Client).unwrap();
+        assert!(!stays, "all clients have just moved something");
         let members = [Role::Server, Role::Coordinator, Role::Operator];
-        for role in members.into_iter().cycle().take(RESERVED_CONNECTIONS) {
+        for role in members
+            .into_iter()
+            .cycle()
+            .take(MAX_PROVED - MAX_CONNECTIONS)
+        {
             assert!(come(&mut places, NOW, role).unwrap().1);
         }
-        assert!(come(&mut places, NOW, Role::Server).is_none());
         assert_eq!(that_leave(&clients), []);
+        assert!(come(&mut places, NOW, Role::Server).unwrap().1);
+        assert_eq!(that_leave(&clients), [0]);
     }
 
     #[test]
@@ -294,7 +375,7 @@ mod tests {
             assert!(come(&mut places, NOW, Role::Server).unwrap().1);
         }
         assert_eq!(that_leave(&silent), [0, 1, 2]);
-        assert!(!places.prove(silent[0].id, NOW, Role::Server));
+        assert!(!places.prove(silent[0].id, NOW, trusted(Role::Server)));
         silent.iter().for_each(|one| places.give_back(one.id));
         assert_eq!((places.len(), places.leaving), (MAX_CONNECTIONS + 3, 0));
         assert!(places.unproved.is_empty());
@@ -308,15 +389,15 @@ mod tests {
             .map(|number| take(&mut places, HERE, number >= 10).unwrap())
             .collect();
         assert_eq!(that_leave(&flood), (0..10).collect::<Vec<_>>());
-        assert!(places.prove(honest.id, NOW, Role::Server));
+        assert!(places.prove(honest.id, NOW, trusted(Role::Server)));
     }
 
     #[test]
     fn while_files_are_scarce_members_get_in_and_clients_in_the_place_of_idle_ones() {
-        let (mut places, clients) = with_clients(3);
+        let (mut places, clients) = with_clients(4);
         let mut come = |role| {
             let one = take(&mut places, HERE, true).unwrap();
-            let stays = places.prove(one.id, NOW, role);
+            let stays = places.prove(one.id, NOW, trusted(role));
             if !stays {
                 places.give_back(one.id);
             }
@@ -328,7 +409,8 @@ mod tests {
             clients[idle].used.at.store(long_ago, Ordering::Relaxed);
             assert!(come(role) && clients[idle].leaves());
         }
-        assert!(!come(Role::Client) && !clients[0].leaves());
+        assert!(!come(Role::Client));
+        assert_eq!(that_leave(&clients), [0, 1, 2]);
     }
 
     #[test]
@@ -365,5 +447,33 @@ mod tests {
         places.give_back(clients[0].id);
         assert!(come(&mut places, NOW, Role::Client).unwrap().1);
         assert!(!come(&mut places, NOW, Role::Client).unwrap().1);
+    }
+
+    #[test]
+    fn one_name_that_takes_every_place_keeps_nobody_out() {
+        let roles = [
+            Role::Client,
+            Role::Operator,
+            Role::Server,
+            Role::Coordinator,
+        ];
+        for (greedy, files) in roles
+            .into_iter()
+            .flat_map(|role| [(role, 100), (role, usize::MAX)])
+        {
+            let mut places = Places::default();
+            let more = |open| enter(&mut places, greedy, "greedy", open >= files);
+            let held: Vec<_> = (0..2 * MAX_PROVED).map_while(more).collect();
+            assert!(held.len() <= files.min(MAX_PROVED));
+            let are_scarce = held.len() == files;
+            let honest = roles.map(|role| enter(&mut places, role, "honest", are_scarce).unwrap());
+            assert!(enter(&mut places, greedy, "greedy", are_scarce).is_none());
+            assert_eq!(that_leave(&honest), []);
+            held.iter()
+                .chain(&honest)
+                .for_each(|one| places.give_back(one.id));
+            assert_eq!((places.proved, places.clients, places.leaving), (0, 0, 0));
+            assert!(places.tenants.is_empty());
+        }
     }
 }

@@ -7,12 +7,13 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_wire::Micros;
 use ramkeep_wire::limits::{MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
-use ramkeep_wire::{Micros, Role};
 use tokio::sync::Notify;
 
-use super::places::{PlaceId, Places, Use};
+use super::places::{PlaceId, Places, Tenant, Use};
 use crate::clock;
+use crate::hello::Opened;
 use crate::identity::Identity;
 use crate::service::Router;
 use crate::stream::Source;
@@ -53,10 +54,11 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Records the peer's authenticated role. False: there is no place for the peer.
-    pub(super) fn prove(&self, now: Micros, role: Role) -> bool {
+    /// Records the authenticated peer. False: there is no place for the peer.
+    pub(super) fn prove(&self, now: Micros, opened: &Opened) -> bool {
+        let tenant = Tenant::new(opened.role(), &opened.proved);
         self.use_at(now);
-        self.shared.places.lock().prove(self.id, now, role)
+        self.shared.places.lock().prove(self.id, now, tenant)
     }
 
     /// Something was sent or received.
