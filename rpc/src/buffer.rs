@@ -21,6 +21,7 @@ const READS_BEFORE_SHRINKING: u32 = 64;
 const _: () = assert!(RECEIVE_BUFFER <= MAX_RECEIVE_BUFFER);
 
 /// Bytes received and not yet consumed.
+#[derive(Default)]
 pub(crate) struct ReceiveBuffer {
     bytes: Vec<u8>,
     start: usize,
@@ -48,6 +49,15 @@ impl ReceiveBuffer {
     /// Everything not consumed.
     pub(crate) fn pending(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
+    }
+
+    /// The memory that the pending bytes keep in use, with the room for the rest of their envelope.
+    #[inline]
+    pub(crate) fn pinned(&self) -> usize {
+        if self.start == self.end {
+            return 0;
+        }
+        self.bytes.len().max(self.needed)
     }
 
     /// Removes `taken` bytes from the front. The next envelope is `needed` bytes long.
@@ -80,6 +90,7 @@ impl ReceiveBuffer {
         let wanted = self.needed.max(RECEIVE_BUFFER);
         debug_assert!(wanted <= MAX_RECEIVE_BUFFER);
         if wanted > self.bytes.len() {
+            self.bytes.reserve_exact(wanted - self.bytes.len());
             self.bytes.resize(wanted, 0);
             self.small_reads = 0;
         } else if wanted == RECEIVE_BUFFER {

@@ -18,7 +18,7 @@ use ramkeep_rpc::{
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::MAX_UNSENT;
+use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_UNHANDLED, MAX_UNSENT};
 
 #[test]
 fn requests_that_come_byte_by_byte_are_answered() {
@@ -94,6 +94,33 @@ fn a_peer_that_never_reads_is_not_read_from_for_ever() {
         assert_eq!(raw.receive().unwrap().1, [7; 60_000]);
     }
     writing.join().unwrap();
+}
+
+#[test]
+fn unfinished_requests_pin_a_bounded_amount_of_memory() {
+    let server = Server::start(PollMode::Never);
+    let small = enveloped(Kind::StatusRequest, b"x");
+    let largest = enveloped(Kind::StatusRequest, &vec![7; MAX_PAYLOAD]);
+    let fitting = MAX_UNHANDLED / largest.len();
+    let begin = |_| {
+        let mut raw = Raw::open(&server.address);
+        // The answer to the small request shows that the server has seen the large header.
+        raw.0
+            .write_all(&[&small, &largest[..100]].concat())
+            .unwrap();
+        assert_eq!(raw.receive().unwrap().1, b"x");
+        raw
+    };
+    let mut all: Vec<_> = (0..fitting + 5).map(begin).collect();
+    let mut honest = Raw::open(&server.address);
+    honest.0.write_all(&small).unwrap();
+    assert_eq!(honest.receive().unwrap().1, b"x");
+    let refusals = all.iter_mut().filter_map(|raw| {
+        // The server may have closed already.
+        let _ = raw.0.shutdown(Shutdown::Write);
+        raw.refusal()
+    });
+    assert_eq!(refusals.collect::<Vec<_>>(), vec![Refusal::Busy; 5]);
 }
 
 /// Echoes, and counts how often it was called in vain: when its replies leave no room.

@@ -41,6 +41,11 @@ pub const MAX_UNREAD: usize = 64 << 20;
 /// Bytes that a client may leave unread however many others do; past that it gets one reply at a
 /// time.
 pub const MIN_UNSENT: usize = 256 << 10;
+/// Bytes of buffers that a listener keeps for requests that are incomplete or not handled yet.
+/// Above this, the name that holds the most loses connections.
+pub const MAX_UNHANDLED: usize = 256 << 20;
+/// The same, counting also the evicted connections that have not closed yet.
+pub const MAX_UNHANDLED_AT_WORST: usize = MAX_UNHANDLED + (64 << 20);
 /// Largest page of a scan, in bytes, unless its first object alone is larger.
 pub const MAX_SCAN_PAGE: usize = 256 << 10;
 /// Ranges of hashes that one scan may ask for.

@@ -196,6 +196,8 @@ impl Connection {
                     break CloseReason::Silent;
                 }
                 Err(end) => break end,
+                // Do not yield while the buffer is over the budget.
+                Ok(_) if self.place.is_evicted() => {}
                 Ok(Some(now)) => {
                     self.place.use_at(now);
                     self.pace.traffic(now);
@@ -273,7 +275,14 @@ impl Connection {
             }
         }
         self.count_unread();
+        self.place.set_unhandled(self.received.pinned());
         Ok(moved)
+    }
+
+    /// Frees the receive buffer of a connection that takes no more requests.
+    fn drop_requests(&mut self) {
+        self.received = ReceiveBuffer::default();
+        self.place.set_unhandled(0);
     }
 
     /// Replies that are held count, too: they take memory like others.
@@ -349,6 +358,7 @@ impl Connection {
 
     /// Lets held replies go out, until `by` or the deadline of a stop.
     async fn finish_held(&mut self, by: Micros) {
+        self.drop_requests();
         while self.admit().is_ok() {
             let now = clock::now();
             self.dispatch.poll(now, &mut self.out);
@@ -367,6 +377,7 @@ impl Connection {
     }
 
     async fn end(mut self, end: CloseReason) {
+        self.drop_requests();
         let Peer { address, party, .. } = self.dispatch.peer();
         match end {
             CloseReason::Silent => tracing::debug!(%address, "the peer closed"),

@@ -10,6 +10,7 @@
 //!    that has the most.
 //! 4. A server, coordinator or operator with at most [`ASSURED_CONNECTIONS`] gets in, and is never
 //!    evicted for lack of places. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] places.
+//! 5. The unhandled requests of all other peers pin at most [`MAX_UNHANDLED`] bytes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ramkeep_wire::limits::{
-    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, RESERVED_CONNECTIONS,
+    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, MAX_UNHANDLED,
+    MAX_UNHANDLED_AT_WORST, RESERVED_CONNECTIONS,
 };
 use ramkeep_wire::{Micros, Role};
 
@@ -42,6 +44,8 @@ pub(super) struct Use {
     pub(super) at: AtomicU64,
     /// Bytes of unsent replies; 0 for servers and coordinators.
     pub(super) unread: AtomicUsize,
+    /// Bytes of buffer that incomplete or waiting requests pin.
+    pub(super) unhandled: AtomicUsize,
     /// The connection is evicted and must close.
     pub(super) leaves: AtomicBool,
 }
@@ -225,6 +229,32 @@ impl Places {
             Some((id, _)) => self.evict(*id),
             None => false,
         }
+    }
+
+    /// Evicts connections until unhandled requests fit into [`MAX_UNHANDLED`]. The connection
+    /// `grown` has just raised the bytes of all connections to `total`.
+    pub(super) fn evict_unhandled(&mut self, now: Micros, grown: PlaceId, total: usize) {
+        // Evicted connections free their buffers only in their next turn.
+        if total > MAX_UNHANDLED_AT_WORST && self.evictable().any(|(_, ids)| ids.contains(&grown)) {
+            self.evict(grown);
+        }
+        while let Some(id) = self.next_over_budget(now, grown) {
+            self.evict(id);
+        }
+    }
+
+    /// A connection of the tenant that pins the most, if all together pin too much.
+    fn next_over_budget(&self, now: Micros, grown: PlaceId) -> Option<PlaceId> {
+        let pinned = |id: &PlaceId| self.taken[id].used.unhandled.load(Ordering::Relaxed);
+        let sum = |ids: &BTreeSet<PlaceId>| ids.iter().map(pinned).sum::<usize>();
+        if self.evictable().map(|(_, ids)| sum(ids)).sum::<usize>() <= MAX_UNHANDLED {
+            return None;
+        }
+        let (_, ids) = self.evictable().max_by_key(|(_, ids)| sum(ids))?;
+        let idlest = self.idlest(now, ids.iter().filter(|id| pinned(id) > 0))?;
+        // If a tenant's new requests displaced its moving ones, none might ever complete.
+        let yields = ids.contains(&grown) && self.taken[&idlest].idle(now) < IDLE;
+        Some(if yields { grown } else { idlest })
     }
 
     /// Tells the connection to close.
@@ -475,5 +505,29 @@ mod tests {
             assert_eq!((places.proved, places.clients, places.leaving), (0, 0, 0));
             assert!(places.tenants.is_empty());
         }
+    }
+
+    #[test]
+    fn the_name_with_the_most_unfinished_requests_loses_them() {
+        let mut places = Places::default();
+        let mut all = Vec::new();
+        let mut begin = |role, name, now, total| {
+            let one = enter(&mut places, role, name, false).unwrap();
+            one.used
+                .unhandled
+                .store(MAX_UNHANDLED / 4, Ordering::Relaxed);
+            places.evict_unhandled(now, one.id, total);
+            all.push(one);
+            that_leave(&all)
+        };
+        let (over, far_over) = (MAX_UNHANDLED + 1, MAX_UNHANDLED_AT_WORST + 1);
+        for _ in 0..4 {
+            assert_eq!(begin(Role::Client, "greedy", NOW, over), []);
+        }
+        assert_eq!(begin(Role::Client, "greedy", NOW, over), [4]);
+        assert_eq!(begin(Role::Client, "honest", NOW, over), [0, 4]);
+        assert_eq!(begin(Role::Client, "greedy", NOW + IDLE, over), [0, 1, 4]);
+        assert_eq!(begin(Role::Server, "honest", NOW, far_over), [0, 1, 4]);
+        assert_eq!(begin(Role::Client, "late", NOW, far_over), [0, 1, 4, 8]);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::{MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
+use ramkeep_wire::limits::{MAX_UNHANDLED, MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
 use tokio::sync::Notify;
 
 use super::places::{PlaceId, Places, Tenant, Use};
@@ -36,6 +36,8 @@ pub(super) struct ListenerState {
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
+    /// Bytes of buffers that incomplete or waiting requests pin.
+    unhandled: AtomicUsize,
 }
 
 /// A connection's place among those open, given back when dropped.
@@ -48,6 +50,7 @@ pub(super) struct ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
+        self.set_unhandled(0);
         self.shared.places.lock().give_back(self.id);
         self.shared.changed.notify_waiters();
     }
@@ -65,6 +68,23 @@ impl ConnectionPermit {
     #[inline]
     pub(super) fn use_at(&self, now: Micros) {
         self.used.at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Sets the bytes that this connection's requests pin. May evict this connection or others.
+    #[inline]
+    pub(super) fn set_unhandled(&self, bytes: usize) {
+        let had = self.used.unhandled.load(Ordering::Relaxed);
+        if bytes == had {
+            return;
+        }
+        self.used.unhandled.store(bytes, Ordering::Relaxed);
+        // A decrease wraps around, and so does `fetch_add`.
+        let more = bytes.wrapping_sub(had);
+        let before = self.shared.unhandled.fetch_add(more, Ordering::Relaxed);
+        if bytes > had && before + more > MAX_UNHANDLED {
+            let mut places = self.shared.places.lock();
+            places.evict_unhandled(clock::now(), self.id, before + more);
+        }
     }
 
     /// Waits until the connection is evicted.
@@ -146,6 +166,7 @@ impl ListenerState {
             places: Mutex::default(),
             changed: Notify::new(),
             unread: AtomicUsize::new(0),
+            unhandled: AtomicUsize::new(0),
         })
     }
 
