@@ -1,8 +1,10 @@
-//! Received bytes that are not handled yet: one reused buffer per connection.
+//! Received bytes that are not handled yet.
 //!
 //! # Invariants
 //! 1. The buffer grows for an envelope only after the header was checked, and never beyond the
 //!    largest envelope.
+//! 2. A connection has a buffer only while bytes are pending; see [`crate::spare`].
+//! 3. Only bytes that this connection received are shown. The rest may be another connection's.
 
 use std::io;
 
@@ -10,13 +12,12 @@ use ramkeep_wire::envelope::HEADER_LEN;
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use crate::socket::{Socket, Transferred};
+use crate::spare::{self, RECEIVING};
 
 /// Usual size of a receive buffer: a batch of many small requests comes in by one read.
 pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
 /// The maximum size, which holds the largest envelope.
 pub(crate) const MAX_RECEIVE_BUFFER: usize = HEADER_LEN + MAX_PAYLOAD;
-/// A grown buffer shrinks after this many reads that needed less room.
-const READS_BEFORE_SHRINKING: u32 = 64;
 
 const _: () = assert!(RECEIVE_BUFFER <= MAX_RECEIVE_BUFFER);
 
@@ -28,22 +29,19 @@ pub(crate) struct ReceiveBuffer {
     end: usize,
     /// Room that the envelope at the front needs to be whole.
     needed: usize,
-    small_reads: u32,
 }
 
 impl ReceiveBuffer {
-    /// A buffer that already holds `first`. The system gives its pages as they are touched.
+    /// A buffer that already holds `first`.
     pub(crate) fn new(first: &[u8]) -> Self {
         assert!(first.len() <= RECEIVE_BUFFER);
-        let mut bytes = vec![0; RECEIVE_BUFFER];
-        bytes[..first.len()].copy_from_slice(first);
-        Self {
-            bytes,
-            start: 0,
-            end: first.len(),
-            needed: 0,
-            small_reads: 0,
+        let mut buffer = Self::default();
+        if !first.is_empty() {
+            buffer.make_room();
+            buffer.bytes[..first.len()].copy_from_slice(first);
+            buffer.end = first.len();
         }
+        buffer
     }
 
     /// Everything not consumed.
@@ -65,49 +63,44 @@ impl ReceiveBuffer {
         assert!(taken <= self.end - self.start);
         self.start += taken;
         self.needed = needed;
-        if self.start == self.end {
-            (self.start, self.end) = (0, 0);
-        }
+        self.rest();
     }
 
     /// Reads once from `socket` into the free room.
     #[inline]
     pub(crate) fn fill(&mut self, socket: &Socket) -> io::Result<Transferred> {
-        if self.start > 0 || self.needed > self.bytes.len() || self.bytes.len() > RECEIVE_BUFFER {
-            self.make_room();
-        }
+        self.make_room();
         debug_assert!(self.end < self.bytes.len(), "a whole envelope was left");
         let moved = socket.receive(&mut self.bytes[self.end..])?;
         if let Transferred::Bytes(count) = moved {
             self.end += count;
         }
+        self.rest();
         Ok(moved)
     }
 
+    #[inline]
     fn make_room(&mut self) {
-        self.bytes.copy_within(self.start..self.end, 0);
-        (self.start, self.end) = (0, self.end - self.start);
-        let wanted = self.needed.max(RECEIVE_BUFFER);
-        debug_assert!(wanted <= MAX_RECEIVE_BUFFER);
-        if wanted > self.bytes.len() {
-            self.bytes.reserve_exact(wanted - self.bytes.len());
-            self.bytes.resize(wanted, 0);
-            self.small_reads = 0;
-        } else if wanted == RECEIVE_BUFFER {
-            self.small_reads = self.small_reads.saturating_add(1);
-            if self.small_reads >= READS_BEFORE_SHRINKING && self.end < RECEIVE_BUFFER {
-                self.bytes.truncate(RECEIVE_BUFFER);
-                self.bytes.shrink_to_fit();
-            }
-        } else {
-            self.small_reads = 0;
+        if self.bytes.is_empty() {
+            self.bytes = spare::take(&RECEIVING).unwrap_or_else(|| vec![0; RECEIVE_BUFFER]);
+        }
+        if self.start > 0 {
+            self.bytes.copy_within(self.start..self.end, 0);
+            (self.start, self.end) = (0, self.end - self.start);
+        }
+        if self.needed > self.bytes.len() {
+            debug_assert!(self.needed <= MAX_RECEIVE_BUFFER);
+            self.bytes.reserve_exact(self.needed - self.bytes.len());
+            self.bytes.resize(self.needed, 0);
         }
     }
 
-    /// Gives grown memory back when the connection goes to sleep.
-    pub(crate) fn rest(&mut self) {
-        if self.bytes.len() > RECEIVE_BUFFER && self.start == self.end {
-            self.bytes = vec![0; RECEIVE_BUFFER];
+    /// Gives the buffer back if nothing is pending.
+    #[inline]
+    fn rest(&mut self) {
+        if self.start == self.end {
+            (self.start, self.end) = (0, 0);
+            spare::give_back(&RECEIVING, &mut self.bytes);
         }
     }
 }
@@ -131,9 +124,7 @@ mod tests {
     fn pass(buffer: &mut ReceiveBuffer, mut bytes: &[u8]) -> (usize, Option<Refusal>) {
         let mut count = 0;
         while !bytes.is_empty() {
-            if buffer.start > 0 || buffer.needed > buffer.bytes.len() {
-                buffer.make_room();
-            }
+            buffer.make_room();
             let room = bytes.len().min(buffer.bytes.len() - buffer.end);
             assert!(room > 0, "no room for what is to come");
             buffer.bytes[buffer.end..buffer.end + room].copy_from_slice(&bytes[..room]);
@@ -152,20 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_grows_for_the_largest_envelope_and_shrinks_after_it() {
-        let mut buffer = ReceiveBuffer::new(&[]);
-        let largest = order(&vec![1; MAX_PAYLOAD]);
-        assert_eq!(pass(&mut buffer, &largest), (1, None));
-        assert_eq!(buffer.bytes.len(), MAX_RECEIVE_BUFFER);
-        buffer.rest();
-        assert_eq!(buffer.bytes.len(), RECEIVE_BUFFER);
-
-        assert_eq!(pass(&mut buffer, &largest), (1, None));
-        for _ in 0..=READS_BEFORE_SHRINKING {
-            assert_eq!(pass(&mut buffer, &order(b"small")), (1, None));
-            buffer.make_room();
-        }
-        assert_eq!(buffer.bytes.len(), RECEIVE_BUFFER);
+    fn an_idle_connection_has_no_receive_buffer_and_the_next_reuses_it() {
+        let [mut one, mut next] = [(); 2].map(|()| ReceiveBuffer::new(&[]));
+        assert_eq!(one.bytes.capacity(), 0);
+        assert_eq!(pass(&mut one, &order(&vec![1; MAX_PAYLOAD])), (1, None));
+        assert_eq!(one.bytes.capacity(), 0);
+        let begun = &order(b"small")[..5];
+        assert_eq!(pass(&mut next, begun), (0, None));
+        assert_eq!((next.pending(), next.pinned()), (begun, MAX_RECEIVE_BUFFER));
     }
 
     #[test]
@@ -184,6 +169,7 @@ mod tests {
         let bytes = order(&[7; 60_007]).repeat(50);
         let mut buffer = ReceiveBuffer::new(&bytes[..1_000]);
         assert_eq!(pass(&mut buffer, &bytes[1_000..]), (50, None));
+        buffer.make_room();
         assert_eq!(buffer.bytes.len(), RECEIVE_BUFFER);
     }
 

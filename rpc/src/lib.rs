@@ -41,6 +41,8 @@ pub mod service;
 #[cfg(feature = "sockets")]
 mod socket;
 #[cfg(feature = "sockets")]
+mod spare;
+#[cfg(feature = "sockets")]
 mod stream;
 #[cfg(feature = "sockets")]
 pub mod tls;

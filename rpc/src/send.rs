@@ -1,4 +1,4 @@
-//! Bytes to send: one reused buffer per connection, written with few system calls.
+//! Bytes to send: one borrowed buffer per connection, written with few system calls.
 
 use std::io;
 
@@ -6,11 +6,10 @@ use ramkeep_wire::limits::MAX_UNSENT;
 
 use crate::dispatch::Outbox;
 use crate::socket::{Socket, Transferred};
+use crate::spare::{self, SENDING};
 
 /// The capacity that an empty send buffer keeps.
 pub(crate) const SEND_BUFFER: usize = 1 << 20;
-/// The capacity that it keeps while the connection sleeps.
-const RESTING_BUFFER: usize = 64 << 10;
 
 /// Sent bytes are removed from the front when they reach this number or half of the buffer. So
 /// moving the rest costs little beside sending.
@@ -26,7 +25,9 @@ pub(crate) struct SendQueue {
 impl Outbox for SendQueue {
     #[inline]
     fn buffer(&mut self) -> &mut Vec<u8> {
-        if self.compacts() {
+        if self.bytes.capacity() == 0 {
+            self.bytes = spare::take(&SENDING).unwrap_or_default();
+        } else if self.compacts() {
             self.bytes.drain(..self.sent);
             self.sent = 0;
         }
@@ -71,10 +72,12 @@ impl SendQueue {
         self.most = most;
     }
 
-    /// Gives memory back when the connection goes to sleep.
+    /// Gives the buffer back if it is empty.
+    #[inline]
     pub(crate) fn rest(&mut self) {
         if self.bytes.is_empty() {
-            self.bytes.shrink_to(RESTING_BUFFER);
+            self.bytes.shrink_to(SEND_BUFFER);
+            spare::give_back(&SENDING, &mut self.bytes);
         }
     }
 
@@ -97,9 +100,7 @@ impl SendQueue {
         let moved = self.sent - before;
         self.bytes.clear();
         self.sent = 0;
-        if self.bytes.capacity() > SEND_BUFFER {
-            self.bytes.shrink_to(SEND_BUFFER);
-        }
+        self.rest();
         Ok(moved)
     }
 }
@@ -137,5 +138,13 @@ mod tests {
         assert!(queue.occupied() < MAX_UNSENT);
         let rest = queue.bytes[queue.sent..].to_vec();
         assert_eq!(*queue.buffer(), rest);
+    }
+
+    #[test]
+    fn an_idle_connection_has_no_send_buffer_and_the_next_reuses_it() {
+        let (mut one, mut next) = (SendQueue::default(), SendQueue::default());
+        one.buffer().reserve_exact(1_000);
+        one.rest();
+        assert_eq!((one.bytes.capacity(), next.buffer().capacity()), (0, 1_000));
     }
 }

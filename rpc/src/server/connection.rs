@@ -210,8 +210,6 @@ impl Connection {
                 Ok(None) if self.keeps_polling() => self.worker.idle_turn().await,
                 Ok(None) => {
                     self.slot = None;
-                    self.received.rest();
-                    self.out.rest();
                     if let Err(error) = poll_fn(|cx| self.poll_ready(cx)).await {
                         break error.into();
                     }
@@ -275,6 +273,7 @@ impl Connection {
             }
         }
         self.count_unread();
+        self.out.rest();
         self.place.set_unhandled(self.received.pinned());
         Ok(moved)
     }
