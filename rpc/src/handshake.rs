@@ -7,6 +7,7 @@
 //!    has no credentials). An insecure process accepts plaintext from anywhere, but only from
 //!    insecure peers.
 
+use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
@@ -16,10 +17,12 @@ use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{Party, postcards};
 use tokio::io::Interest;
 
+use crate::clock;
 use crate::hello::{HANDSHAKE_DEADLINE, Handshake, HelloError, Opened, refusal_envelope};
 use crate::identity::Identity;
 use crate::proved::Proved;
 use crate::socket::{Socket, Transferred};
+use crate::throttle::LogThrottle;
 use crate::tls::{self, Credentials};
 
 /// Why a handshake failed.
@@ -58,6 +61,26 @@ impl HandshakeError {
         match self {
             Self::Hello(error) => Some(error.refusal()),
             Self::Io(_) | Self::Tls(_) | Self::NoCredentials | Self::Timeout => None,
+        }
+    }
+
+    /// Whether one side refused the other's key or certificate. `Stranger` does not count: a local
+    /// peer with a certificate tries plaintext first.
+    pub(crate) fn is_about_credentials(&self) -> bool {
+        use Refusal::{Blocked, Key, Role};
+        matches!(self, Self::Tls(_)) || matches!(self.refusal(), Some(Key | Role(_) | Blocked(_)))
+    }
+
+    /// Logs the failure at a limited rate, because any stranger can cause it.
+    pub(crate) fn log(&self, address: &dyn Display) {
+        static REFUSED: LogThrottle = LogThrottle::new();
+        static FAILED: LogThrottle = LogThrottle::new();
+        if self.is_about_credentials() {
+            if let Some(times) = REFUSED.count(clock::now()) {
+                tracing::warn!(%address, error = %self, times, "a key or certificate was refused");
+            }
+        } else if let Some(times) = FAILED.count(clock::now()) {
+            tracing::info!(%address, error = %self, times, "the handshake failed");
         }
     }
 

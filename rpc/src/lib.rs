@@ -45,6 +45,8 @@ mod spare;
 #[cfg(feature = "sockets")]
 mod stream;
 #[cfg(feature = "sockets")]
+mod throttle;
+#[cfg(feature = "sockets")]
 pub mod tls;
 mod wake;
 pub mod wires;

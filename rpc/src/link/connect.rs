@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::{Party, Role};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::sharing::Link;
@@ -112,6 +112,13 @@ async fn connect_once(
             .is_some_and(Credentials::are_used_everywhere);
     let in_plain = may_be_plain || identity.is_insecure();
     let opened = handshake::connect(&socket, identity, to, in_plain).await;
+    // A client reports the error to its caller. Servers and coordinators only try again.
+    if let Err(error) = &opened
+        && error.is_about_credentials()
+        && matches!(identity.party().role(), Role::Server | Role::Coordinator)
+    {
+        error.log(address);
+    }
     Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
 }
 

@@ -138,7 +138,7 @@ impl Connection {
                 let _ = socket.send(&refusal);
             }
             Err(error) => {
-                tracing::info!(%address, %error, "the handshake failed");
+                error.log(&address);
                 // Do not linger for a silent peer: there may be thousands of them.
                 if matches!(error, HandshakeError::Timeout) {
                     return None;

@@ -31,6 +31,7 @@ use crate::identity::Identity;
 use crate::service::Router;
 use crate::socket::Unwatched;
 use crate::stream::Source;
+use crate::throttle::LogThrottle;
 
 /// The listen backlog; the kernel may cap it. When it overflows, the peer's kernel retries after a
 /// second, which is longer than the peer waits.
@@ -214,12 +215,15 @@ struct Accept {
 }
 
 async fn accept_all(accept: Accept) {
+    let failures = LogThrottle::new();
     loop {
         match accept.listener.accept().await {
             Ok((socket, source)) => accept.give(socket, source),
             Err(error) if is_of_one_connection(&error) => {}
             Err(error) => {
-                tracing::warn!(%error, "cannot accept connections for now");
+                if let Some(times) = failures.count(clock::now()) {
+                    tracing::warn!(%error, times, "cannot accept connections for now");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
