@@ -18,6 +18,8 @@ use crate::spare::{self, RECEIVING};
 pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
 /// The maximum size, which holds the largest envelope.
 pub(crate) const MAX_RECEIVE_BUFFER: usize = HEADER_LEN + MAX_PAYLOAD;
+/// Up to this many pending bytes wait in memory of their own size.
+const MAX_REMAINDER: usize = 16 << 10;
 
 const _: () = assert!(RECEIVE_BUFFER <= MAX_RECEIVE_BUFFER);
 
@@ -35,13 +37,11 @@ impl ReceiveBuffer {
     /// A buffer that already holds `first`.
     pub(crate) fn new(first: &[u8]) -> Self {
         assert!(first.len() <= RECEIVE_BUFFER);
-        let mut buffer = Self::default();
-        if !first.is_empty() {
-            buffer.make_room();
-            buffer.bytes[..first.len()].copy_from_slice(first);
-            buffer.end = first.len();
+        Self {
+            bytes: first.to_vec(),
+            end: first.len(),
+            ..Self::default()
         }
-        buffer
     }
 
     /// Everything not consumed.
@@ -56,6 +56,17 @@ impl ReceiveBuffer {
             return 0;
         }
         self.bytes.len().max(self.needed)
+    }
+
+    /// Moves a small remainder out of the buffer, so that half a request pins little memory.
+    #[inline]
+    pub(crate) fn shrink(&mut self) {
+        let len = self.end - self.start;
+        if self.bytes.len() >= RECEIVE_BUFFER && len.max(self.needed) <= MAX_REMAINDER {
+            let remainder = self.pending().to_vec();
+            spare::give_back(&RECEIVING, &mut self.bytes);
+            (self.bytes, self.start, self.end) = (remainder, 0, len);
+        }
     }
 
     /// Removes `taken` bytes from the front. The next envelope is `needed` bytes long.
@@ -81,8 +92,10 @@ impl ReceiveBuffer {
 
     #[inline]
     fn make_room(&mut self) {
-        if self.bytes.is_empty() {
-            self.bytes = spare::take(&RECEIVING).unwrap_or_else(|| vec![0; RECEIVE_BUFFER]);
+        if self.bytes.len() < RECEIVE_BUFFER {
+            let mut buffer = spare::take(&RECEIVING).unwrap_or_else(|| vec![0; RECEIVE_BUFFER]);
+            buffer[..self.end].copy_from_slice(&self.bytes[..self.end]);
+            self.bytes = buffer;
         }
         if self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
@@ -100,6 +113,9 @@ impl ReceiveBuffer {
     fn rest(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
+            if self.bytes.len() < RECEIVE_BUFFER {
+                self.bytes = Vec::new();
+            }
             spare::give_back(&RECEIVING, &mut self.bytes);
         }
     }
@@ -151,6 +167,9 @@ mod tests {
         let begun = &order(b"small")[..5];
         assert_eq!(pass(&mut next, begun), (0, None));
         assert_eq!((next.pending(), next.pinned()), (begun, MAX_RECEIVE_BUFFER));
+        next.shrink();
+        assert!(next.pinned() <= HEADER_LEN);
+        assert_eq!(pass(&mut next, &order(b"small")[5..]), (1, None));
     }
 
     #[test]

@@ -147,14 +147,6 @@ impl fmt::Display for Holder {
     }
 }
 
-/// Names are read from certificates in lower case, so a name with a capital would match no peer.
-fn check_case(name: &str) -> Result<(), String> {
-    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err("names in lower case".to_owned());
-    }
-    Ok(())
-}
-
 /// All grants and blocked names of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
@@ -178,9 +170,8 @@ impl Access {
     /// Blocks or unblocks a name.
     ///
     /// # Errors
-    /// A limit is reached, or the name has a capital; nothing has changed then.
+    /// The limit that is reached; nothing has changed then.
     pub fn block(&mut self, who: &Holder, blocked: bool) -> Result<(), String> {
-        check_case(who.name())?;
         if !blocked {
             self.blocked.remove(who);
         } else if !self.blocked.contains(who) {
@@ -201,14 +192,13 @@ impl Access {
     /// Grants or revokes rights in exactly one scope. Grants of wider scopes still apply.
     ///
     /// # Errors
-    /// A limit is reached, or the name has a capital; nothing has changed then.
+    /// The limit that is reached; nothing has changed then.
     pub fn change(&mut self, change: &AccessChange) -> Result<(), String> {
         let AccessChange {
             scope,
             rights,
             granted,
         } = change;
-        scope.user.as_deref().map_or(Ok(()), check_case)?;
         let had = self.rights.get(scope).copied().unwrap_or_default();
         let has = if *granted {
             had.with(*rights)
@@ -391,14 +381,5 @@ mod tests {
         }
         assert_eq!("all".parse(), Ok(Rights::ALL));
         assert!("read,fly".parse::<Rights>().is_err());
-    }
-
-    #[test]
-    fn a_name_with_a_capital_is_refused_because_it_matches_no_peer() {
-        let mut access = Access::default();
-        assert!(access.block(&Holder::User("Alice".into()), true).is_err());
-        let revoked = change(Some("Alice"), None, Rights::ALL, false);
-        assert!(access.change(&revoked).is_err());
-        assert_eq!(access, Access::default());
     }
 }

@@ -390,6 +390,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), Refused> {
     if name.is_empty() || name.len() > MAX_NAME {
         return Err(Refused::Limit(format!("names of {MAX_NAME} characters")));
     }
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        let why = format!("{name:?} matches no certificate: write the name in lower case");
+        return Err(Refused::Invalid(why));
+    }
     Ok(())
 }
 
@@ -414,4 +418,11 @@ fn check_settings(settings: &Settings) -> Result<(), Refused> {
         return refuse("the time until a suspicion must be longer than the heartbeat interval");
     }
     Ok(())
+}
+
+#[cfg(test)]
+#[test]
+fn a_name_with_a_capital_is_refused_because_it_matches_no_peer() {
+    assert!(matches!(check_name("Alice"), Err(Refused::Invalid(_))));
+    assert_eq!(check_name("alice"), Ok(()));
 }

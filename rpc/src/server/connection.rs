@@ -274,6 +274,7 @@ impl Connection {
         }
         self.count_unread();
         self.out.rest();
+        self.received.shrink();
         self.place.set_unhandled(self.received.pinned());
         Ok(moved)
     }
