@@ -127,6 +127,7 @@ impl SegmentMemory {
     }
 
     /// Slots that can be claimed now, or as soon as the guards that hold them back are gone.
+    #[cfg(feature = "inspect")]
     #[must_use]
     pub fn free_slots(&self) -> usize {
         let free = self.inner.lock_free();
@@ -135,6 +136,7 @@ impl SegmentMemory {
     }
 
     /// The number of slots whose pages may be resident.
+    #[cfg(feature = "inspect")]
     #[must_use]
     pub fn touched_slots(&self) -> usize {
         self.inner.lock_free().touched()

@@ -413,6 +413,7 @@ impl Log {
     }
 
     /// The live bytes of a segment.
+    #[cfg(feature = "inspect")]
     #[must_use]
     pub fn live_bytes(&self, id: SegmentId) -> Option<u64> {
         self.info(id).map(|info| self.usage.live(info.slot))
