@@ -231,7 +231,8 @@ async fn tables(coordinators: &CoordinatorClient) -> Result<Vec<MappedTable>, Fa
     }
 }
 
-async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
+/// The rights, quotas and blocked names that the caller may see.
+pub(crate) async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
     let known = ListVersion(0);
     match coordinators.ask(&Request::Servers { known }).await?.answer {
         Answer::Servers(Some(list)) => Ok(list.access),

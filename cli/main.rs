@@ -23,6 +23,7 @@ mod global;
 mod load;
 mod output;
 mod process;
+mod quota;
 mod recovery;
 mod rescue;
 mod runtime;

@@ -9,6 +9,7 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::with_shortage;
 use crate::failure::Failure;
 use crate::output::Printer;
+use crate::quota::QuotaArgs;
 
 /// What to do with tables.
 #[derive(Clone, Debug, Subcommand)]
@@ -19,6 +20,11 @@ pub(crate) enum TableArgs {
     Drop(TableNameArgs),
     /// Show all tables
     List(ConnectArgs),
+    /// Show or set the bytes of keys and values that a table may hold
+    ///
+    /// Each server enforces the share of the quota that matches its share of the table. So a table
+    /// with few, large objects can be refused well below its quota.
+    Quota(QuotaArgs),
 }
 
 /// Arguments that name a table.
@@ -36,6 +42,7 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
         TableArgs::Create(named) => create(named, output).await,
         TableArgs::Drop(named) => drop_table(named, output).await,
         TableArgs::List(connect) => show(connect, output).await,
+        TableArgs::Quota(quota) => quota.run(output).await,
     }
 }
 

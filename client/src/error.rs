@@ -87,6 +87,13 @@ pub enum Error {
     /// An answer broke the protocol. This is a bug, or another program listens at that address.
     #[error("unexpected answer: {0}")]
     Protocol(String),
+    /// The table would exceed its quota; nothing was written. Each master enforces its own share
+    /// of the quota, so keys of other masters may still fit.
+    #[error(
+        "the table would exceed its quota, of which each server has a share; remove objects, or \
+         raise the quota with `ramkeep table quota`"
+    )]
+    QuotaExceeded,
 }
 
 fn describe(version: &Option<Version>) -> String {
@@ -106,6 +113,7 @@ impl Error {
                 maybe_applied: false
             } | Self::Unavailable { .. }
                 | Self::OutOfMemory
+                | Self::QuotaExceeded
                 | Self::NotEnoughBackups
         )
     }

@@ -96,7 +96,7 @@ impl Table {
     /// durable on all backups.
     ///
     /// # Errors
-    /// Also [`Error::OutOfMemory`] and [`Error::NotEnoughBackups`].
+    /// Also [`Error::OutOfMemory`], [`Error::QuotaExceeded`] and [`Error::NotEnoughBackups`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.

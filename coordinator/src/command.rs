@@ -199,6 +199,13 @@ pub enum Command {
         /// Whether they are blocked from now on.
         blocked: bool,
     },
+    /// Sets the quota of a table.
+    SetQuota {
+        /// The table.
+        table: TableId,
+        /// The bytes of keys and values that the table may hold; `None` removes the quota.
+        bytes: Option<u64>,
+    },
 }
 
 /// What a command did.

@@ -170,6 +170,10 @@ fn who_changed_what_is_written_down() {
     guarded.may("olga", "revoke all --everyone --all-tables");
     guarded.may("olga", "grant read --user alice --table orders");
     guarded.may_not("alice", "table drop orders");
+    guarded.may("olga", "table quota orders 1KiB");
+    guarded.may_not("alice", "table quota orders none");
+    let shown = guarded.run("alice", "table quota orders --json").json();
+    assert_eq!(shown["quota_bytes"], 1_024);
     guarded.may("olga", "user block bob");
     guarded.may("olga", "table drop orders");
     let written = std::fs::read_to_string(&log).unwrap();
@@ -180,6 +184,8 @@ fn who_changed_what_is_written_down() {
         r#"who="operator olga" what="revoke read,write,admin from every client on all tables" outcome="done""#,
         r#"who="operator olga" what="grant read to client alice on table orders" outcome="done""#,
         r#"who="client alice" what="drop table orders" outcome="refused: client alice may not drop that table""#,
+        r#"who="operator olga" what="set the quota of table orders to 1024 bytes" outcome="done""#,
+        r#"who="client alice" what="set the quota of table orders to none" outcome="refused: a client may not ask for that; it takes the certificate of another role""#,
         r#"who="operator olga" what="block user bob" outcome="done""#,
         r#"who="operator olga" what="drop table orders" outcome="done""#,
     ];

@@ -1,4 +1,4 @@
-//! The rights of clients on tables, and the blocked certificate names.
+//! The rights of clients on tables, the quotas of tables, and the blocked certificate names.
 //!
 //! A grant is for one certificate name or for all clients. It covers one table or all tables,
 //! future ones included. A client has the union of all grants that match. Operators and trusted
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::Op;
 use crate::ids::TableId;
-use crate::limits::{MAX_BLOCKED, MAX_GRANTS, MAX_GRANTS_PER_TABLE};
+use crate::limits::{MAX_BLOCKED, MAX_GRANTS, MAX_GRANTS_PER_TABLE, MAX_QUOTAS};
 
 /// Things that may be done with a table.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -147,11 +147,12 @@ impl fmt::Display for Holder {
     }
 }
 
-/// All grants and blocked names of a cluster.
+/// All grants, quotas and blocked names of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     rights: BTreeMap<Scope, Rights>,
     blocked: BTreeSet<Holder>,
+    quotas: BTreeMap<TableId, u64>,
 }
 
 impl Default for Access {
@@ -163,8 +164,32 @@ impl Default for Access {
 
 impl Access {
     fn of_rights(rights: BTreeMap<Scope, Rights>) -> Self {
-        let blocked = BTreeSet::new();
-        Self { rights, blocked }
+        Self {
+            rights,
+            blocked: BTreeSet::new(),
+            quotas: BTreeMap::new(),
+        }
+    }
+
+    /// The bytes of keys and values that a table may hold, if it has a quota.
+    #[must_use]
+    pub fn quota(&self, table: TableId) -> Option<u64> {
+        self.quotas.get(&table).copied()
+    }
+
+    /// Sets or removes the quota of a table.
+    ///
+    /// # Errors
+    /// The limit that is reached; nothing has changed then.
+    pub fn set_quota(&mut self, table: TableId, bytes: Option<u64>) -> Result<(), String> {
+        self.quotas.remove(&table);
+        if let Some(bytes) = bytes {
+            if self.quotas.len() >= MAX_QUOTAS {
+                return Err(format!("{MAX_QUOTAS} tables with a quota"));
+            }
+            self.quotas.insert(table, bytes);
+        }
+        Ok(())
     }
 
     /// Blocks or unblocks a name.
@@ -222,12 +247,13 @@ impl Access {
         Ok(())
     }
 
-    /// Removes the grants on tables that no longer exist. Returns whether there were any.
+    /// Removes the grants and quotas of tables that are gone. Returns whether there were any.
     pub fn retain(&mut self, is_there: impl Fn(TableId) -> bool) -> bool {
-        let before = self.rights.len();
+        let before = self.rights.len() + self.quotas.len();
         self.rights
             .retain(|scope, _| scope.table.is_none_or(&is_there));
-        self.rights.len() < before
+        self.quotas.retain(|table, _| is_there(*table));
+        self.rights.len() + self.quotas.len() < before
     }
 
     /// All grants, ordered by user and table.
@@ -235,9 +261,16 @@ impl Access {
         self.rights.iter().map(|(scope, rights)| (scope, *rights))
     }
 
-    /// The grants that apply to one client.
+    /// The grants that apply to one client, and all quotas.
     #[must_use]
     pub fn of(&self, user: &str) -> Self {
+        Self {
+            quotas: self.quotas.clone(),
+            ..self.grants_of(user)
+        }
+    }
+
+    fn grants_of(&self, user: &str) -> Self {
         let counts = |scope: &Scope| scope.user.as_deref().is_none_or(|named| named == user);
         let all = self.rights.iter().filter(|(scope, _)| counts(scope));
         let all = all.map(|(scope, rights)| (scope.clone(), *rights));
@@ -247,7 +280,7 @@ impl Access {
     /// What a client may do.
     #[must_use]
     pub fn permissions(&self, user: &str) -> Permissions {
-        self.of(user).sum()
+        self.grants_of(user).sum()
     }
 
     /// The effective rights of a scope's clients on its tables.
@@ -360,6 +393,11 @@ mod tests {
             let given = change(Some(&user), Some(u32::MAX - number), Rights::ALL, true);
             access.change(&given).unwrap();
         }
+        let mut limit = |number| access.set_quota(TableId(u32::MAX - number), Some(u64::MAX));
+        let most = u32::try_from(MAX_QUOTAS).unwrap();
+        assert!((0..most).all(|number| limit(number).is_ok()));
+        assert!(limit(most).is_err());
+        assert_eq!(limit(0), Ok(()));
         assert!(crate::postcards::encode(&access).len() <= MAX_ACCESS_BYTES);
     }
 

@@ -107,8 +107,10 @@ pub const MAX_GRANTS_PER_TABLE: usize = 64;
 pub const MAX_BLOCKED: usize = 1_024;
 /// Longest name in a certificate.
 pub const MAX_NAME: usize = 40;
-/// Most bytes of rights and blocked names in a server list.
-pub const MAX_ACCESS_BYTES: usize = (MAX_GRANTS + MAX_BLOCKED) * (MAX_NAME + 16);
+/// Tables that have a quota.
+pub const MAX_QUOTAS: usize = 4_096;
+/// Most bytes of rights, quotas and blocked names in a server list.
+pub const MAX_ACCESS_BYTES: usize = (MAX_GRANTS + MAX_BLOCKED) * (MAX_NAME + 16) + MAX_QUOTAS * 16;
 /// Client connections that a listener accepts.
 pub const MAX_CONNECTIONS: usize = 4_096;
 /// Further connections of one process: of servers and coordinators, and of those in their

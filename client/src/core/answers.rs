@@ -34,6 +34,7 @@ pub(crate) fn outcome(
         Status::NotACounter => Ok(Err(Error::NotACounter)),
         Status::Overflow => Ok(Err(Error::Overflow)),
         Status::Crowded => Ok(Err(Error::Crowded)),
+        Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
         Status::Invalid => Ok(Err(Error::Protocol(
             "the server rejects the operation as invalid".to_owned(),
         ))),

@@ -150,6 +150,7 @@ pub fn is_slow(request: &Request) -> bool {
             Request::ReplaceCoordinator { .. }
                 | Request::AcceptLoss(_)
                 | Request::Block { .. }
+                | Request::SetQuota { .. }
         )
         // The leader first checks whether the directory's previous server still runs.
         || matches!(request, Request::Enlist(enlist) if enlist.replaces.is_some())

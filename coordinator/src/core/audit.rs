@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_rpc::Proved;
+use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 
@@ -62,6 +63,10 @@ fn act(request: &Request, state: &State) -> Option<String> {
         Request::ChangeAccess { change, .. } => access(change, state),
         Request::Block { who, blocked: true } => format!("block {who}"),
         Request::Block { who, .. } => format!("unblock {who}"),
+        Request::SetQuota { table, bytes } => {
+            let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
+            format!("set the quota of {} to {quota}", named(*table, state))
+        }
         Request::DropTable { name, .. } => format!("drop table {name}"),
         Request::AcceptLoss(accepted) => {
             let (master, loss) = (accepted.master, &accepted.loss);
@@ -94,9 +99,13 @@ fn access(change: &AccessChange, state: &State) -> String {
     let who = user
         .as_ref()
         .map_or("every client".to_owned(), |user| format!("client {user}"));
-    let place = table.map_or("all tables".to_owned(), |id| match state.table(id) {
+    let place = table.map_or("all tables".to_owned(), |id| named(id, state));
+    format!("{verb} {} {to} {who} on {place}", change.rights)
+}
+
+fn named(id: TableId, state: &State) -> String {
+    match state.table(id) {
         Some(known) => format!("table {}", known.table.name),
         None => format!("table {id}, which is gone"),
-    });
-    format!("{verb} {} {to} {who} on {place}", change.rights)
+    }
 }

@@ -236,7 +236,7 @@ impl Coordinator {
                 let scope = Some(change.scope.clone());
                 self.wait(token, Wanted::Known(self.state.list_version(), scope));
             }
-            (Ok(Applied::Done), Command::Block { .. }) => {
+            (Ok(Applied::Done), Command::Block { .. } | Command::SetQuota { .. }) => {
                 self.wait(token, Wanted::Known(self.state.list_version(), None));
             }
             (Ok(Applied::Done), Command::RecordEpoch { .. }) => {

@@ -92,6 +92,7 @@ impl Coordinator {
             | Request::DropTable { .. }
             | Request::ChangeAccess { .. }
             | Request::OpenClientLease { .. }
+            | Request::SetQuota { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
         }
     }
@@ -136,6 +137,7 @@ impl Coordinator {
                 Command::ChangeAccess { change, by }
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
+            Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
                 let command = Command::CreateTable {

@@ -135,6 +135,7 @@ impl State {
                 self.run_once(by, true, |state| state.change_access(change, by))
             }
             Command::Block { who, blocked } => self.block(who, *blocked),
+            Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
         }
     }
 
@@ -232,6 +233,17 @@ impl State {
                 of_that_name.filter(|(_, server)| server.name.as_ref() == Some(name));
             let crashed: Vec<_> = of_that_name.map(|(id, _)| id).collect();
             crashed.into_iter().for_each(|server| self.crash(server));
+        }
+        Ok(Applied::Done)
+    }
+
+    fn set_quota(&mut self, table: TableId, bytes: Option<u64>) -> CommandOutcome {
+        self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
+        if self.access.quota(table) != bytes {
+            self.access
+                .set_quota(table, bytes)
+                .map_err(Refused::Limit)?;
+            self.list_changed();
         }
         Ok(Applied::Done)
     }

@@ -13,6 +13,7 @@ mod entries;
 pub mod log;
 mod need;
 mod peer;
+mod quotas;
 mod read;
 pub mod replay;
 mod replies;

@@ -25,6 +25,7 @@ use super::completions::Completions;
 use super::durability::Durability;
 use super::entries::Entries;
 use super::log::{Log, LogConfig, LogError, most_segments};
+use super::quotas::Quotas;
 use super::replay::Replays;
 use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
@@ -156,6 +157,7 @@ impl Store {
                 hasher,
                 sweep: Sweep::default(),
                 replays: Replays::default(),
+                quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
                 account,
             })),
@@ -170,7 +172,8 @@ impl Store {
     /// Replaces the access rules, and waits for mutations that run under the old rules.
     pub fn set_access(&self, access: Access) {
         self.access.store(Arc::new(access));
-        drop(self.writer());
+        let mut writer = self.writer();
+        writer.quotas.divide(&self.access(), &self.tablets());
     }
 
     /// Verifies the seal of a client lease.
@@ -311,6 +314,7 @@ impl Store {
         for grant in grants {
             writer.replay_taken(grant);
         }
+        writer.quotas.divide(&self.access(), &tablets);
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }

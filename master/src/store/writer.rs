@@ -14,7 +14,8 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version};
 
 use super::account::{self, Account};
 use super::answer::{MutationAnswer, RefusedOp, Shown};
@@ -23,6 +24,7 @@ use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
 use super::need::Need;
+use super::quotas::Quotas;
 use super::replay::{ReplayId, Replays};
 use super::sweep_state::Sweep;
 use super::tablets::Owned;
@@ -36,6 +38,7 @@ pub struct Writer {
     pub(super) index: IndexWriter,
     pub(super) hasher: KeyHasher,
     pub(super) account: Account,
+    pub(super) quotas: Quotas,
     pub(super) sweep: Sweep,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
@@ -44,6 +47,7 @@ pub struct Writer {
 /// The existing object of a key that is being mutated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CurrentObject {
+    table: TableId,
     pub(super) reference: Reference,
     pub(super) version: Version,
     /// See [`Object::lasting_len`].
@@ -61,6 +65,7 @@ impl CurrentObject {
     pub(super) fn of(found: &LocatedObject<'_>) -> Self {
         let object = &found.object;
         Self {
+            table: object.table,
             reference: found.reference,
             version: object.version,
             len: object.lasting_len(),
@@ -272,6 +277,15 @@ impl Writer {
                 false => Status::OutOfMemory,
             }));
         }
+        let had = current.map_or(0, |old| owned.key().len() + old.value_len);
+        let more = (owned.key().len() + value.len()).saturating_sub(had);
+        if more > 0
+            && !self
+                .quotas
+                .allow(owned.table(), more, self.replays.ranges())
+        {
+            return Err(self.over_quota(owned.table()));
+        }
         if current.is_none() && self.index.is_crowded(owned.hash()) {
             return Err(RefusedOp(Status::Crowded));
         }
@@ -340,6 +354,7 @@ impl Writer {
             }
         }
         self.account.added(key.len(), value, len);
+        self.quotas.added(owned.table(), key.len() + value);
         Ok(appended.end)
     }
 
@@ -406,6 +421,7 @@ impl Writer {
             usage.add_tombstone(slot, victim, tombstone_len(key) - OPTIONAL_LEN);
         }
         self.account.removed(key, old.value_len, old.len);
+        self.quotas.removed(old.table, key + old.value_len);
     }
 
     /// Takes an object out of index and account; the log keeps it as a dead entry.
@@ -415,6 +431,7 @@ impl Writer {
         let usage = self.log.usage_mut();
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key, old.value_len, old.len);
+        self.quotas.removed(old.table, key + old.value_len);
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
@@ -465,6 +482,18 @@ impl Writer {
             true => Status::RetryLater,
             false => Status::OutOfMemory,
         })
+    }
+
+    /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
+    #[cold]
+    fn over_quota(&self, table: TableId) -> RefusedOp {
+        let (first, last) = (KeyHash(0), KeyHash(u64::MAX));
+        RefusedOp(
+            match self.sweep.is_pending(&TabletGrant { table, first, last }) {
+                true => Status::RetryLater,
+                false => Status::QuotaExceeded,
+            },
+        )
     }
 
     /// Log bytes left for objects, if the next object has `next` bytes.

@@ -9,6 +9,7 @@ mod durable;
 mod log;
 mod memory;
 mod model;
+mod quotas;
 mod replay;
 mod scan;
 mod session;

@@ -503,6 +503,13 @@ pub enum Request {
         /// Whether they are blocked from now on.
         blocked: bool,
     },
+    /// Set the quota of a table. Answered when every server enforces the change.
+    SetQuota {
+        /// The table.
+        table: TableId,
+        /// The bytes of keys and values that the table may hold; `None` removes the quota.
+        bytes: Option<u64>,
+    },
 }
 
 impl Request {
@@ -523,7 +530,9 @@ impl Request {
             | Self::DropTable { .. }
             | Self::ChangeAccess { .. } => &[Unknown, Client, Operator],
             Self::ReplaceCoordinator { .. } => &[Unknown, Coordinator, Operator],
-            Self::AcceptLoss(_) | Self::Block { .. } => &[Unknown, Operator],
+            Self::AcceptLoss(_) | Self::Block { .. } | Self::SetQuota { .. } => {
+                &[Unknown, Operator]
+            }
             Self::Map { .. } | Self::Servers { .. } | Self::Status | Self::Counters => return true,
         };
         senders.contains(&role)

@@ -54,6 +54,8 @@ pub enum Status {
     /// Too many objects share the hash of this new key. That only happens to keys that were chosen
     /// for it.
     Crowded = 14,
+    /// The table would exceed this master's share of its quota; nothing was written.
+    QuotaExceeded = 15,
 }
 
 impl Status {
@@ -77,6 +79,7 @@ impl Status {
             12 => Self::Denied,
             13 => Self::Overflow,
             14 => Self::Crowded,
+            15 => Self::QuotaExceeded,
             _ => return None,
         })
     }

@@ -69,6 +69,11 @@ impl Replays {
         }
     }
 
+    /// The ranges of all replays.
+    pub(in crate::store) fn ranges(&self) -> impl Iterator<Item = &TabletGrant> {
+        self.known.iter().flat_map(|known| &known.ranges)
+    }
+
     pub(super) fn known_mut(&mut self, id: ReplayId) -> Option<&mut RegisteredReplay> {
         self.known.iter_mut().find(|known| known.id == id)
     }

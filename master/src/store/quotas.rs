@@ -1,0 +1,87 @@
+//! Quotas: the bytes of keys and values that each table has on this master, and may have.
+//!
+//! # Invariants
+//! 1. Every object in the index is counted, also in a table without a quota. So a new quota
+//!    applies at once.
+//! 2. A master's share of a quota is its share of the table's key hashes. Masters never ask each
+//!    other.
+//! 3. Only a client's mutation that adds bytes is refused. Replay and cleaning do not ask.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use ramkeep_wire::TableId;
+use ramkeep_wire::access::Access;
+use ramkeep_wire::order::TabletGrant;
+
+use super::tablets::Tablets;
+
+/// The use and the quotas of this master's tables.
+#[derive(Debug, Default)]
+pub(super) struct Quotas {
+    /// Bytes of live keys and values, for the tables that have any.
+    used: BTreeMap<TableId, u64>,
+    shares: BTreeMap<TableId, QuotaShare>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct QuotaShare {
+    /// The bytes that the whole table may have.
+    quota: u64,
+    /// How many of the 2^64 key hashes this master owns.
+    hashes: u128,
+}
+
+impl Quotas {
+    /// Computes the shares again, after quotas have changed or tablets were taken.
+    pub(super) fn divide(&mut self, access: &Access, tablets: &Tablets) {
+        self.shares.clear();
+        for range in tablets.iter().map(|tablet| &tablet.range) {
+            if let Some(quota) = access.quota(range.table) {
+                let share = self.shares.entry(range.table);
+                share.or_insert(QuotaShare { quota, hashes: 0 }).hashes += width(range);
+            }
+        }
+    }
+
+    /// Whether a table may grow by `bytes`. The objects of `replayed` ranges are counted already,
+    /// so these ranges add to the share before the master owns them.
+    #[inline]
+    pub(super) fn allow<'r>(
+        &self,
+        table: TableId,
+        bytes: usize,
+        replayed: impl Iterator<Item = &'r TabletGrant>,
+    ) -> bool {
+        let Some(share) = self.shares.get(&table) else {
+            return true;
+        };
+        let wanted = self.used.get(&table).copied().unwrap_or(0) + bytes as u64;
+        let fits = |more: u128| {
+            u128::from(wanted) << u64::BITS <= u128::from(share.quota) * (share.hashes + more)
+        };
+        fits(0) || fits(replayed.filter(|one| one.table == table).map(width).sum())
+    }
+
+    /// Counts the key and value of a new object.
+    #[inline]
+    pub(super) fn added(&mut self, table: TableId, bytes: usize) {
+        *self.used.entry(table).or_default() += bytes as u64;
+    }
+
+    /// Stops counting the key and value of an object.
+    #[inline]
+    pub(super) fn removed(&mut self, table: TableId, bytes: usize) {
+        if let Entry::Occupied(mut used) = self.used.entry(table) {
+            // Corrupt memory can make an object look longer than it was.
+            match used.get().saturating_sub(bytes as u64) {
+                0 => used.remove(),
+                left => used.insert(left),
+            };
+        }
+    }
+}
+
+fn width(range: &TabletGrant) -> u128 {
+    u128::from(range.last.0 - range.first.0) + 1
+}
