@@ -7,7 +7,7 @@ use crate::bench::BenchArgs;
 use crate::cert::CertArgs;
 use crate::cluster::args::UpArgs;
 use crate::coordinator::CoordinatorArgs;
-use crate::data::{GetArgs, IncrArgs, PutArgs, RmArgs};
+use crate::data::{ExpireArgs, GetArgs, IncrArgs, KeyArgs, PutArgs, RmArgs};
 use crate::drill::DrillArgs;
 use crate::global::Global;
 use crate::load::LoadArgs;
@@ -70,6 +70,12 @@ pub(crate) enum CliCommand {
     Rm(RmArgs),
     /// Add to a counter and show it
     Incr(IncrArgs),
+    /// Let a key expire after some time
+    Expire(ExpireArgs),
+    /// Keep a key from expiring
+    Persist(KeyArgs),
+    /// Show how long a key still lives
+    Ttl(KeyArgs),
     /// Show every object of a table
     Scan(ScanArgs),
     /// Load a file's rows into a table

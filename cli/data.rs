@@ -1,18 +1,20 @@
-//! `put`, `get`, `rm` and `incr`: one object, one operation.
+//! `put`, `get`, `rm`, `incr`, `expire`, `persist` and `ttl`: one object, one operation.
 
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::Duration;
 
 use clap::Args;
-use ramkeep_client::{Reject, Version};
+use ramkeep_client::{NewObject, NewValue, Reject, Version};
 use ramkeep_wire::limits::MAX_VALUE;
 use serde_json::{Map, Value};
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
 use crate::failure::Failure;
-use crate::output::{Printer, object_json, put_bytes};
+use crate::output::{Printer, counter_json, object_json, put_bytes, ttl_ms, value_text};
+use crate::units::duration;
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
@@ -65,6 +67,9 @@ pub(crate) struct PutArgs {
     /// Only if there is such an object
     #[arg(long)]
     if_exists: bool,
+    /// Let the object expire after this time, such as 30s; without it the object stays
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    ttl: Option<Duration>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -105,6 +110,27 @@ pub(crate) struct IncrArgs {
     connect: ConnectArgs,
 }
 
+/// Arguments of `persist` and `ttl`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KeyArgs {
+    #[command(flatten)]
+    place: ObjectArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `expire`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExpireArgs {
+    #[command(flatten)]
+    place: ObjectArgs,
+    /// How long the object lives from now on, such as 30s
+    #[arg(value_parser = duration)]
+    ttl: Duration,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
 /// Sets a value and shows the new version.
 pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     let value = value(&args.value)?;
@@ -116,7 +142,11 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
     };
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.connect.table(table).await?;
-    let version = match opened.write_with(args.place.key(), &value, reject).await {
+    let object = NewObject {
+        value: NewValue::Bytes(&value),
+        ttl: args.ttl,
+    };
+    let version = match opened.put(args.place.key(), object, reject).await {
         Ok(version) => version,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
     };
@@ -132,10 +162,10 @@ pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> 
     let found = read.map_err(|error| operation_failed(table, &error))?;
     let object = found.ok_or_else(|| args.place.absent())?;
     if output.is_json() {
-        let json = object_json(args.place.key(), &object.value, object.version.0);
+        let json = object_json(args.place.key(), &object);
         Ok(output.line("", &json)?)
     } else {
-        Ok(output.bytes(&object.value)?)
+        Ok(output.bytes(&value_text(&object))?)
     }
 }
 
@@ -163,8 +193,51 @@ pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure
         Ok(value) => value,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
     };
-    let json = args.place.json("value", value);
+    let json = args.place.json("value", counter_json(value));
     Ok(output.line(value, &json)?)
+}
+
+/// Lets an object expire and shows its new version.
+pub(crate) async fn expire(args: &ExpireArgs, output: Printer) -> Result<(), Failure> {
+    set_ttl(&args.place, &args.connect, Some(args.ttl), output).await
+}
+
+/// Keeps an object from expiring and shows its new version.
+pub(crate) async fn persist(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
+    set_ttl(&args.place, &args.connect, None, output).await
+}
+
+/// Shows how long an object still lives.
+pub(crate) async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
+    let ObjectArgs { table, .. } = &args.place;
+    let opened = args.connect.table(table).await?;
+    let read = opened.read(args.place.key()).await;
+    let found = read.map_err(|error| operation_failed(table, &error))?;
+    let left = found.ok_or_else(|| args.place.absent())?.ttl.map(ttl_ms);
+    let text = match left {
+        Some(ms) => humantime::format_duration(Duration::from_millis(ms)).to_string(),
+        None => "does not expire".to_owned(),
+    };
+    Ok(output.line(text, &args.place.json("ttl_ms", left))?)
+}
+
+async fn set_ttl(
+    place: &ObjectArgs,
+    connect: &ConnectArgs,
+    ttl: Option<Duration>,
+    output: Printer,
+) -> Result<(), Failure> {
+    let opened = connect.table(&place.table).await?;
+    let changed = match ttl {
+        Some(ttl) => opened.expire(place.key(), ttl).await,
+        None => opened.persist(place.key()).await,
+    };
+    let version = match changed {
+        Ok(version) => version.ok_or_else(|| place.absent())?,
+        Err(error) => return Err(write_failed(connect, &place.table, &error).await),
+    };
+    let json = place.json("version", version.0);
+    Ok(output.line(format_args!("version {version}"), &json)?)
 }
 
 fn value(argument: &OsString) -> Result<Vec<u8>, Failure> {

@@ -3,10 +3,15 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ramkeep_client::Object;
 use serde_json::{Map, Value};
+
+/// The largest integer that every reader of JSON keeps exact.
+const MAX_JSON_INTEGER: u64 = 1 << 53;
 
 /// Where results go, and in which of the two forms.
 #[derive(Clone, Copy, Debug)]
@@ -76,12 +81,41 @@ pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
 }
 
 /// An object as `get --json` and `scan --json` print it.
-pub(crate) fn object_json(key: &[u8], value: &[u8], version: u64) -> Value {
+pub(crate) fn object_json(key: &[u8], found: &Object) -> Value {
     let mut object = Map::new();
     put_bytes(&mut object, "key", key);
-    put_bytes(&mut object, "value", value);
-    object.insert("version".to_owned(), version.into());
+    if let Some(number) = found.counter() {
+        object.insert("value".to_owned(), counter_json(number));
+        object.insert("counter".to_owned(), true.into());
+    } else {
+        put_bytes(&mut object, "value", &found.value);
+    }
+    object.insert("version".to_owned(), found.version.0.into());
+    if let Some(ttl) = found.ttl {
+        object.insert("ttl_ms".to_owned(), ttl_ms(ttl).into());
+    }
     Value::Object(object)
+}
+
+/// A counter in JSON: a number, or a string where a reader would round the number.
+pub(crate) fn counter_json(number: i64) -> Value {
+    match number.unsigned_abs() <= MAX_JSON_INTEGER {
+        true => number.into(),
+        false => number.to_string().into(),
+    }
+}
+
+/// A time to live in milliseconds, rounded up so that a living object never shows 0.
+pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+}
+
+/// A value as `get` and `scan` print it: its bytes, or the digits of a counter.
+pub(crate) fn value_text(object: &Object) -> Cow<'_, [u8]> {
+    match object.counter() {
+        Some(number) => number.to_string().into_bytes().into(),
+        None => object.value[..].into(),
+    }
 }
 
 #[cfg(test)]
@@ -90,7 +124,13 @@ mod tests {
 
     #[test]
     fn text_stays_text_and_other_bytes_become_base64() {
-        let json = object_json("clé".as_bytes(), &[0xff, 0x00], 7);
+        let object = Object {
+            value: vec![0xff, 0x00].into(),
+            version: ramkeep_client::Version(7),
+            ttl: None,
+            is_counter: false,
+        };
+        let json = object_json("clé".as_bytes(), &object);
         assert_eq!(
             json.to_string(),
             r#"{"key":"clé","value_base64":"/wA=","version":7}"#

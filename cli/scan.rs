@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
-use crate::output::{Printer, object_json, shown};
+use crate::output::{Printer, object_json, shown, value_text};
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -25,15 +25,11 @@ pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure
     while let Some(next) = objects.next().await {
         let (key, object) = next.map_err(|error| operation_failed(&args.table, &error))?;
         if output.is_json() {
-            writeln!(
-                out,
-                "{}",
-                object_json(&key, &object.value, object.version.0)
-            )?;
+            writeln!(out, "{}", object_json(&key, &object))?;
         } else {
             out.write_all(&shown(&key))?;
             out.write_all(b"\t")?;
-            out.write_all(&shown(&object.value))?;
+            out.write_all(&shown(&value_text(&object)))?;
             out.write_all(b"\n")?;
         }
     }

@@ -19,7 +19,7 @@ use paxos::{Ballot, Body, Entry, Group, GroupId, Incarnation, Record, Reported, 
 use ramkeep_server::shell::memory_of;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind, PROTOCOL_VERSION};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
 use ramkeep_wire::limits::{MAX_HELLO, MAX_PAYLOAD, MAX_UNSENT, MAX_VALUE};
@@ -422,6 +422,7 @@ fn greedy(to: Party, from: Party, table: TableId, count: u32) -> Vec<u8> {
             rules,
             key,
             value,
+            attributes: Attributes::NONE,
         }
         .write(&mut out);
     }
@@ -443,6 +444,7 @@ fn write_under(lease: ClientLease, to: Party, from: Party) -> Vec<u8> {
         rules: RejectRules::default(),
         key: b"claimed",
         value: b"",
+        attributes: Attributes::NONE,
     };
     item.write(&mut out);
     data::set_count(&mut out, items, 1);

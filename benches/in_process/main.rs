@@ -9,9 +9,9 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use ramkeep_benches::store::{Random, TABLE, key_of, size_of_run, store, whole};
-use ramkeep_master::store::{DataSession, MasterLease, Owned, Store};
+use ramkeep_master::store::{DataSession, MasterLease, Owned, Store, WallClock};
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{self, Item, Op, RejectRules};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::{ClientId, ClientLease, LeaseSecret, Party, RpcId, ServerId};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
@@ -186,12 +186,15 @@ impl<'s> BufferedSession<'s> {
                 rules,
                 key: &key,
                 value,
+                attributes: Attributes::NONE,
             };
             item.write(&mut self.request);
         }
         data::set_count(&mut self.request, start, BATCH as u32);
         let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-        let mut batch = self.session.begin(self.store, &mut self.out);
+        let mut batch = self
+            .session
+            .begin(self.store, WallClock::STOPPED, &mut self.out);
         batch.envelope(&header, &self.request).unwrap();
         batch.end(|| MasterLease::Held);
         assert!(self.out.len() as u64 > BATCH * 20 && !self.session.holds());

@@ -13,7 +13,7 @@ use ramkeep_benches::{BenchResult, System};
 use ramkeep_cluster::blocking::eventually;
 use ramkeep_rpc::{Handshake, Identity, Opened, Proved};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{self, Item, RejectRules, ResponseItem, Status};
+use ramkeep_wire::data::{self, Attributes, Item, RejectRules, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
@@ -141,6 +141,7 @@ impl Protocol for DataProtocol {
                 rules,
                 key: &key,
                 value,
+                attributes: Attributes::NONE,
             }
             .write(out);
         }
@@ -196,6 +197,7 @@ mod tests {
                 status,
                 version: Version(1),
                 value: &value,
+                attributes: Attributes::NONE,
             }
             .write(&mut out);
         }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use ramkeep_client::TableId;
 use ramkeep_rpc::{Address, Caller, Identity};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{Item, Op, RejectRules, ResponseItem, Status, begin_request, set_count};
+use ramkeep_wire::data::{
+    Attributes, Item, Op, RejectRules, ResponseItem, Status, begin_request, set_count,
+};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{ClientLease, Party, RpcId, ServerId};
 use tokio::task::JoinSet;
@@ -122,6 +124,7 @@ fn request(op: Op, table: TableId, key: &str, value: &[u8]) -> Vec<u8> {
         rules: RejectRules::default(),
         key: key.as_bytes(),
         value,
+        attributes: Attributes::NONE,
     };
     item.write(&mut request);
     set_count(&mut request, start, 1);

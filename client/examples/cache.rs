@@ -1,36 +1,17 @@
-//! A cache whose entries expire: each value begins with the time until which it is good.
+//! A cache whose entries expire. The servers remove them, whether a client reads them or not.
 //!
 //! `ramkeep up`, and beside it `cargo run -p ramkeep-client --example cache`.
 #![forbid(unsafe_code)]
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use ramkeep_client::{Client, Error, Reject, Table};
+use ramkeep_client::{Client, Error, Table};
 
-fn since_1970() -> Duration {
-    UNIX_EPOCH.elapsed().expect("the clock is right")
-}
-
-async fn put(cache: &Table, key: &str, value: &str, good_for: Duration) -> Result<(), Error> {
-    let until = (since_1970() + good_for).as_millis() as u64;
-    let entry = [&until.to_le_bytes(), value.as_bytes()].concat();
-    cache.write(key, entry).await.map(drop)
-}
+const MINUTE: Duration = Duration::from_secs(60);
 
 async fn get(cache: &Table, key: &str) -> Result<Option<String>, Error> {
-    let Some(entry) = cache.read(key).await? else {
-        return Ok(None);
-    };
-    let (until, value) = entry.value.split_first_chunk().expect("written by `put`");
-    if since_1970().as_millis() < u128::from(u64::from_le_bytes(*until)) {
-        return Ok(Some(String::from_utf8_lossy(value).into_owned()));
-    }
-    // Whoever has written it anew since it was read keeps it.
-    let unchanged = Reject::unless_version(entry.version);
-    match cache.remove_with(key, unchanged).await {
-        Ok(_) | Err(Error::Rejected { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let entry = cache.read(key).await?;
+    Ok(entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned()))
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -39,8 +20,10 @@ async fn main() -> Result<(), Error> {
     let coordinator = coordinator.unwrap_or_else(|| "127.0.0.1:7100".to_owned());
     let cache = Client::connect([coordinator]).await?;
     let cache = cache.create_table("cache").await?;
-    put(&cache, "weather/OSL", "rain", Duration::from_secs(60)).await?;
-    put(&cache, "weather/LIS", "sun", Duration::ZERO).await?;
+    cache.write_for("weather/OSL", "rain", MINUTE).await?;
+    cache.write_for("weather/LIS", "sun", MINUTE).await?;
+    // A time to live can change later. This one ends at once.
+    cache.expire("weather/LIS", Duration::ZERO).await?;
     println!("Oslo: {:?}", get(&cache, "weather/OSL").await?);
     println!("Lisbon: {:?}", get(&cache, "weather/LIS").await?);
     Ok(())

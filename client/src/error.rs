@@ -54,8 +54,11 @@ pub enum Error {
     /// This client lacks the right; nothing was done.
     #[error("this client has no right to do that: `ramkeep user` shows who may do what")]
     Denied,
-    /// The object to increment is not 8 bytes long.
-    #[error("not a counter: the object to increment is not 8 bytes long")]
+    /// The object to increment is neither a counter nor the decimal text of an `i64`.
+    #[error(
+        "not a counter: the value must be a counter or a plain integer such as 5 or -12; \
+         overwrite or remove it first"
+    )]
     NotACounter,
     /// The sum, or the object's next version, would not fit in 64 bits; nothing was changed.
     #[error("the sum, or the next version, would not fit in 64 bits; nothing was changed")]

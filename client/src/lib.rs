@@ -86,4 +86,4 @@ pub use ramkeep_wire::{TableId, Version};
 pub use scan::Scan;
 #[cfg(feature = "shell")]
 pub use table::Table;
-pub use types::{Object, Operation, Outcome, Page, Reject};
+pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

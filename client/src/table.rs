@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::position::ScanPosition;
 use crate::scan::Scan;
 use crate::shell::{ClientState, Lane, many, one, unexpected};
-use crate::types::{Object, Operation, Outcome, Reject};
+use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
 ///
@@ -93,7 +93,7 @@ impl Table {
     }
 
     /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
-    /// durable on all backups.
+    /// durable on all backups. The new object is plain bytes and does not expire.
     ///
     /// # Errors
     /// Also [`Error::OutOfMemory`] and [`Error::NotEnoughBackups`].
@@ -131,6 +131,74 @@ impl Table {
         written_outcome(self.one(operation).await)
     }
 
+    /// Sets a key's value for the time `ttl`, which the wall clocks of the servers measure. Once
+    /// any client has found the object expired, no client sees it again.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Version, Error> {
+        let (value, ttl) = (NewValue::Bytes(value.as_ref()), Some(ttl));
+        self.put(key, NewObject { value, ttl }, Reject::never())
+            .await
+    }
+
+    /// Sets a key's value, kind and time to live, unless `reject` applies.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        object: NewObject<'_>,
+        reject: Reject,
+    ) -> Result<Version, Error> {
+        let (table, key) = (self.id, key.as_ref());
+        let operation = Operation::Put {
+            table,
+            key,
+            object,
+            reject,
+        };
+        written_outcome(self.one(operation).await)
+    }
+
+    /// Lets an object expire after `ttl`. Returns its new version; `None` if there is no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn expire(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Version>, Error> {
+        self.set_ttl(key.as_ref(), Some(ttl)).await
+    }
+
+    /// Keeps an object from expiring. Returns its new version; `None` if there is no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<Option<Version>, Error> {
+        self.set_ttl(key.as_ref(), None).await
+    }
+
     /// Removes a key's object and returns the version of what was removed, if anything was.
     ///
     /// # Errors
@@ -158,8 +226,8 @@ impl Table {
         removed_outcome(self.one(Operation::Remove { table, key, reject }).await)
     }
 
-    /// Adds to a counter and returns the sum. A counter is 8 bytes, little-endian, two's
-    /// complement; an absent one counts as 0.
+    /// Adds to a counter and returns the sum. An absent counter counts as 0. An integer in decimal
+    /// text (`5` or `-12`, but not `+5` or `05`) becomes a counter. The time to live stays.
     ///
     /// # Errors
     /// Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum does not fit in an `i64`.
@@ -217,6 +285,25 @@ impl Table {
         results.into_iter().map(written_outcome).collect()
     }
 
+    /// Like [`Table::multi_write`], with a kind and a time to live for each object.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_put<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, NewObject<'_>)],
+    ) -> Vec<Result<Version, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Put {
+            table,
+            key: items[index].0.as_ref(),
+            object: items[index].1,
+            reject: Reject::never(),
+        };
+        let results = many(&self.lane, items.len(), operation, self.deadline).await;
+        results.into_iter().map(written_outcome).collect()
+    }
+
     /// Removes many objects, batched per server: one result for each, in order.
     ///
     /// # Cancel safety
@@ -248,6 +335,14 @@ impl Table {
         let hash = self.lane.key_hasher().hash(self.id, key.as_ref());
         let from = ScanPosition::sample(hash, hash.spot());
         Scan::new(self.shared.clone(), self.id, self.deadline, from)
+    }
+
+    async fn set_ttl(&self, key: &[u8], ttl: Option<Duration>) -> Result<Option<Version>, Error> {
+        let table = self.id;
+        match self.one(Operation::Expire { table, key, ttl }).await? {
+            Outcome::TtlSet(version) => Ok(version),
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn one(&self, operation: Operation<'_>) -> Result<Outcome, Error> {

@@ -1,5 +1,7 @@
 //! The arguments and results of operations.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
@@ -9,10 +11,51 @@ use crate::position::ScanPosition;
 /// A value with the version at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// The value.
+    /// The value. That of a counter is 8 bytes, little-endian; see [`Object::counter`].
     pub value: Bytes,
     /// Grows with each change of this key; never used twice, also across removal.
     pub version: Version,
+    /// The time that the object had left when the server read it; `None`: it does not expire.
+    pub ttl: Option<Duration>,
+    /// Whether the object is a counter.
+    pub is_counter: bool,
+}
+
+impl Object {
+    /// The number, if the object is a counter.
+    #[must_use]
+    pub fn counter(&self) -> Option<i64> {
+        let bytes = self.value[..].try_into().ok().filter(|_| self.is_counter)?;
+        Some(i64::from_le_bytes(bytes))
+    }
+}
+
+/// The value of a [`NewObject`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewValue<'a> {
+    /// Plain bytes.
+    Bytes(&'a [u8]),
+    /// A counter with this number.
+    Counter(i64),
+}
+
+/// All that a write can give an object. `NewObject::from(&object)` copies an object that was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NewObject<'a> {
+    /// The value and its kind.
+    pub value: NewValue<'a>,
+    /// How long the object lives after the server has written it; `None`: it does not expire.
+    pub ttl: Option<Duration>,
+}
+
+impl<'a> From<&'a Object> for NewObject<'a> {
+    fn from(object: &'a Object) -> Self {
+        let bytes = NewValue::Bytes(&object.value);
+        Self {
+            value: object.counter().map_or(bytes, NewValue::Counter),
+            ttl: object.ttl,
+        }
+    }
 }
 
 /// Conditions under which a write or remove is refused with [`Error::Rejected`].
@@ -115,6 +158,26 @@ pub enum Operation<'a> {
         /// Where the page begins.
         from: &'a ScanPosition,
     },
+    /// Set a key's value, kind and time to live.
+    Put {
+        /// The table.
+        table: TableId,
+        /// The key.
+        key: &'a [u8],
+        /// What to write.
+        object: NewObject<'a>,
+        /// When to refuse.
+        reject: Reject,
+    },
+    /// Set the time to live of a key's object.
+    Expire {
+        /// The table.
+        table: TableId,
+        /// The key.
+        key: &'a [u8],
+        /// How long the object lives from now on; `None`: it does not expire.
+        ttl: Option<Duration>,
+    },
 }
 
 /// A page of a scan.
@@ -131,7 +194,7 @@ pub struct Page {
 pub enum Outcome {
     /// Of a read.
     Read(Option<Object>),
-    /// Of a write: the new version.
+    /// Of a write or put: the new version.
     Written(Version),
     /// Of a remove: the version of what was removed.
     Removed(Option<Version>),
@@ -146,4 +209,6 @@ pub enum Outcome {
     Page(Box<Page>),
     /// Of a request to the coordinator.
     Answer(Box<ramkeep_wire::coordinator::Answer>),
+    /// Of setting a time to live: the new version, if there is such an object.
+    TtlSet(Option<Version>),
 }

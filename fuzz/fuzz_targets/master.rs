@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig};
+use ramkeep_master::store::{WallClock, DataSession, MasterLease, Store, StoreConfig};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::data::{
-    self, Item, Op, RejectRules, ResponseItem, ScanCursor, ScanObject, Status,
+    self, Attributes, Item, Op, RejectRules, ResponseItem, ScanCursor, ScanObject, Status,
 };
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
@@ -172,7 +172,7 @@ impl StoreRun {
             MasterInput::Raw(bytes) => raw(&bytes),
             MasterInput::Release { lease: held } => {
                 self.session
-                    .release(&self.store, || lease(held), &mut self.out);
+                    .release(&self.store, WallClock::STOPPED, || lease(held), &mut self.out);
             }
             MasterInput::Durable => self.make_durable(),
             MasterInput::TakeAgain => {
@@ -202,7 +202,7 @@ impl StoreRun {
             Party::server(ServerId(1)),
             Party::client(ClientId(1)),
         );
-        let mut batch = self.session.begin(&self.store, &mut self.out);
+        let mut batch = self.session.begin(&self.store, WallClock::STOPPED, &mut self.out);
         for asks in envelopes.iter().take(8) {
             let asks = &asks[..asks.len().min(40)];
             let mut payload = Vec::new();
@@ -243,7 +243,7 @@ impl StoreRun {
             }
         }
         self.session
-            .release(&self.store, || MasterLease::Held, &mut self.out);
+            .release(&self.store, WallClock::STOPPED, || MasterLease::Held, &mut self.out);
     }
 
     fn take_answers(&mut self) {
@@ -444,6 +444,7 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
         },
         key: if scan { &[] } else { &key },
         value: &value,
+        attributes: Attributes::NONE,
     }
     .write(out);
     (table, key)
@@ -470,12 +471,12 @@ fn raw(bytes: &[u8]) {
     let store = store(false);
     let (mut session, mut out) = (DataSession::new(), Vec::new());
     let header = Header::new(Kind::DataRequest, 7, Party::NONE, Party::NONE);
-    let mut batch = session.begin(&store, &mut out);
+    let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     // Refused or not: what was answered is whole.
     let _ = batch.envelope(&header, bytes);
     batch.end(|| MasterLease::Held);
     while session.holds() {
-        session.release(&store, || MasterLease::Held, &mut out);
+        session.release(&store, WallClock::STOPPED, || MasterLease::Held, &mut out);
     }
     answers(&out);
 }

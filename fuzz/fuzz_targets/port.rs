@@ -18,7 +18,7 @@ use ramkeep_rpc::{
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Answer, Request, Response, Roles, ServerList, Settings};
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, Status};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
 use ramkeep_wire::hello::{Hello, Proof, Refusal};
 use ramkeep_wire::limits::MAX_VALUE;
@@ -266,6 +266,7 @@ fn request(op: Op, key: &[u8], value: &[u8]) -> Vec<u8> {
         rules,
         key,
         value,
+        attributes: Attributes::NONE,
     }
     .write(&mut out);
     data::set_count(&mut out, items, 1);

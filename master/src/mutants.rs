@@ -120,4 +120,10 @@ planted::mutants! {
     READY_WITHOUT_HEAD = "ready-without-head",
     /// Master: a removal needs as much free memory as its object takes.
     REMOVAL_NEEDS_ROOM = "removal-needs-room",
+    /// Replay: an object loses its deadline, so it is served after it has expired.
+    REPLAY_FORGETS_EXPIRY = "replay-forgets-expiry",
+    /// Cleaner: a relocated object loses its deadline.
+    CLEANER_FORGETS_EXPIRY = "cleaner-forgets-expiry",
+    /// Master: a read calls an object absent by its own clock, and appends no tombstone.
+    EXPIRE_UNLOGGED = "expire-unlogged",
 }

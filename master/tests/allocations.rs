@@ -3,9 +3,9 @@
 
 use std::alloc::System;
 
-use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig};
+use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::data::{self, Item, Op, RejectRules};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
@@ -65,6 +65,7 @@ fn fill_request(request: &mut Vec<u8>, op: Op, round: u32, calls: &mut u64) {
             rules,
             key: &key,
             value,
+            attributes: Attributes::NONE,
         }
         .write(request);
     }
@@ -75,7 +76,7 @@ fn fill_request(request: &mut Vec<u8>, op: Op, round: u32, calls: &mut u64) {
 fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec<u8>) {
     out.clear();
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-    let mut batch = session.begin(store, out);
+    let mut batch = session.begin(store, WallClock::STOPPED, out);
     batch.envelope(&header, request).unwrap();
     batch.end(|| MasterLease::Held);
     {
@@ -83,7 +84,7 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
         let (head, end) = (writer.log().head(), writer.log().appended_position());
         writer.log_mut().set_durable(head, end.offset());
     }
-    session.release(store, || MasterLease::Held, out);
+    session.release(store, WallClock::STOPPED, || MasterLease::Held, out);
     assert!(!session.holds() && out.len() > 20 * ITEMS as usize);
 }
 

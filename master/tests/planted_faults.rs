@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_master::mutants;
-use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig};
+use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, ScanCursor, Status};
+use ramkeep_wire::data::{
+    self, Attributes, Item, Op, RejectRules, ResponseItem, ScanCursor, Status,
+};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
@@ -48,12 +50,13 @@ fn answer(store: &Store, op: Op, value: &[u8], lease: impl FnOnce() -> MasterLea
         rules: RejectRules::default(),
         key: if op == Op::Scan { b"" } else { KEY },
         value,
+        attributes: Attributes::NONE,
     }
     .write(&mut request);
     data::set_count(&mut request, start, 1);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
     let (mut session, mut out) = (DataSession::new(), Vec::new());
-    let mut batch = session.begin(store, &mut out);
+    let mut batch = session.begin(store, WallClock::STOPPED, &mut out);
     batch.envelope(&header, &request).unwrap();
     batch.end(lease);
     let (reply, _) = envelope::parse(&out).unwrap().unwrap();

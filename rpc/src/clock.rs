@@ -1,9 +1,9 @@
-//! The one clock of a process.
+//! The clock of a process. Only the deadlines of objects use another, [`wall`].
 //!
-//! It counts the time that a machine is suspended (`CLOCK_BOOTTIME`, SAFETY 7): a lease must run
-//! out while its holder sleeps. Read through the vDSO, it costs about as much as a cache miss.
+//! [`now`] counts the time that a machine is suspended (`CLOCK_BOOTTIME`, SAFETY 7): a lease must
+//! run out while its holder sleeps. Read through the vDSO, it costs about as much as a cache miss.
 
-use ramkeep_wire::Micros;
+use ramkeep_wire::{Micros, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time now, in microseconds since the machine's boot.
@@ -13,6 +13,12 @@ pub fn now() -> Micros {
     let time = clock_gettime(ClockId::Boottime);
     // Seconds and nanoseconds since boot are never negative.
     Micros(time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1_000)
+}
+
+/// The time of day.
+#[must_use]
+pub fn wall() -> WallTime {
+    WallTime(0) + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,7 +11,9 @@ use std::time::Duration;
 use ramkeep_rpc::{Identity, Link, PollMode, clock, poll_until};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::coordinator::ServerList;
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, ScanCursor, Status};
+use ramkeep_wire::data::{
+    self, Attributes, Item, Op, RejectRules, ResponseItem, ScanCursor, Status,
+};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
@@ -51,6 +53,7 @@ fn item<'a>(op: Op, id: u32, table: TableId, key: &'a [u8], value: &'a [u8]) -> 
         rules: RejectRules::default(),
         key,
         value,
+        attributes: Attributes::NONE,
     }
 }
 

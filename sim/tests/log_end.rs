@@ -38,6 +38,7 @@ fn object(version: u64, value: &[u8]) -> NewEntry<'_> {
         table: TableId(1),
         version: Version(version),
         expiry: None,
+        counter: false,
         replaces: None,
         key: b"k",
         value,

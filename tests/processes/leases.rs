@@ -8,7 +8,7 @@ use std::time::Duration;
 use ramkeep_client::Client;
 use ramkeep_rpc::{Identity, Link, clock, poll_until};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, Status};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::{ClientLease, RpcId, TableId};
 use rustix::process::Signal;
@@ -41,6 +41,7 @@ fn ask(link: &Link, table: TableId, keys: &[String], first: u32) {
                 rules: RejectRules::default(),
                 key: key.as_bytes(),
                 value: &[],
+                attributes: Attributes::NONE,
             }
             .write(out);
         }

@@ -42,7 +42,7 @@ impl Rights {
     pub fn of(op: Op) -> Self {
         match op {
             Op::Read | Op::Scan => Self::READ,
-            Op::Write | Op::Remove => Self::WRITE,
+            Op::Write | Op::Remove | Op::Expire => Self::WRITE,
             Op::Increment => Self::READ.with(Self::WRITE),
         }
     }

@@ -28,15 +28,18 @@ use crate::ids::{ClientId, ClusterId, RpcId, SegmentId, ServerId, TableId, Versi
 use crate::limits::{
     MAX_KEY, MAX_RPC_WINDOW, MAX_SEGMENTS_PER_LOG, MAX_VALUE, MIN_KEY, SEGMENT_SIZE,
 };
+use crate::time::WallTime;
 
 /// Bytes before the body.
 pub const HEADER_LEN: usize = 12;
 /// Format of segments, in each segment's header.
 pub const SEGMENT_FORMAT: u16 = 1;
-/// Flag of an object: an expiry time follows the version. Reserved: no operation sets it yet.
+/// Flag of an object: a deadline follows the version.
 pub const FLAG_EXPIRY: u8 = 1;
 /// Flag of an object: the entry names the segment of the previous version.
 pub const FLAG_REPLACES: u8 = 2;
+/// Flag of an object: the value is a counter.
+pub const FLAG_COUNTER: u8 = 4;
 
 const OBJECT: u8 = 1;
 const TOMBSTONE: u8 = 2;
@@ -65,8 +68,10 @@ pub struct Object<'a> {
     pub table: TableId,
     /// Its version.
     pub version: Version,
-    /// Reserved for an expiry time, in microseconds since 1970. No operation sets it yet.
-    pub expiry: Option<u64>,
+    /// The deadline at which its owner removes it. Only a tombstone says that it is gone.
+    pub expiry: Option<WallTime>,
+    /// Whether the value is a counter: 8 bytes, little-endian, two's complement.
+    pub counter: bool,
     /// The segment of this log that held the previous version. This entry also acts as that
     /// version's tombstone.
     pub replaces: Option<SegmentId>,
@@ -332,7 +337,8 @@ impl NewEntry<'_> {
                 } else {
                     0
                 };
-                (OBJECT, expiry | replaces, o.key.len() as u16)
+                let counter = if o.counter { FLAG_COUNTER } else { 0 };
+                (OBJECT, expiry | replaces | counter, o.key.len() as u16)
             }
             Self::Tombstone(t) => (TOMBSTONE, 0, t.key.len() as u16),
             // Fits, because `MAX_RPC_WINDOW` does.
@@ -352,7 +358,7 @@ impl NewEntry<'_> {
                 writer.u32(o.table.0);
                 writer.u64(o.version.0);
                 if let Some(expiry) = o.expiry {
-                    writer.u64(expiry);
+                    writer.u64(expiry.0);
                 }
                 if let Some(segment) = o.replaces {
                     writer.u64(segment.0);
@@ -437,7 +443,8 @@ pub fn read_again(bytes: &[u8]) -> Result<(Entry<'_>, usize), EntryError> {
 fn read_verified(entry: &[u8]) -> Result<Entry<'_>, EntryError> {
     let (kind, flags) = (entry[4], entry[5]);
     let key_len = usize::from(u16::from_le_bytes([entry[6], entry[7]]));
-    if flags & !(FLAG_EXPIRY | FLAG_REPLACES) != 0 || (flags != 0 && kind != OBJECT) {
+    if flags & !(FLAG_EXPIRY | FLAG_REPLACES | FLAG_COUNTER) != 0 || (flags != 0 && kind != OBJECT)
+    {
         return Err(EntryError::Flags(flags));
     }
     if key_len != 0 && !matches!(kind, OBJECT | TOMBSTONE | COMPLETION) {
@@ -468,17 +475,19 @@ fn read_object<'a>(
 ) -> Result<Object<'a>, EntryError> {
     let (table, version) = (TableId(reader.u32()?), Version(reader.u64()?));
     let mut optional = |flag| (flags & flag != 0).then(|| reader.u64()).transpose();
-    let expiry = optional(FLAG_EXPIRY)?;
+    let expiry = optional(FLAG_EXPIRY)?.map(WallTime);
     let replaces = optional(FLAG_REPLACES)?.map(SegmentId);
     let key = reader.take(key_len)?;
     let value = reader.take(reader.0.len())?;
-    if key.len() < MIN_KEY || value.len() > MAX_VALUE {
+    let counter = flags & FLAG_COUNTER != 0;
+    if key.len() < MIN_KEY || value.len() > MAX_VALUE || (counter && value.len() != COUNTER_LEN) {
         return Err(EntryError::Length);
     }
     Ok(Object {
         table,
         version,
         expiry,
+        counter,
         replaces,
         key,
         value,
@@ -566,7 +575,7 @@ pub fn object_in_memory(bytes: &[u8]) -> Option<Object<'_>> {
     let (mut expiry, mut replaces) = (None, None);
     if header[5] & FLAG_EXPIRY != 0 {
         let (field, after) = rest.split_first_chunk::<OPTIONAL_LEN>()?;
-        expiry = Some(u64::from_le_bytes(*field));
+        expiry = Some(WallTime(u64::from_le_bytes(*field)));
         rest = after;
     }
     if header[5] & FLAG_REPLACES != 0 {
@@ -582,6 +591,7 @@ pub fn object_in_memory(bytes: &[u8]) -> Option<Object<'_>> {
         table: TableId(u32::from_le_bytes(table)),
         version: Version(u64::from_le_bytes(version)),
         expiry,
+        counter: header[5] & FLAG_COUNTER != 0,
         replaces,
         key,
         value,

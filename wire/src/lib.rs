@@ -34,5 +34,5 @@ pub use clients::{EndedClients, EndedRound, KnownEnded};
 pub use hash::{HashSeed, KeyHash, KeyHasher, Spot};
 pub use ids::*;
 pub use lease::{ClientLease, LeaseSeal, LeaseSecret, Secrets};
-pub use time::Micros;
+pub use time::{Micros, WallTime};
 pub use tries::{HeldTry, TryId};

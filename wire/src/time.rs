@@ -1,4 +1,5 @@
 //! Time as the cores see it: microseconds of a monotonic clock whose origin means nothing.
+//! Only the deadlines of objects use the wall clock, because they outlive their process.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -33,5 +34,27 @@ impl Sub<Micros> for Micros {
     type Output = Duration;
     fn sub(self, rhs: Micros) -> Duration {
         self.since(rhs)
+    }
+}
+
+/// Microseconds since 1970 by the wall clock of some machine. That clock may jump either way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WallTime(pub u64);
+
+impl WallTime {
+    /// Later than any reading of a clock.
+    pub const NEVER: Self = Self(u64::MAX);
+
+    /// The time that is left until `deadline`; `None` once the deadline is reached.
+    #[must_use]
+    pub fn until(self, deadline: Self) -> Option<Duration> {
+        (self < deadline).then(|| Duration::from_micros(deadline.0 - self.0))
+    }
+}
+
+impl Add<Duration> for WallTime {
+    type Output = Self;
+    fn add(self, rhs: Duration) -> Self {
+        Self((Micros(self.0) + rhs).0)
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use ramkeep_wire::certificate::{BLAKE3_KEYED, Certificate, CertificateKey, Certifier, Claim};
 use ramkeep_wire::data::{
-    self, Item, Op, RejectRules, ResponseItem, ScanCursor, ScanObject, Status,
+    self, Attributes, Item, Op, RejectRules, ResponseItem, ScanCursor, ScanObject, Status,
 };
 use ramkeep_wire::entry::{Completion, DigestItem, NewEntry, Object, SegmentHeader, Tombstone};
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -50,6 +50,7 @@ fn entries_keep_their_bytes() {
         table: TableId(2),
         version: Version(3),
         expiry: None,
+        counter: false,
         replaces: None,
         key: b"key",
         value: b"value",
@@ -90,7 +91,7 @@ fn entries_keep_their_bytes() {
     ];
     check("entry_object", &entry(NewEntry::Object(object)));
     let expiring = Object {
-        expiry: Some(1_700_000_000_000_000),
+        expiry: Some(ramkeep_wire::WallTime(1_700_000_000_000_000)),
         ..object
     };
     check("entry_object_expiring", &entry(NewEntry::Object(expiring)));
@@ -165,6 +166,7 @@ fn data_items_keep_their_bytes() {
         },
         key: b"key",
         value: b"value",
+        attributes: Attributes::NONE,
     };
     item.write(&mut out);
     data::set_count(&mut out, start, 1);
@@ -175,6 +177,7 @@ fn data_items_keep_their_bytes() {
         status: Status::Rejected,
         version: Version(7),
         value: b"value",
+        attributes: Attributes::NONE,
     };
     result.write(&mut out);
     check("data_response", &out);
@@ -191,9 +194,62 @@ fn data_items_keep_their_bytes() {
         version: Version(1),
         key: b"key",
         value: b"value",
+        attributes: Attributes::NONE,
     }
     .write(&mut out);
     check("scan_object", &out);
+}
+
+#[test]
+fn a_counter_that_expires_keeps_its_bytes() {
+    let (id, table, version) = (3, TableId(4), Version(7));
+    let (key, value) = (&b"key"[..], &(-2i64).to_le_bytes()[..]);
+    let attributes = Attributes {
+        ttl: Some(std::time::Duration::from_secs(1)),
+        counter: true,
+    };
+    let (mut request, mut response, mut page) = (Vec::new(), Vec::new(), Vec::new());
+    let item = Item {
+        op: Op::Write,
+        id,
+        table,
+        rpc: RpcId(5),
+        rules: RejectRules::default(),
+        key,
+        value,
+        attributes,
+    };
+    item.write(&mut request);
+    assert_eq!(request.len(), data::item_len(&item));
+    check("data_item_attributes", &request);
+    let result = ResponseItem {
+        id,
+        status: Status::Ok,
+        version,
+        value,
+        attributes,
+    };
+    result.write(&mut response);
+    assert_eq!(response.len(), result.encoded_len());
+    check("data_response_attributes", &response);
+    ScanObject {
+        version,
+        key,
+        value,
+        attributes,
+    }
+    .write(&mut page);
+    check("scan_object_attributes", &page);
+    let object = Object {
+        table,
+        version,
+        expiry: Some(ramkeep_wire::WallTime(9)),
+        counter: true,
+        replaces: None,
+        key,
+        value,
+    };
+    check("entry_object_counter", &entry(NewEntry::Object(object)));
 }
 
 #[test]

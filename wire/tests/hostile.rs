@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::certificate::{CertificateKey, Claim};
 use ramkeep_wire::data::{
-    DataError, Item, Items, Op, RejectRules, ResponseItem, ScanCursor, ScanObject,
+    Attributes, DataError, Item, Items, Op, RejectRules, ResponseItem, ScanCursor, ScanObject,
 };
 use ramkeep_wire::entry::{self, Entry, EntryError, NewEntry, Object};
 use ramkeep_wire::envelope::{self, EnvelopeError, Header, Kind};
@@ -56,6 +56,7 @@ fn sample_request() -> Vec<u8> {
             rules,
             key,
             value,
+            attributes: Attributes::NONE,
         }
         .write(&mut out);
     }
@@ -71,6 +72,7 @@ fn sample_segment() -> Vec<u8> {
             table: TableId(1),
             version: Version(version),
             expiry: None,
+            counter: false,
             replaces: None,
             key: b"key",
             value: &[7; 100],
@@ -144,7 +146,14 @@ fn read_back(item: Item<'_>) -> Result<Option<Op>, DataError> {
 
 #[test]
 fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
-    let all = [Op::Read, Op::Write, Op::Remove, Op::Increment, Op::Scan];
+    let all = [
+        Op::Read,
+        Op::Write,
+        Op::Remove,
+        Op::Increment,
+        Op::Scan,
+        Op::Expire,
+    ];
     let (exists, absent) = (true, true);
     let rules = [
         RejectRules {
@@ -169,6 +178,7 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
             rules: RejectRules::default(),
             key: if op == Op::Scan { b"" } else { b"key" },
             value: b"value",
+            attributes: Attributes::NONE,
         };
         assert_eq!(read_back(plain), Ok(Some(op)));
         for rules in rules {
@@ -179,6 +189,17 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
                 assert!(matches!(read, Err(DataError::Flags(_))), "{op:?} {rules:?}");
             }
         }
+        let takes = |ttl, counter| {
+            let attributes = Attributes { ttl, counter };
+            read_back(Item {
+                attributes,
+                ..plain
+            })
+            .is_ok()
+        };
+        let ttl = Some(std::time::Duration::MAX);
+        assert_eq!(takes(ttl, false), matches!(op, Op::Write | Op::Expire));
+        assert_eq!(takes(None, true), op == Op::Write);
         let key = if op == Op::Scan { &b"key"[..] } else { b"" };
         assert_eq!(read_back(Item { key, ..plain }), Err(DataError::Length));
     }
@@ -193,6 +214,7 @@ fn reserved_bytes_that_are_not_zero_are_refused() {
         status,
         version,
         value: b"value",
+        attributes: Attributes::NONE,
     }
     .write(&mut out);
     for at in 5..8 {

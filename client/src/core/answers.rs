@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{Op, ResponseItem, ScanObject, Status};
+use ramkeep_wire::data::{Attributes, Op, ResponseItem, ScanObject, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{KeyHasher, Spot, Version};
 
@@ -47,10 +47,24 @@ fn some(version: Version) -> Option<Version> {
     (version != Version(0)).then_some(version)
 }
 
+#[inline]
+fn found(value: Bytes, version: Version, attributes: Attributes) -> Result<Object, &'static str> {
+    if !attributes.fit(&value) {
+        return Err("a counter that is not 8 bytes");
+    }
+    Ok(Object {
+        value,
+        version,
+        ttl: attributes.ttl,
+        is_counter: attributes.counter,
+    })
+}
+
 fn absent(op: Op) -> Result<Outcome, &'static str> {
     match op {
         Op::Read => Ok(Outcome::Read(None)),
         Op::Remove => Ok(Outcome::Removed(None)),
+        Op::Expire => Ok(Outcome::TtlSet(None)),
         Op::Write | Op::Increment | Op::Scan => Err("status Absent for a write, increment or scan"),
     }
 }
@@ -66,10 +80,14 @@ fn done(
         Op::Read => {
             let version = some(item.version).ok_or("an object without a version")?;
             let value = Bytes::copy_from_slice(item.value);
-            Ok(Outcome::Read(Some(Object { value, version })))
+            Ok(Outcome::Read(Some(found(value, version, item.attributes)?)))
         }
         Op::Write => (some(item.version).map(Outcome::Written)).ok_or("a write without a version"),
         Op::Remove => Ok(Outcome::Removed(some(item.version))),
+        Op::Expire => {
+            let version = some(item.version).ok_or("an object without a version")?;
+            Ok(Outcome::TtlSet(Some(version)))
+        }
         Op::Increment => {
             let value = (item.value.try_into()).map_err(|_| "a counter that is not 8 bytes")?;
             let version = some(item.version).ok_or("a counter without a version")?;
@@ -108,7 +126,8 @@ fn page(hasher: &KeyHasher, slot: &OperationSlot, page: &[u8]) -> Result<Page, &
         last = at;
         let version = some(object.version).ok_or(MALFORMED)?;
         let value = page.slice_ref(object.value);
-        objects.push((page.slice_ref(object.key), Object { value, version }));
+        let key = page.slice_ref(object.key);
+        objects.push((key, found(value, version, object.attributes)?));
     }
     if until < cursor.at {
         return Err("a page of a scan that goes back");

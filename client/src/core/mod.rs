@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ramkeep_control::{RpcIds, is_mutation};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
-use ramkeep_wire::data::{self, Item, Op};
+use ramkeep_wire::data::{self, Attributes, Item, Op};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId};
 
@@ -42,7 +42,7 @@ pub use self::slots::OpId;
 use self::slots::{OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
-use crate::types::{Operation, Outcome, Reject};
+use crate::types::{NewValue, Operation, Outcome, Reject};
 
 /// The receiver of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -307,10 +307,11 @@ impl Core {
     }
 }
 
-/// The wire item of an operation, still without ids. `buffer` holds the value of an increment.
+/// The wire item of an operation, still without ids. `buffer` holds the bytes of a number.
 #[inline]
 fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
     let never = Reject::never();
+    let mut attributes = Attributes::NONE;
     let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
         Operation::Read { table, key } => (Op::Read, table, key, &[], never),
         Operation::Write {
@@ -326,6 +327,26 @@ fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
         }
         // The cursor is encoded later, when the server is known.
         Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
+        Operation::Put {
+            table,
+            key,
+            object,
+            reject,
+        } => {
+            attributes.ttl = object.ttl;
+            let value = match object.value {
+                NewValue::Bytes(bytes) => bytes,
+                NewValue::Counter(number) => {
+                    (*buffer, attributes.counter) = (number.to_le_bytes(), true);
+                    &buffer[..]
+                }
+            };
+            (Op::Write, table, key, value, reject)
+        }
+        Operation::Expire { table, key, ttl } => {
+            attributes.ttl = ttl;
+            (Op::Expire, table, key, &[], never)
+        }
     };
     Item {
         op,
@@ -335,5 +356,6 @@ fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
         rules: reject.0,
         key,
         value,
+        attributes,
     }
 }

@@ -339,6 +339,7 @@ mod tests {
             rules: RejectRules::default(),
             key: b"k",
             value: b"",
+            attributes: ramkeep_wire::data::Attributes::NONE,
         };
         slots.begin(&item, KeyHash(0), Micros(0), None)
     }

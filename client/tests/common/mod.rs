@@ -16,7 +16,9 @@ use ramkeep_rpc::{Address, Batch, Identity, Peer, Router, Serving, Session, Wake
 use ramkeep_wire::coordinator::{
     Answer, MappedTable, Refused, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
 };
-use ramkeep_wire::data::{Item, Items, Op, ResponseItem, ScanCursor, ScanObject, Status};
+use ramkeep_wire::data::{
+    Attributes, Item, Items, Op, ResponseItem, ScanCursor, ScanObject, Status,
+};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::hello::{Refusal, SharedKey};
 use ramkeep_wire::limits::{MAX_SCAN_PAGE, RESPONSE_SPLIT};
@@ -365,6 +367,7 @@ impl World {
                 self.objects.insert(at, (next, sum.to_vec()));
                 answer(item, Status::Ok, next, &sum, out);
             }
+            Op::Expire => answer(item, Status::Invalid, 0, b"", out),
             Op::Scan => {
                 let page = self.page(item);
                 answer(item, Status::Ok, 0, &page, out);
@@ -396,6 +399,7 @@ impl World {
                 version,
                 key,
                 value,
+                attributes: Attributes::NONE,
             }
             .write(&mut page);
         }
@@ -409,6 +413,7 @@ fn answer(item: &Item<'_>, status: Status, version: u64, value: &[u8], out: &mut
         status,
         version: Version(version),
         value,
+        attributes: Attributes::NONE,
     }
     .write(out);
 }

@@ -9,10 +9,11 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, Status};
 use ramkeep_wire::{ClientId, RpcId};
 
-use super::answer::MutationAnswer;
-use super::completions::CallAdmission;
+use super::answer::{MutationAnswer, RefusedOp};
+use super::completions::{CallAdmission, Fresh};
+use super::deadlines::WallClock;
 use super::tablets::Owned;
-use super::writer::Writer;
+use super::writer::{ObjectContent, Writer};
 
 /// The client that sent an envelope.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,6 +35,7 @@ impl Writer {
         caller: CallingClient,
         item: &Item<'_>,
         gate: Option<Status>,
+        wall: WallClock<'_>,
     ) -> MutationAnswer {
         let call = match self.completions.admit(caller.client, caller.ack, item.rpc) {
             CallAdmission::Fresh(call) => Some(call),
@@ -49,13 +51,15 @@ impl Writer {
             }
             CallAdmission::Refused(status) => return MutationAnswer::refused(status),
         };
-        let answer = match (gate, item.op) {
-            (Some(status), _) => MutationAnswer::refused(status),
-            (None, Op::Write) => self.write_as(call, guard, owned, item.value, item.rules),
-            (None, Op::Remove) => self.remove_as(call, guard, owned, item.rules),
-            (None, Op::Increment) => self.increment_as(call, guard, owned, item.value, item.rules),
-            (None, Op::Read | Op::Scan) => MutationAnswer::refused(Status::Invalid),
+        let mut answer = match gate {
+            Some(status) => MutationAnswer::refused(status),
+            None => self.run(call, guard, owned, item, wall),
         };
+        if answer.status == Status::OutOfMemory && self.deadlines.is_due(wall.now()) {
+            // Overdue objects are about to give their memory back.
+            self.deadlines.is_urgent = true;
+            answer = MutationAnswer::refused(Status::RetryLater);
+        }
         if let Some(call) = call
             && answer.status != Status::RetryLater
         {
@@ -63,5 +67,36 @@ impl Writer {
             self.completions.save(call, owned, &answer, head);
         }
         answer
+    }
+
+    #[inline]
+    fn run(
+        &mut self,
+        call: Option<Fresh>,
+        guard: &Guard,
+        owned: Owned<'_>,
+        item: &Item<'_>,
+        wall: WallClock<'_>,
+    ) -> MutationAnswer {
+        let current = match self.living(guard, owned, wall) {
+            Ok(current) => current,
+            Err(RefusedOp(status)) => return MutationAnswer::refused(status),
+        };
+        let (value, rules) = (item.value, item.rules);
+        let expiry = item.attributes.ttl.map(|ttl| wall.now() + ttl);
+        match item.op {
+            Op::Write if item.attributes.fit(value) => {
+                let content = ObjectContent {
+                    value,
+                    counter: item.attributes.counter,
+                    expiry,
+                };
+                self.write_as(call, guard, owned, current, content, rules)
+            }
+            Op::Remove => self.remove_as(call, owned, current, rules),
+            Op::Increment => self.increment_as(call, guard, owned, current, value, rules),
+            Op::Expire => self.expire_as(call, guard, owned, current, expiry, rules),
+            Op::Write | Op::Read | Op::Scan => MutationAnswer::refused(Status::Invalid),
+        }
     }
 }

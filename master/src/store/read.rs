@@ -17,7 +17,8 @@ pub struct ReadAnswer<'g> {
 }
 
 impl Store {
-    /// Looks up a key. `guard` keeps the object's memory from being freed.
+    /// Looks up a key. `guard` keeps the object's memory from being freed. The object may be
+    /// overdue: the caller judges that.
     #[must_use]
     #[inline]
     pub fn read<'g>(&'g self, guard: &'g Guard, owned: Owned<'_>) -> ReadAnswer<'g> {

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{RESPONSE_ITEM_LEN, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, RESPONSE_SPLIT};
 use ramkeep_wire::{LogPosition, Version};
@@ -45,7 +45,7 @@ impl<'o> Replies<'o> {
     /// Adds an item to an envelope with this header.
     #[inline]
     pub(super) fn push(&mut self, _: Durable, header: &Header, item: &ResponseItem<'_>) {
-        let len = RESPONSE_ITEM_LEN + item.value.len();
+        let len = item.encoded_len();
         self.make_room(header, len);
         if len > RESPONSE_SPLIT {
             // A large item fills its own envelope. Doubling the buffer would waste memory on slow
@@ -156,7 +156,7 @@ impl HeldReplies {
         header: &Header,
         item: &ResponseItem<'_>,
     ) {
-        let len = RESPONSE_ITEM_LEN + item.value.len();
+        let len = item.encoded_len();
         item.write(&mut self.bytes);
         self.replies.push_back(HeldReply {
             position,
@@ -307,5 +307,6 @@ pub(super) fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_
         status,
         version: Version(0),
         value,
+        attributes: Attributes::NONE,
     }
 }

@@ -7,19 +7,23 @@
 //!    moment; the scan goes on after that range. So an object that stays is shown exactly once.
 //! 2. A page is shown when the newest object on it, and the newest removal that it may have seen,
 //!    is durable.
+//! 3. A scan removes an overdue object before it leaves the object out (SAFETY 35).
 
+use std::cell::LazyCell;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{Item, Op, RESPONSE_ITEM_LEN, ScanCursor, ScanObject, Status};
+use ramkeep_wire::data::{Attributes, Item, Op, RESPONSE_ITEM_LEN, ScanCursor, ScanObject, Status};
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
 use super::Store;
+use super::answer::RefusedOp;
+use super::deadlines::WallClock;
 use super::entries::{Entries, LocatedObject};
 use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
@@ -64,10 +68,12 @@ struct OpenPage {
 enum PageProgress {
     /// There are buckets to look at.
     Building,
+    /// An overdue object was removed from the next bucket, so it is looked at again.
+    Removed,
     /// The page is complete up to this spot. More keys may follow at the last object's spot.
     Until(Spot),
-    /// An object can't be read before its memory is mended.
-    Rotten,
+    /// An object waits for its memory to be mended, or is overdue and can't be removed now.
+    Refused(Status),
 }
 
 /// The scans of one connection; one at a time is worked on.
@@ -75,18 +81,24 @@ enum PageProgress {
 pub(super) struct Scans {
     queue: VecDeque<OpenPage>,
     scratch: ScanScratch,
+    /// Whether a scan has appended tombstones.
+    has_removed: bool,
 }
 
 /// Kept to save allocations.
 #[derive(Debug, Default)]
 struct ScanScratch {
     bucket: Vec<Reference>,
-    wanted: Vec<(Spot, Reference)>,
+    wanted: Vec<(Spot, Reference, Attributes)>,
 }
 
 impl Scans {
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    pub(super) fn take_removals(&mut self) -> bool {
+        std::mem::take(&mut self.has_removed)
     }
 
     /// Queues a scan, or returns the status that refuses it.
@@ -123,6 +135,7 @@ impl Scans {
         store: &Store,
         peer: &DataPeer,
         guard: &Guard,
+        wall: WallClock<'_>,
         output: &mut ReplySink<'_>,
     ) {
         let Some(scan) = self.queue.front_mut() else {
@@ -141,18 +154,22 @@ impl Scans {
             self.queue.pop_front();
             return;
         }
+        // At most one reading of the clock for the whole step.
+        let now = LazyCell::new(|| wall.now());
+        let wall = WallClock(&|| *now);
         let mut progress = PageProgress::Building;
         for _ in 0..BUCKETS_PER_STEP {
-            progress = scan.bucket(store, guard, &mut self.scratch);
-            if progress != PageProgress::Building {
+            progress = scan.bucket(store, guard, wall, &mut self.scratch);
+            self.has_removed |= progress == PageProgress::Removed;
+            if !matches!(progress, PageProgress::Building | PageProgress::Removed) {
                 break;
             }
         }
         let until = match progress {
-            PageProgress::Building => return,
+            PageProgress::Building | PageProgress::Removed => return,
             PageProgress::Until(spot) => spot,
-            PageProgress::Rotten => {
-                output.refuse(&scan.header, scan.id, Status::RetryLater);
+            PageProgress::Refused(status) => {
+                output.refuse(&scan.header, scan.id, status);
                 self.queue.pop_front();
                 return;
             }
@@ -184,7 +201,13 @@ impl OpenPage {
     }
 
     /// Puts the objects of the next bucket on the page.
-    fn bucket(&mut self, store: &Store, guard: &Guard, scratch: &mut ScanScratch) -> PageProgress {
+    fn bucket(
+        &mut self,
+        store: &Store,
+        guard: &Guard,
+        wall: WallClock<'_>,
+        scratch: &mut ScanScratch,
+    ) -> PageProgress {
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
         let entries = store.entries(guard);
         scratch
@@ -195,21 +218,25 @@ impl OpenPage {
         for &reference in &scratch.bucket {
             let Some(object) = entries.object(reference) else {
                 store.set_rotten(store.durability().segment_in(reference.slot()));
-                return PageProgress::Rotten;
+                return PageProgress::Refused(Status::RetryLater);
             };
             if object.table != self.table {
                 continue;
             }
             let hash = store.hasher().hash(object.table, object.key);
-            let wanted = self
-                .wants(&object, hash)
-                .then_some((hash.spot(), reference));
-            scratch.wanted.extend(wanted);
+            if !self.wants(&object, hash) {
+                continue;
+            }
+            match wall.attributes(&object) {
+                Some(attributes) => scratch.wanted.push((hash.spot(), reference, attributes)),
+                None => return remove_overdue(store, guard, &object, reference, wall),
+            }
         }
         sort(entries, &mut scratch.wanted);
-        for &(spot, reference) in &scratch.wanted {
+        for &(spot, reference, attributes) in &scratch.wanted {
             let object = entries.object(reference);
-            if object.is_some_and(|object| !self.put(store, &LocatedObject { object, reference })) {
+            let found = object.map(|object| LocatedObject { object, reference });
+            if found.is_some_and(|found| !self.put(store, &found, attributes)) {
                 return PageProgress::Until(self.last);
             }
             self.last = spot;
@@ -239,7 +266,7 @@ impl OpenPage {
     }
 
     /// Puts an object on the page if there is room; the first always has it.
-    fn put(&mut self, store: &Store, found: &LocatedObject<'_>) -> bool {
+    fn put(&mut self, store: &Store, found: &LocatedObject<'_>, attributes: Attributes) -> bool {
         let Object {
             version,
             key,
@@ -254,6 +281,7 @@ impl OpenPage {
             version,
             key,
             value,
+            attributes,
         }
         .write(&mut self.page);
         if let Err(position) = store
@@ -266,10 +294,34 @@ impl OpenPage {
     }
 }
 
+#[cold]
+fn remove_overdue(
+    store: &Store,
+    guard: &Guard,
+    object: &Object<'_>,
+    reference: Reference,
+    wall: WallClock<'_>,
+) -> PageProgress {
+    let Some(owned) = store.tablets().owned(object.table, object.key) else {
+        return PageProgress::Refused(Status::WrongServer);
+    };
+    let mut writer = store.writer();
+    // A corrupt key is not found again, so the scan would meet its object for ever.
+    if !writer.is_sound(guard, reference) {
+        let segment = store.durability().segment_in(reference.slot());
+        writer.log.set_rotten(segment);
+        return PageProgress::Refused(Status::RetryLater);
+    }
+    match writer.expire_for_reader(store, guard, owned, wall) {
+        Ok(()) => PageProgress::Removed,
+        Err(RefusedOp(status)) => PageProgress::Refused(status),
+    }
+}
+
 /// Orders by spot, then by key.
-fn sort(entries: Entries<'_>, wanted: &mut [(Spot, Reference)]) {
+fn sort(entries: Entries<'_>, wanted: &mut [(Spot, Reference, Attributes)]) {
     let key = |reference| entries.object(reference).map(|object| object.key);
-    wanted.sort_unstable_by(|(spot_a, a), (spot_b, b)| match spot_a.cmp(spot_b) {
+    wanted.sort_unstable_by(|(spot_a, a, _), (spot_b, b, _)| match spot_a.cmp(spot_b) {
         Ordering::Equal => key(*a).cmp(&key(*b)),
         unequal => unequal,
     });

@@ -2,7 +2,8 @@
 //! replies that wait in between.
 //!
 //! # Invariants
-//! 1. The writer's lock is taken at the first mutation of a batch and kept to the batch's end.
+//! 1. The writer's lock is taken at the first mutation or overdue object of a batch, and kept to
+//!    the batch's end.
 //! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
 //!    mutations, in the state that the writer's lock keeps from changing.
 //! 3. An operation that appended nothing is answered only if the master lease was held after its
@@ -11,18 +12,19 @@
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{DataError, Item, Items, Op, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::{ClientLease, KeyHash, Version};
+use ramkeep_wire::{ClientLease, KeyHash};
 
 use super::Store;
-use super::answer::MutationAnswer;
+use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::CallingClient;
+use super::deadlines::WallClock;
 use super::peer::DataPeer;
-use super::replies::{HeldReplies, ReplySink};
+use super::replies::{HeldReplies, ReplySink, response};
 use super::scan::Scans;
-use super::tablets::Tablets;
+use super::tablets::{Owned, Tablets};
 use super::writer::Writer;
 use crate::lease::MasterLease;
 use crate::mutants;
@@ -56,6 +58,7 @@ impl Default for OutputRoom {
 #[derive(Debug)]
 pub struct OperationBatch<'s> {
     store: &'s Store,
+    wall: WallClock<'s>,
     peer: &'s mut DataPeer,
     guard: Guard,
     tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
@@ -94,10 +97,16 @@ impl DataSession {
 
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
     #[must_use = "a batch that is not ended answers nothing"]
-    pub fn begin<'s>(&'s mut self, store: &'s Store, out: &'s mut Vec<u8>) -> OperationBatch<'s> {
+    pub fn begin<'s>(
+        &'s mut self,
+        store: &'s Store,
+        wall: WallClock<'s>,
+        out: &'s mut Vec<u8>,
+    ) -> OperationBatch<'s> {
         self.peer.refresh(store);
         OperationBatch {
             store,
+            wall,
             peer: &mut self.peer,
             guard: store.pin(),
             tablets: store.tablets(),
@@ -116,6 +125,7 @@ impl DataSession {
     pub fn release(
         &mut self,
         store: &Store,
+        wall: WallClock<'_>,
         lease: impl Fn() -> MasterLease,
         out: &mut Vec<u8>,
     ) -> bool {
@@ -136,12 +146,18 @@ impl DataSession {
                 self.scans.refuse(&mut output);
             } else if judged == MasterLease::Held {
                 self.scans
-                    .step(store, &self.peer, &store.pin(), &mut output);
+                    .step(store, &self.peer, &store.pin(), wall, &mut output);
                 output.seal_or_hold(scanned, lease());
             }
         }
         output.replies.seal();
         out.len() > start
+    }
+
+    /// Whether scans have removed overdue objects since the last call. Their tombstones are to be
+    /// replicated.
+    pub fn take_scan_removals(&mut self) -> bool {
+        self.scans.take_removals()
     }
 
     /// Whether replies wait: [`release`](Self::release) is to be called again.
@@ -206,8 +222,13 @@ impl OperationBatch<'_> {
             (None, Some(lease))
         };
         if !self.scans.is_empty() && !self.output.is_over() {
-            self.scans
-                .step(self.store, self.peer, &self.guard, &mut self.output);
+            self.scans.step(
+                self.store,
+                self.peer,
+                &self.guard,
+                self.wall,
+                &mut self.output,
+            );
         }
         let lease = late.map_or(early, |judge| Some(judge()));
         self.ended = true;
@@ -221,7 +242,7 @@ impl OperationBatch<'_> {
         self.output.is_over()
     }
 
-    /// The locked writer, if the batch had a mutation.
+    /// The locked writer, if the batch had a mutation or read an overdue object.
     pub fn writer(&mut self) -> Option<&mut Writer> {
         self.writer.as_deref_mut()
     }
@@ -262,7 +283,7 @@ impl OperationBatch<'_> {
                 self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
-            Op::Write | Op::Remove | Op::Increment => {
+            Op::Write | Op::Remove | Op::Increment | Op::Expire => {
                 let answer = self.mutate(item, hash);
                 self.answer(reply, item.id, &answer);
             }
@@ -279,28 +300,60 @@ impl OperationBatch<'_> {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return self.output.refuse(reply, item.id, Status::WrongServer);
         };
+        if !self.show(reply, item.id, owned, self.wall) {
+            self.read_overdue(reply, item.id, owned);
+        }
+    }
+
+    /// Answers a read. Returns false instead if the object is overdue.
+    #[inline]
+    fn show(&mut self, reply: &Header, id: u32, owned: Owned<'_>, wall: WallClock<'_>) -> bool {
         let read = self.store.read(&self.guard, owned);
-        let (status, version, value) = match read.object {
-            Some(object) => (Status::Ok, object.version, object.value),
-            None => (Status::Absent, Version(0), &[][..]),
-        };
-        let item = ResponseItem {
-            id: item.id,
-            status,
-            version,
-            value,
+        let item = match read.object.map(|object| (object, wall.attributes(&object))) {
+            Some((object, Some(attributes))) => ResponseItem {
+                id,
+                status: Status::Ok,
+                version: object.version,
+                value: object.value,
+                attributes,
+            },
+            Some((_, None)) if !mutants::EXPIRE_UNLOGGED.is_planted() => return false,
+            _ => response(id, Status::Absent, &[]),
         };
         self.output.put(read.shown, false, reply, &item);
+        true
+    }
+
+    /// Removes an overdue object and reads again. The miss waits for the tombstone (SAFETY 35).
+    #[cold]
+    fn read_overdue(&mut self, reply: &Header, id: u32, owned: Owned<'_>) {
+        self.lock();
+        let writer = self.writer.as_mut().expect("just locked");
+        let now = self.wall.now();
+        let wall = WallClock(&|| now);
+        match writer.expire_for_reader(self.store, &self.guard, owned, wall) {
+            Ok(()) => {
+                let is_answered = self.show(reply, id, owned, wall);
+                assert!(is_answered, "neither the object nor the time has changed");
+            }
+            Err(RefusedOp(status)) => self.output.refuse(reply, id, status),
+        }
+    }
+
+    /// Takes the writer's lock for the rest of the batch.
+    #[inline]
+    fn lock(&mut self) {
+        if self.writer.is_none() {
+            self.writer = Some(self.store.writer());
+            self.tablets = self.store.tablets();
+            self.peer.refresh(self.store);
+        }
     }
 
     #[inline]
     fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
-        let writer = self.writer.get_or_insert_with(|| {
-            let writer = self.store.writer();
-            self.tablets = self.store.tablets();
-            self.peer.refresh(self.store);
-            writer
-        });
+        self.lock();
+        let writer = self.writer.as_mut().expect("just locked");
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return MutationAnswer::refused(Status::WrongServer);
         };
@@ -309,7 +362,7 @@ impl OperationBatch<'_> {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };
-        writer.call(&self.guard, owned, self.caller, item, gate)
+        writer.call(&self.guard, owned, self.caller, item, gate, self.wall)
     }
 
     #[inline]
@@ -321,6 +374,7 @@ impl OperationBatch<'_> {
             status: answer.status,
             version: answer.version,
             value,
+            attributes: Attributes::NONE,
         };
         self.output.put(answer.shown, answer.appended, reply, &item);
     }

@@ -22,6 +22,7 @@ use ramkeep_wire::{
 use super::account::{Account, LEAST_SEGMENTS};
 use super::cleaner::Cleaner;
 use super::completions::Completions;
+use super::deadlines::Deadlines;
 use super::durability::Durability;
 use super::entries::Entries;
 use super::log::{Log, LogConfig, LogError, most_segments};
@@ -155,6 +156,7 @@ impl Store {
                 index: index_writer,
                 hasher,
                 sweep: Sweep::default(),
+                deadlines: Deadlines::NONE,
                 replays: Replays::default(),
                 completions: Completions::saving(account.results()),
                 account,
@@ -311,6 +313,7 @@ impl Store {
         for grant in grants {
             writer.replay_taken(grant);
         }
+        writer.deadlines.tablets_taken();
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }

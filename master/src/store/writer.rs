@@ -4,7 +4,7 @@
 //! 1. An object is in the log before the index shows it; a tombstone before the index forgets.
 //! 2. A version of a key is never used twice: an overwrite takes the next, a new key takes the safe
 //!    version, and a removal raises the safe version above what it removed.
-//! 3. A mutation that is refused has changed nothing.
+//! 3. A mutation that is refused has changed nothing, but it may have removed an overdue object.
 //! 4. What a call changes stands in one entry group with its completion.
 //! 5. Clients cannot add a key to an index chain that is crowded with collisions. Overwrites,
 //!    removals, relocation and replay still work there.
@@ -14,11 +14,12 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version};
+use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, Version, WallTime};
 
 use super::account::{self, Account};
 use super::answer::{MutationAnswer, RefusedOp, Shown};
 use super::completions::{Completions, Fresh};
+use super::deadlines::Deadlines;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
@@ -37,8 +38,17 @@ pub struct Writer {
     pub(super) hasher: KeyHasher,
     pub(super) account: Account,
     pub(super) sweep: Sweep,
+    pub(super) deadlines: Deadlines,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
+}
+
+/// What a mutation gives an object. See [`Object`] for the fields.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ObjectContent<'v> {
+    pub(super) value: &'v [u8],
+    pub(super) counter: bool,
+    pub(super) expiry: Option<WallTime>,
 }
 
 /// The existing object of a key that is being mutated.
@@ -49,8 +59,7 @@ pub(super) struct CurrentObject {
     /// See [`Object::lasting_len`].
     len: usize,
     value_len: usize,
-    /// Its value as a counter.
-    counter: Option<i64>,
+    pub(super) expiry: Option<WallTime>,
     /// See [`Object::replaces`].
     replaces: Option<SegmentId>,
     end: u32,
@@ -65,7 +74,7 @@ impl CurrentObject {
             version: object.version,
             len: object.lasting_len(),
             value_len: object.value.len(),
-            counter: object.value.try_into().ok().map(i64::from_le_bytes),
+            expiry: object.expiry,
             replaces: object.replaces,
             end: found.end(),
         }
@@ -84,7 +93,7 @@ impl Writer {
         &mut self.log
     }
 
-    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking.
+    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking or expiry.
     #[inline]
     pub fn write(
         &mut self,
@@ -93,7 +102,12 @@ impl Writer {
         value: &[u8],
         rules: RejectRules,
     ) -> MutationAnswer {
-        self.write_as(None, guard, owned, value, rules)
+        let current = self.current(guard, owned);
+        let content = ObjectContent {
+            value,
+            ..ObjectContent::default()
+        };
+        self.write_as(None, guard, owned, current, content, rules)
     }
 
     #[inline]
@@ -102,24 +116,24 @@ impl Writer {
         call: Option<Fresh>,
         guard: &Guard,
         owned: Owned<'_>,
-        value: &[u8],
+        current: Option<CurrentObject>,
+        content: ObjectContent<'_>,
         rules: RejectRules,
     ) -> MutationAnswer {
-        if !(MIN_KEY..=MAX_KEY).contains(&owned.key().len()) || value.len() > MAX_VALUE {
+        if !(MIN_KEY..=MAX_KEY).contains(&owned.key().len()) || content.value.len() > MAX_VALUE {
             return MutationAnswer::refused(Status::TooLarge);
         }
-        let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
             return rejected;
         }
-        match self.put(guard, owned, value, current, (call, None)) {
+        match self.put(guard, owned, content, current, (call, None)) {
             Ok((version, shown)) => MutationAnswer::appended(version, shown),
             Err(RefusedOp(status)) => MutationAnswer::refused(status),
         }
     }
 
     /// Removes a key's object, unless `rules` refuse. Removing an absent key succeeds with version
-    /// 0. Runs without exactly-once tracking.
+    /// 0. Runs without exactly-once tracking or expiry.
     #[inline]
     pub fn remove(
         &mut self,
@@ -127,18 +141,17 @@ impl Writer {
         owned: Owned<'_>,
         rules: RejectRules,
     ) -> MutationAnswer {
-        self.remove_as(None, guard, owned, rules)
+        self.remove_as(None, owned, self.current(guard, owned), rules)
     }
 
     #[inline]
     pub(super) fn remove_as(
         &mut self,
         call: Option<Fresh>,
-        guard: &Guard,
         owned: Owned<'_>,
+        current: Option<CurrentObject>,
         rules: RejectRules,
     ) -> MutationAnswer {
-        let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
             return rejected;
         }
@@ -159,35 +172,31 @@ impl Writer {
         call: Option<Fresh>,
         guard: &Guard,
         owned: Owned<'_>,
+        current: Option<CurrentObject>,
         operand: &[u8],
         rules: RejectRules,
     ) -> MutationAnswer {
         let Ok(operand) = operand.try_into().map(i64::from_le_bytes) else {
             return MutationAnswer::refused(Status::Invalid);
         };
-        let current = self.current(guard, owned);
         if let Some(rejected) = self.rejected(current, rules) {
             return rejected;
         }
-        let counter = match current {
-            None => 0,
-            Some(CurrentObject {
-                counter: Some(counter),
-                ..
-            }) => counter,
-            Some(current) => {
-                return MutationAnswer::new(
-                    Status::NotACounter,
-                    current.version,
-                    self.seen(Some(&current)),
-                );
-            }
+        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
+        let counter = current.map_or(Some(0), |old| number(&entries.object(old.reference)?));
+        let version = current.map_or(Version(0), |old| old.version);
+        let Some(counter) = counter else {
+            return MutationAnswer::new(Status::NotACounter, version, self.seen(current.as_ref()));
         };
         let Some(sum) = counter.checked_add(operand) else {
-            let version = current.map_or(Version(0), |current| current.version);
             return MutationAnswer::new(Status::Overflow, version, self.seen(current.as_ref()));
         };
-        match self.put(guard, owned, &sum.to_le_bytes(), current, (call, Some(sum))) {
+        let content = ObjectContent {
+            value: &sum.to_le_bytes(),
+            counter: true,
+            expiry: current.and_then(|old| old.expiry),
+        };
+        match self.put(guard, owned, content, current, (call, Some(sum))) {
             Ok((version, shown)) => MutationAnswer::appended(version, shown).with_counter(sum),
             Err(RefusedOp(status)) => MutationAnswer::refused(status),
         }
@@ -232,7 +241,7 @@ impl Writer {
 
     /// The answer to an operation that its rules refuse: a read, for it appends nothing (SAFETY 1).
     #[inline]
-    fn rejected(
+    pub(super) fn rejected(
         &self,
         current: Option<CurrentObject>,
         rules: RejectRules,
@@ -259,10 +268,11 @@ impl Writer {
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
-        value: &[u8],
+        content: ObjectContent<'_>,
         current: Option<CurrentObject>,
         (call, counter): (Option<Fresh>, Option<i64>),
     ) -> Result<(Version, Shown), RefusedOp> {
+        let value = content.value;
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering } = self.log.frames
             && grows
@@ -282,13 +292,15 @@ impl Writer {
         let object = NewEntry::Object(Object {
             table: owned.table(),
             version,
-            expiry: None,
+            expiry: content.expiry,
+            counter: content.counter,
             replaces: current.map(|old| self.log.segment_of(old.reference)),
             key: owned.key(),
             value,
         });
         let completion = call.map(|call| call.completion(owned, version, counter));
         let end = self.place(guard, owned, object, value.len(), current, completion)?;
+        self.deadlines.note(content.expiry);
         Ok((version, self.appended(end)))
     }
 
@@ -354,7 +366,7 @@ impl Writer {
     /// Appends the tombstone of an object with the completion of the call, and takes the object out
     /// of the index.
     #[inline]
-    fn kill(
+    pub(super) fn kill(
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
@@ -552,6 +564,19 @@ impl Writer {
             return Ok(Durable::planted());
         }
         self.log.durability().reached(end).ok_or(end)
+    }
+}
+
+/// The number of a counter, or of text that is just what printing an `i64` gives.
+fn number(object: &Object<'_>) -> Option<i64> {
+    if object.counter {
+        return object.value.try_into().ok().map(i64::from_le_bytes);
+    }
+    match object.value {
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
+            str::from_utf8(object.value).ok()?.parse().ok()
+        }
+        _ => None,
     }
 }
 

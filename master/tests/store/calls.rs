@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ramkeep_master::store::{MasterLease, Store};
+use ramkeep_master::store::{MasterLease, Store, WallClock};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::limits::{MAX_CLIENTS_NAMED, MAX_RPC_WINDOW};
@@ -128,9 +128,12 @@ fn a_result_that_is_told_again_is_a_read() {
     let mut again = caller(CLIENT, 0, 1);
     again.send_under(&store, MasterLease::Lost, &[ask(Op::Increment, b"n", ONE)]);
     assert!(again.replies().is_empty(), "the lease is not held");
-    again
-        .session
-        .release(&store, || MasterLease::Gone, &mut again.out);
+    again.session.release(
+        &store,
+        WallClock::STOPPED,
+        || MasterLease::Gone,
+        &mut again.out,
+    );
     let replies: Vec<_> = again.replies().into_values().collect();
     assert_eq!(replies, [Reply::new(Status::WrongServer, 0, b"")]);
 }

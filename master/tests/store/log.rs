@@ -38,6 +38,7 @@ fn object(value: &[u8]) -> NewEntry<'_> {
         table,
         version,
         expiry: None,
+        counter: false,
         replaces: None,
         key: b"key",
         value,

@@ -625,6 +625,7 @@ fn a_log_that_names_the_last_version_takes_none_from_others() {
         table: TABLE,
         version: last,
         expiry: None,
+        counter: false,
         replaces: None,
         key: b"last",
         value: b"v",

@@ -1,7 +1,7 @@
 //! Connections: batches, envelopes, leases and limits.
 
-use ramkeep_master::store::{DataSession, Gate, MasterLease, Store};
-use ramkeep_wire::data::{self, DataError, Item, Op, RejectRules, Status};
+use ramkeep_master::store::{DataSession, Gate, MasterLease, Store, WallClock};
+use ramkeep_wire::data::{self, Attributes, DataError, Item, Op, RejectRules, Status};
 use ramkeep_wire::envelope;
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_ITEMS, MAX_UNSENT, MAX_VALUE, RESPONSE_SPLIT};
 use ramkeep_wire::{ClientId, ClientLease, LeaseSecret, RpcId};
@@ -22,7 +22,7 @@ fn nobody_writes_with_the_lease_of_another() {
         let start = data::begin_request(&mut request, lease, RpcId(1));
         data::set_count(&mut request, start, 0);
         let (mut session, mut out) = (DataSession::of(user), Vec::new());
-        let mut batch = session.begin(&store, &mut out);
+        let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
         let taken = batch.envelope(&header(), &request);
         let refused = Err(DataError::Lease(ClientId(3)));
         assert_eq!(taken, if may { Ok(()) } else { refused }, "{user:?}");
@@ -143,11 +143,12 @@ fn without_the_master_lease_nothing_that_was_looked_up_goes_out() {
     let asks = [ask(Op::Read, b"k", b""), ask(Op::Read, b"absent", b"")];
     connection.send_under(&store, MasterLease::Lost, &asks);
     assert!(connection.out.is_empty() && connection.session.holds());
-    assert!(
-        !connection
-            .session
-            .release(&store, || MasterLease::Lost, &mut connection.out)
-    );
+    assert!(!connection.session.release(
+        &store,
+        WallClock::STOPPED,
+        || MasterLease::Lost,
+        &mut connection.out
+    ));
     connection.release(&store);
     let statuses: Vec<_> = connection
         .replies()
@@ -226,13 +227,16 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
             rules,
             key: &key,
             value: b"v",
+            attributes: Attributes::NONE,
         }
         .write(&mut payload);
     }
     data::set_count(&mut payload, start, 40);
     for cut in 0..payload.len() {
         let mut connection = Connection::default();
-        let mut batch = connection.session.begin(&store, &mut connection.out);
+        let mut batch = connection
+            .session
+            .begin(&store, WallClock::STOPPED, &mut connection.out);
         batch
             .envelope(&header(), &payload[..cut])
             .expect_err("cut short");
@@ -246,7 +250,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
     }
     payload.push(0);
     let (mut session, mut out) = (DataSession::new(), Vec::new());
-    let mut batch = session.begin(&store, &mut out);
+    let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert_eq!(
         batch.envelope(&header(), &payload),
         Err(DataError::Trailing)
@@ -268,10 +272,11 @@ fn several_envelopes_make_one_batch_under_one_lock() {
         rules,
         key: b"k",
         value: b"v",
+        attributes: Attributes::NONE,
     }
     .write(&mut payload);
     data::set_count(&mut payload, start, 1);
-    let mut batch = session.begin(&store, &mut out);
+    let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert!(batch.writer().is_none());
     batch.envelope(&header(), &payload).unwrap();
     batch.envelope(&header(), &payload).unwrap();
@@ -308,7 +313,7 @@ fn a_lease_that_does_not_come_back_sends_readers_elsewhere_and_keeps_writers_wai
     let released = |connection: &mut Connection| {
         connection
             .session
-            .release(&store, gone, &mut connection.out)
+            .release(&store, WallClock::STOPPED, gone, &mut connection.out)
     };
     assert!(
         !released(&mut connection),
@@ -341,7 +346,9 @@ fn a_write_without_backups_is_never_sent_elsewhere_once_it_is_done() {
     let gone = || MasterLease::Gone;
     let out = &mut connection.out;
     assert!(
-        !connection.session.release(&store, gone, out),
+        !connection
+            .session
+            .release(&store, WallClock::STOPPED, gone, out),
         "it was done"
     );
     connection.release(&store);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, Tablets};
+use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, Tablets, WallClock};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::data::{self, Item, Op, RejectRules, ResponseItem, Status};
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
 use ramkeep_wire::entry::{self, Entry};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
@@ -134,6 +134,7 @@ impl Connection {
                 rules,
                 key,
                 value,
+                attributes: Attributes::NONE,
             }
             .write(&mut payload);
             if self.client != ClientId(0) {
@@ -142,17 +143,19 @@ impl Connection {
             ids.push(id);
         }
         data::set_count(&mut payload, start, asks.len() as u32);
-        let mut batch = self.session.begin(store, &mut self.out);
+        let mut batch = self.session.begin(store, WallClock::STOPPED, &mut self.out);
         batch.envelope(&header(), &payload).unwrap();
         batch.end(|| lease);
         ids
     }
 
     pub(crate) fn release(&mut self, store: &Store) {
-        while self
-            .session
-            .release(store, || MasterLease::Held, &mut self.out)
-        {}
+        while self.session.release(
+            store,
+            WallClock::STOPPED,
+            || MasterLease::Held,
+            &mut self.out,
+        ) {}
     }
 
     /// All answers that have come, by item.

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use ramkeep_master::core::Master;
-use ramkeep_master::store::{Cleaned, DataSession, MasterLease, Writer};
+use ramkeep_master::store::{Cleaned, DataSession, MasterLease, WallClock, Writer};
 use ramkeep_rpc::{Batch, Proved, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
@@ -52,17 +52,18 @@ impl<C: LinkCarrier> DataLine<C> {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
         clock: &impl Fn() -> Micros,
+        wall: WallClock<'_>,
     ) -> Result<(), Refusal> {
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
         let room = batch.room();
         self.data.limit(room);
         while !self.data.full() && out.len() <= room && batch.peek() == Some(Kind::DataRequest) {
-            let run = run(self.plane.master(), &mut self.data, batch, out, clock)?;
+            let run = run(self.plane.master(), &mut self.data, batch, out, clock, wall)?;
             mutated |= run.mutated;
             ended = run.ended;
             owes += run.owes;
         }
-        if mutated {
+        if self.data.take_scan_removals() || mutated {
             self.plane.pump(ended);
         }
         // Help the cleaner while the backups store the writes.
@@ -70,7 +71,7 @@ impl<C: LinkCarrier> DataLine<C> {
             self.plane.pump(clock());
         }
         if self.data.holds() {
-            self.release(out, clock);
+            self.release(out, clock, wall);
         }
         Ok(())
     }
@@ -95,24 +96,42 @@ impl<C: LinkCarrier> DataLine<C> {
 
     /// Appends the held replies that are ready, and returns whether there were any. If replies
     /// remain, registers the connection to be woken.
-    pub fn release(&mut self, out: &mut Vec<u8>, clock: &impl Fn() -> Micros) -> bool {
+    pub fn release(
+        &mut self,
+        out: &mut Vec<u8>,
+        clock: &impl Fn() -> Micros,
+        wall: WallClock<'_>,
+    ) -> bool {
+        let released = self.release_ready(out, clock, wall);
+        if self.data.take_scan_removals() {
+            self.plane.pump(clock());
+        }
+        released
+    }
+
+    fn release_ready(
+        &mut self,
+        out: &mut Vec<u8>,
+        clock: &impl Fn() -> Micros,
+        wall: WallClock<'_>,
+    ) -> bool {
         self.wants_a_turn = false;
         let (plane, data) = (&self.plane, &mut self.data);
         let (master, store) = (plane.master(), plane.master().store());
         let lease = || master.lease(clock());
-        let mut released = data.release(store, lease, out);
+        let mut released = data.release(store, wall, lease, out);
         if !data.holds() {
             return released;
         }
         if self.registered != Some(plane.wakes()) {
             self.registered = Some(plane.hold(&self.wake));
             // More may have become durable before the registration.
-            released |= data.release(store, lease, out);
+            released |= data.release(store, wall, lease, out);
         }
         if lease() != MasterLease::Held {
             plane.wait_for_lease();
             // The lease may have been renewed or given up before the wait was announced.
-            released |= data.release(store, lease, out);
+            released |= data.release(store, wall, lease, out);
         } else {
             self.wants_a_turn = data.works(out.len());
         }
@@ -137,8 +156,9 @@ fn run(
     batch: &mut Batch<'_>,
     out: &mut Vec<u8>,
     clock: &impl Fn() -> Micros,
+    wall: WallClock<'_>,
 ) -> Result<DataTurn, Refusal> {
-    let mut session = data.begin(master.store(), out);
+    let mut session = data.begin(master.store(), wall, out);
     let mut outcome = Ok(());
     while outcome.is_ok() && !session.full() && batch.peek() == Some(Kind::DataRequest) {
         let Some(envelope) = batch.next() else { break };

@@ -8,15 +8,19 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_master::core::Master;
 use ramkeep_master::store::MasterLease;
 use ramkeep_rpc::Wake;
-use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Envelope;
+use ramkeep_wire::{Micros, WallTime};
 
 use super::links::{BackupLinks, LinkCarrier};
+
+/// The pause between two steps of the search for overdue objects, unless the search hurries.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The polled part of a server with a master.
 #[derive(Debug)]
@@ -92,6 +96,18 @@ impl<C: LinkCarrier> DataPlane<C> {
             follower.wake_by_ref();
         }
         moved
+    }
+
+    /// Removes some overdue objects and sends their tombstones. Returns when to call again.
+    pub fn remove_overdue(&self, now: Micros, wall: WallTime) -> Micros {
+        let step = self.master.store().remove_overdue(wall);
+        if step.removed > 0 {
+            self.pump(now);
+        }
+        match step.hurries {
+            true => now,
+            false => now + EXPIRY_PAUSE,
+        }
     }
 
     /// Registers `wake` to be called once when more is durable. The caller must check again

@@ -1,4 +1,4 @@
-//! The thread that cleans the master's log, so that clients need not.
+//! The thread that cleans the master's log and removes overdue objects, so that clients need not.
 
 use std::sync::Arc;
 use std::thread;
@@ -20,7 +20,12 @@ const DURABLE_WAIT: Duration = Duration::from_millis(2);
 pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
     let weak = Arc::downgrade(plane);
     let work = move || {
+        let mut expires_at = clock::now();
         while let Some(plane) = weak.upgrade() {
+            let now = clock::now();
+            if now >= expires_at {
+                expires_at = plane.remove_overdue(now, clock::wall());
+            }
             let master = plane.master();
             match master.clean(None) {
                 Cleaned::Worked => {}
@@ -31,6 +36,7 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
                     thread::park_timeout(DURABLE_WAIT);
                     threads.leave();
                 }
+                Cleaned::Rests if now >= expires_at => {}
                 Cleaned::Rests => {
                     drop(plane);
                     thread::sleep(CHECK_EVERY);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ramkeep_master::store::WallClock;
 use ramkeep_rpc::{Batch, Link, Peer, Proved, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
@@ -65,7 +66,7 @@ impl Session for DataPort {
             Some(line) => line,
             none => none.insert(self.shell.open_line(&self.peer, &self.wake)?),
         };
-        line.handle(batch, out, &clock::now)?;
+        line.handle(batch, out, &clock::now, WallClock(&clock::wall))?;
         self.nudge();
         Ok(())
     }
@@ -75,7 +76,7 @@ impl Session for DataPort {
             return false;
         };
         self.shell.drive(plane, now);
-        let released = line.release(out, &clock::now);
+        let released = line.release(out, &clock::now, WallClock(&clock::wall));
         self.nudge();
         released
     }

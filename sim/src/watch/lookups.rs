@@ -43,7 +43,7 @@ fn was_looked_up(op: Op, item: &ResponseItem<'_>) -> bool {
         Status::Ok => match op {
             Op::Read | Op::Scan => true,
             Op::Remove => item.version == Version(0),
-            Op::Write | Op::Increment => false,
+            Op::Write | Op::Increment | Op::Expire => false,
         },
         Status::Absent | Status::Rejected | Status::NotACounter | Status::Overflow => true,
         _ => false,

@@ -2,11 +2,13 @@
 //!
 //! Each file draws the layout that it reads and writes.
 
+mod attributes;
 mod error;
 mod request;
 mod response;
 mod scan;
 
+pub use attributes::Attributes;
 pub use error::DataError;
 pub use request::{
     ITEM_HEADER_LEN, Item, Items, Op, REQUEST_HEADER_LEN, RejectRules, begin_request, flags,

@@ -12,9 +12,11 @@
 //! ```text
 //!  0    1       2         4    8       12          16
 //!  | op | flags | key_len | id | table | value_len | [rpc id u64, if flag RPC]
-//!  | u8 |  u8   |  u16    | u32|  u32  |   u32     | [version u64, if flag VERSION] | key | value
+//!  | u8 |  u8   |  u16    | u32|  u32  |   u32     | [version u64, if flag VERSION]
+//!                                                  | [ttl u64, if flag TTL] | key | value
 //! ```
 
+use super::attributes::Attributes;
 use super::error::DataError;
 use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
@@ -44,6 +46,8 @@ pub enum Op {
     Increment = 4,
     /// A page of a table: the key is empty, the value a [`ScanCursor`](super::ScanCursor).
     Scan = 5,
+    /// Set the time to live of a key's object. An item without one makes the object stay.
+    Expire = 6,
 }
 
 impl Op {
@@ -57,6 +61,7 @@ impl Op {
             3 => Some(Self::Remove),
             4 => Some(Self::Increment),
             5 => Some(Self::Scan),
+            6 => Some(Self::Expire),
             _ => None,
         }
     }
@@ -65,12 +70,17 @@ impl Op {
     #[must_use]
     #[inline]
     pub fn mutates(self) -> bool {
-        matches!(self, Self::Write | Self::Remove | Self::Increment)
+        matches!(
+            self,
+            Self::Write | Self::Remove | Self::Increment | Self::Expire
+        )
     }
 }
 
 /// Flags of a request item.
 pub mod flags {
+    pub use crate::data::attributes::{COUNTER, TTL};
+
     /// An rpc id follows the header.
     pub const RPC: u8 = 1;
     /// A version follows: reject unless the object has it.
@@ -79,7 +89,7 @@ pub mod flags {
     pub const IF_ABSENT: u8 = 4;
     /// Reject if it does not.
     pub const IF_EXISTS: u8 = 8;
-    /// The flags that a mutation may have.
+    /// The flags that every mutation may have.
     pub const MUTATION: u8 = RPC | VERSION | IF_ABSENT | IF_EXISTS;
     /// The flags that a read or scan may have.
     pub const LOOK: u8 = RPC;
@@ -126,6 +136,8 @@ pub struct Item<'a> {
     pub key: &'a [u8],
     /// With which value.
     pub value: &'a [u8],
+    /// What a write gives the object. `Expire` has only the time to live.
+    pub attributes: Attributes,
 }
 
 /// The items of a request payload.
@@ -213,6 +225,7 @@ pub fn item_len(item: &Item<'_>) -> usize {
         } else {
             0
         }
+        + item.attributes.encoded_len()
         + item.key.len()
         + item.value.len()
 }
@@ -227,10 +240,11 @@ impl<'a> Item<'a> {
         let header = reader.array::<ITEM_HEADER_LEN>()?;
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
-        let known = if op.mutates() {
-            flags::MUTATION
-        } else {
-            flags::LOOK
+        let known = match op {
+            Op::Read | Op::Scan => flags::LOOK,
+            Op::Remove | Op::Increment => flags::MUTATION,
+            Op::Expire => flags::MUTATION | flags::TTL,
+            Op::Write => flags::MUTATION | flags::TTL | flags::COUNTER,
         };
         if flags & !known != 0 {
             return Err(DataError::Flags(flags));
@@ -258,6 +272,7 @@ impl<'a> Item<'a> {
             absent: flags & flags::IF_EXISTS != 0,
             unless_version: version,
         };
+        let attributes = Attributes::read(flags, reader)?;
         let (key, value) = (reader.take(key_len)?, reader.take(value_len)?);
         Ok(Self {
             op,
@@ -267,6 +282,7 @@ impl<'a> Item<'a> {
             rules,
             key,
             value,
+            attributes,
         })
     }
 
@@ -280,7 +296,8 @@ impl<'a> Item<'a> {
         let flags = flag(self.rpc.0 != 0, flags::RPC)
             | flag(self.rules.unless_version.is_some(), flags::VERSION)
             | flag(self.rules.exists, flags::IF_ABSENT)
-            | flag(self.rules.absent, flags::IF_EXISTS);
+            | flag(self.rules.absent, flags::IF_EXISTS)
+            | self.attributes.flags();
         let mut header = [0; ITEM_HEADER_LEN];
         let mut writer = FieldWriter::new(&mut header);
         writer.u8(self.op as u8);
@@ -296,6 +313,7 @@ impl<'a> Item<'a> {
         if let Some(version) = self.rules.unless_version {
             out.extend_from_slice(&version.0.to_le_bytes());
         }
+        self.attributes.write(out);
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.value);
     }

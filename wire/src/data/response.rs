@@ -2,18 +2,19 @@
 //!
 //! Response payload: items until the end:
 //! ```text
-//!  0    4        5    6    8           12        20
-//!  | id | status | 0  | 0  | value_len | version | value
-//!  | u32|  u8    | u8 | u16|   u32     |  u64    |
+//!  0    4        5       6    8           12        20
+//!  | id | status | flags | 0  | value_len | version | [ttl u64, if flag TTL] | value
+//!  | u32|  u8    |  u8   | u16|   u32     |  u64    |
 //! ```
 //! Items are answered in any order, each once; answers to one request may come in several
 //! envelopes. An item's id is unique among those in flight on its connection.
 
+use super::attributes::{Attributes, COUNTER, TTL};
 use super::error::DataError;
 use crate::bytes::Reader;
 use crate::ids::Version;
 
-/// Bytes of a response item before its value.
+/// Bytes of a response item before its time to live and its value.
 pub const RESPONSE_ITEM_LEN: usize = 20;
 
 /// The outcome of an item.
@@ -22,6 +23,7 @@ pub const RESPONSE_ITEM_LEN: usize = 20;
 pub enum Status {
     /// Done. Read: value and version. Write: the new version. Remove: the removed object's
     /// version, 0 if there was none. Increment: new value (8 bytes) and version. Scan: a page.
+    /// Expire: the new version.
     Ok = 0,
     /// There is no such object. `version` is 0.
     Absent = 1,
@@ -38,7 +40,7 @@ pub enum Status {
     NotEnoughBackups = 6,
     /// Key or value over its limit.
     TooLarge = 7,
-    /// Increment of something that is not 8 bytes long.
+    /// Increment of an object that is neither a counter nor the decimal text of an integer.
     NotACounter = 8,
     /// The scan cursor can't be read, or the operation makes no sense.
     Invalid = 9,
@@ -93,18 +95,29 @@ pub struct ResponseItem<'a> {
     pub version: Version,
     /// See [`Status`].
     pub value: &'a [u8],
+    /// Those of the object that a read found.
+    pub attributes: Attributes,
 }
 
 impl<'a> ResponseItem<'a> {
+    /// Bytes that [`ResponseItem::write`] appends.
+    #[must_use]
+    #[inline]
+    pub fn encoded_len(&self) -> usize {
+        RESPONSE_ITEM_LEN + self.attributes.encoded_len() + self.value.len()
+    }
+
     /// Appends the result to a response being built.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
         let mut header = [0; RESPONSE_ITEM_LEN];
         header[..4].copy_from_slice(&self.id.to_le_bytes());
         header[4] = self.status as u8;
+        header[5] = self.attributes.flags();
         header[8..12].copy_from_slice(&(self.value.len() as u32).to_le_bytes());
         header[12..].copy_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&header);
+        self.attributes.write(out);
         out.extend_from_slice(self.value);
     }
 
@@ -115,9 +128,10 @@ impl<'a> ResponseItem<'a> {
             return Ok(None);
         }
         let id = reader.u32()?;
-        // The status and the reserved bytes after it, which are zero.
-        let word = reader.u32()?;
-        let status = u8::try_from(word).map_err(|_| DataError::Reserved)?;
+        let [status, flags, reserved @ ..] = reader.array::<4>()?;
+        if flags & !(TTL | COUNTER) != 0 || reserved != [0; 2] {
+            return Err(DataError::Reserved);
+        }
         let status = Status::from_code(status).ok_or(DataError::Status(status))?;
         let value_len = reader.u32()? as usize;
         let version = Version(reader.u64()?);
@@ -125,6 +139,7 @@ impl<'a> ResponseItem<'a> {
             id,
             status,
             version,
+            attributes: Attributes::read(flags, reader)?,
             value: reader.take(value_len)?,
         }))
     }

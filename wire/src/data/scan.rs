@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::attributes::{Attributes, COUNTER, TTL};
 use super::error::DataError;
 use crate::bytes::Reader;
 use crate::hash::{KeyHash, Spot};
@@ -60,7 +61,8 @@ impl<'a> ScanCursor<'a> {
 }
 
 /// One object in a scan's page. A page is `until u64 | objects until the end`; each object is
-/// `version u64 | key_len u16 | value_len u32 | key | value`, in order of (spot, key).
+/// `version u64 | key_len u16 | value_len u32 | flags u8 | [ttl u64, if flag TTL] | key | value`,
+/// in order of (spot, key).
 ///
 /// `until` is the last spot that the page covers. If the last object has that spot, the next page
 /// may have more objects of it.
@@ -72,6 +74,8 @@ pub struct ScanObject<'a> {
     pub key: &'a [u8],
     /// Its value.
     pub value: &'a [u8],
+    /// Its time to live and kind.
+    pub attributes: Attributes,
 }
 
 impl<'a> ScanObject<'a> {
@@ -80,6 +84,8 @@ impl<'a> ScanObject<'a> {
         page.extend_from_slice(&self.version.0.to_le_bytes());
         page.extend_from_slice(&(self.key.len() as u16).to_le_bytes());
         page.extend_from_slice(&(self.value.len() as u32).to_le_bytes());
+        page.push(self.attributes.flags());
+        self.attributes.write(page);
         page.extend_from_slice(self.key);
         page.extend_from_slice(self.value);
     }
@@ -91,8 +97,13 @@ impl<'a> ScanObject<'a> {
         }
         let version = Version(reader.u64()?);
         let (key_len, value_len) = (usize::from(reader.u16()?), reader.u32()? as usize);
+        let flags = reader.u8()?;
+        if flags & !(TTL | COUNTER) != 0 {
+            return Err(DataError::Flags(flags));
+        }
         Ok(Some(Self {
             version,
+            attributes: Attributes::read(flags, reader)?,
             key: reader.take(key_len)?,
             value: reader.take(value_len)?,
         }))

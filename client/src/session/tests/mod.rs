@@ -11,7 +11,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{
     Answer, MappedTable, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
 };
-use ramkeep_wire::data::{Items, Op, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::{
     Ballot, ClientId, ClientLease, ClusterId, HashSeed, KeyHash, KeyHasher, LeaseSeal, LogPosition,
@@ -350,6 +350,7 @@ fn answer(id: u32, status: Status, version: u64, value: &[u8]) -> ResponseItem<'
         status,
         version: Version(version),
         value,
+        attributes: Attributes::NONE,
     }
 }
 
@@ -404,6 +405,8 @@ fn write<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
 
 fn object(value: &'static [u8], version: u64) -> Outcome {
     Outcome::Read(Some(Object {
+        ttl: None,
+        is_counter: false,
         value: value.into(),
         version: Version(version),
     }))

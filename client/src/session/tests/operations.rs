@@ -2,7 +2,7 @@
 
 use ramkeep_wire::Spot;
 use ramkeep_wire::coordinator::Request;
-use ramkeep_wire::data::{ScanCursor, ScanObject};
+use ramkeep_wire::data::{Attributes, ScanCursor, ScanObject};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_ITEMS, MAX_KEY, MAX_VALUE};
 
 use super::*;
@@ -272,6 +272,7 @@ fn a_scan_goes_through_each_tablet_to_its_end() {
                 version,
                 key,
                 value,
+                attributes: Attributes::NONE,
             }
             .write(&mut page);
         }

@@ -396,6 +396,7 @@ fn a_page_out_of_order_is_not_taken() {
             version,
             key,
             value: b"",
+            attributes: ramkeep_wire::data::Attributes::NONE,
         }
         .write(&mut page);
     }

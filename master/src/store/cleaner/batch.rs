@@ -13,6 +13,7 @@ use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, 
 use crate::index::{Index, Reference};
 use crate::mutants;
 use crate::store::Store;
+use crate::store::deadlines;
 use crate::store::log::{CleanableSegment, OpenSegment};
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
@@ -226,7 +227,8 @@ impl Writer {
     ) {
         let len = entry.encoded_len();
         self.account.cleaning.relocated += len as u64;
-        let place = survivor.append(&[*entry], len);
+        let copy = deadlines::kept_unless(mutants::CLEANER_FORGETS_EXPIRY, *entry);
+        let place = survivor.append(&[copy], len);
         self.log.took(survivor.id);
         let slot = survivor.slot();
         // Bytes that act as a tombstone stay live while the dead object is in the log.

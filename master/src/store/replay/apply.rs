@@ -15,6 +15,7 @@ use crate::mutants;
 use crate::store::Store;
 use crate::store::account;
 use crate::store::answer::RefusedOp;
+use crate::store::deadlines;
 use crate::store::tablets::Owned;
 use crate::store::writer::Writer;
 
@@ -177,7 +178,9 @@ impl Writer {
         if current.is_some_and(|current| current.version >= version) {
             return Ok(false);
         }
+        let entry = deadlines::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
         self.place(guard, owned, entry, object.value.len(), current, None)?;
+        self.deadlines.note(object.expiry);
         if dead.is_some() {
             tombstones.forget(owned);
         }

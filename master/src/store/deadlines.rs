@@ -1,0 +1,119 @@
+//! What a master knows of the deadlines of its objects. `expiry.rs` does the work.
+//!
+//! # Invariants
+//! 1. No object of an owned tablet has a deadline before `earliest`.
+
+use planted::Mutant;
+use ramkeep_wire::data::Attributes;
+use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
+use ramkeep_wire::{Spot, WallTime};
+
+/// Reads the wall clock. The store calls it only where a deadline matters.
+#[derive(Clone, Copy)]
+pub struct WallClock<'c>(pub &'c dyn Fn() -> WallTime);
+
+impl WallClock<'_> {
+    /// A clock that stays in 1970, for callers whose objects do not expire.
+    pub const STOPPED: Self = Self(&WallTime::default);
+
+    pub(super) fn now(self) -> WallTime {
+        (self.0)()
+    }
+
+    /// What a client is told of an object; `None` if the object is overdue.
+    #[inline]
+    pub(super) fn attributes(self, object: &Object<'_>) -> Option<Attributes> {
+        let ttl = match object.expiry {
+            Some(deadline) => Some(self.now().until(deadline)?),
+            None => None,
+        };
+        let counter = object.counter;
+        Some(Attributes { ttl, counter })
+    }
+}
+
+impl std::fmt::Debug for WallClock<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("WallClock")
+    }
+}
+
+/// When the next round through the index is due, and how far the current one is.
+#[derive(Debug)]
+pub(super) struct Deadlines {
+    earliest: WallTime,
+    /// The earliest deadline that this round has left behind, or that was written meanwhile.
+    left: WallTime,
+    /// The earliest deadline that rounds have seen outside the owned tablets.
+    unowned: WallTime,
+    /// Where the round goes on; `None` between rounds.
+    at: Option<Spot>,
+    /// A writer waits for the memory of overdue objects.
+    pub(super) is_urgent: bool,
+}
+
+impl Deadlines {
+    /// No object has a deadline.
+    pub(super) const NONE: Self = Self {
+        earliest: WallTime::NEVER,
+        left: WallTime::NEVER,
+        unowned: WallTime::NEVER,
+        at: None,
+        is_urgent: false,
+    };
+
+    /// Notes the deadline of an object in the index.
+    #[inline]
+    pub(super) fn note(&mut self, deadline: Option<WallTime>) {
+        if let Some(deadline) = deadline {
+            self.earliest = self.earliest.min(deadline);
+            self.left = self.left.min(deadline);
+        }
+    }
+
+    /// Notes a deadline that counts only once its tablet is taken.
+    pub(super) fn note_unowned(&mut self, deadline: WallTime) {
+        self.unowned = self.unowned.min(deadline);
+    }
+
+    /// The master has taken tablets.
+    pub(super) fn tablets_taken(&mut self) {
+        let unowned = std::mem::replace(&mut self.unowned, WallTime::NEVER);
+        self.note(Some(unowned));
+    }
+
+    /// Whether an object may be overdue.
+    pub(super) fn is_due(&self, now: WallTime) -> bool {
+        self.earliest <= now
+    }
+
+    /// Where the round goes on. Begins a round if none is under way.
+    pub(super) fn cursor(&mut self) -> Spot {
+        if self.at.is_none() {
+            self.left = WallTime::NEVER;
+        }
+        self.at.unwrap_or_default()
+    }
+
+    /// Moves the cursor; `None` ends the round.
+    pub(super) fn advance(&mut self, next: Option<Spot>) {
+        self.at = next;
+        if next.is_none() {
+            (self.earliest, self.is_urgent) = (self.left, false);
+        }
+    }
+}
+
+/// The entry as it is. With `fault` planted, its deadline never comes.
+#[inline]
+pub(super) fn kept_unless(fault: Mutant, entry: NewEntry<'_>) -> NewEntry<'_> {
+    let object = match entry {
+        NewEntry::Object(object) if fault.is_planted() => Some(object),
+        NewEntry::Verbatim(bytes) if fault.is_planted() => object_in_memory(bytes),
+        _ => None,
+    };
+    object.map_or(entry, |object| {
+        let expiry = object.expiry.and(Some(WallTime::NEVER));
+        NewEntry::Object(Object { expiry, ..object })
+    })
+}

@@ -1,0 +1,178 @@
+//! Removes overdue objects: those that an operation meets, and the rest in rounds through the
+//! index (`docs/design/012-expiry.md`).
+//!
+//! # Invariants
+//! 1. An object is absent only when its tombstone is in the log (SAFETY 35). The clock only tells
+//!    the owner when to append that tombstone.
+//! 2. Only objects of owned tablets expire, and only while the master accepts mutations.
+
+use parking_lot::MutexGuard;
+use ramkeep_memory::Guard;
+use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::{Version, WallTime, entry};
+
+use super::Store;
+use super::answer::{MutationAnswer, RefusedOp};
+use super::completions::Fresh;
+use super::deadlines::WallClock;
+use super::entries::Entries;
+use super::tablets::{Owned, Tablets};
+use super::writer::{CurrentObject, ObjectContent, Writer};
+use crate::index::{EntryHashes, Reference};
+use crate::mutants;
+
+/// Buckets of the index that a round looks at under one hold of the writer's lock.
+const EXPIRY_BUCKETS: usize = 64;
+/// A step that removes this many objects is worth another one at once.
+const MANY_OVERDUE: u64 = EXPIRY_BUCKETS as u64 / 2;
+
+/// How a step of a round went.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryStep {
+    /// Objects that were removed. Their tombstones are to be replicated.
+    pub removed: u64,
+    /// The next step should follow without a pause.
+    pub hurries: bool,
+}
+
+impl Store {
+    /// Removes some overdue objects. Does nothing before the earliest deadline.
+    pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
+        let mut writer = self.writer();
+        let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
+        if !may_append || !writer.deadlines.is_due(now) {
+            return ExpiryStep::default();
+        }
+        let (guard, tablets) = (self.pin(), self.tablets());
+        let (entries, before) = (self.entries(&guard), writer.account.objects);
+        let (mut bucket, mut is_stuck) = (Vec::new(), false);
+        for _ in 0..EXPIRY_BUCKETS {
+            let spots = self
+                .index()
+                .bucket_at(writer.deadlines.cursor(), &mut bucket);
+            bucket.iter().for_each(|one| entries.prefetch(*one));
+            for &one in &bucket {
+                is_stuck |= writer.visit(&guard, entries, &tablets, one, now).is_err();
+            }
+            let next = spots.end().next();
+            writer.deadlines.advance(next);
+            if is_stuck || next.is_none() {
+                break;
+            }
+        }
+        let removed = before - writer.account.objects;
+        let hurries = !is_stuck && (writer.deadlines.is_urgent || removed >= MANY_OVERDUE);
+        MutexGuard::unlock_fair(writer);
+        ExpiryStep { removed, hurries }
+    }
+}
+
+impl Writer {
+    /// The object of a key, after removing it if it is overdue.
+    #[inline]
+    pub(super) fn living(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        wall: WallClock<'_>,
+    ) -> Result<Option<CurrentObject>, RefusedOp> {
+        match self.current(guard, owned) {
+            Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
+                self.verify(guard, old.reference)?;
+                self.kill(None, owned, &old).map(|_| None)
+            }
+            current => Ok(current),
+        }
+    }
+
+    /// Removes an object that a read or scan found overdue without the lock, if it still is.
+    #[cold]
+    pub(super) fn expire_for_reader(
+        &mut self,
+        store: &Store,
+        guard: &Guard,
+        owned: Owned<'_>,
+        wall: WallClock<'_>,
+    ) -> Result<(), RefusedOp> {
+        if store
+            .tablets()
+            .tablet_of(owned.table(), owned.hash())
+            .is_none()
+        {
+            return Err(RefusedOp(Status::WrongServer));
+        }
+        if store.write_refusal().is_some() {
+            return Err(RefusedOp(Status::RetryLater));
+        }
+        self.living(guard, owned, wall).map(drop)
+    }
+
+    /// Writes an object again with another deadline, unless `rules` refuse.
+    pub(super) fn expire_as(
+        &mut self,
+        call: Option<Fresh>,
+        guard: &Guard,
+        owned: Owned<'_>,
+        current: Option<CurrentObject>,
+        expiry: Option<WallTime>,
+        rules: RejectRules,
+    ) -> MutationAnswer {
+        if let Some(rejected) = self.rejected(current, rules) {
+            return rejected;
+        }
+        let Some(old) = current else {
+            return MutationAnswer::new(Status::Absent, Version(0), self.log.durability().miss());
+        };
+        if let Err(RefusedOp(status)) = self.verify(guard, old.reference) {
+            return MutationAnswer::refused(status);
+        }
+        let (hasher, memory) = (self.hasher, self.log.memory().clone());
+        let object = Entries::new(&hasher, &memory, guard).object(old.reference);
+        let object = object.expect("it was found under this guard");
+        let content = ObjectContent {
+            value: object.value,
+            counter: object.counter,
+            expiry,
+        };
+        self.write_as(call, guard, owned, current, content, rules)
+    }
+
+    /// Removes an object that a round has reached, or notes its deadline for the next round.
+    fn visit(
+        &mut self,
+        guard: &Guard,
+        entries: Entries<'_>,
+        tablets: &Tablets,
+        reference: Reference,
+        now: WallTime,
+    ) -> Result<(), RefusedOp> {
+        let found = entries.object(reference);
+        let Some((object, deadline)) = found.and_then(|one| Some((one, one.expiry?))) else {
+            return Ok(());
+        };
+        if deadline > now {
+            self.deadlines.note(Some(deadline));
+        } else if let Some(owned) = tablets.owned(object.table, object.key) {
+            let removed = self.living(guard, owned, WallClock(&|| now));
+            removed.inspect_err(|_| self.deadlines.note(Some(deadline)))?;
+        } else {
+            self.deadlines.note_unowned(deadline);
+        }
+        Ok(())
+    }
+
+    /// Whether an entry fits its checksum.
+    pub(super) fn is_sound(&self, guard: &Guard, at: Reference) -> bool {
+        let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
+        bytes.is_some_and(|bytes| entry::read(bytes).is_ok())
+    }
+
+    /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
+    /// nor get a new checksum.
+    fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
+        if !self.is_sound(guard, at) && self.log.set_rotten(self.log.segment_of(at)) {
+            return Err(RefusedOp(Status::RetryLater));
+        }
+        Ok(())
+    }
+}
