@@ -12,7 +12,7 @@ use crate::drill::DrillArgs;
 use crate::global::Global;
 use crate::load::LoadArgs;
 use crate::recovery::RecoveryArgs;
-use crate::scan::ScanArgs;
+use crate::scan::{ExportArgs, ScanArgs};
 use crate::server::ServerArgs;
 use crate::status::StatusArgs;
 use crate::table::TableArgs;
@@ -80,6 +80,8 @@ pub(crate) enum CliCommand {
     Scan(ScanArgs),
     /// Load a file's rows into a table
     Load(LoadArgs),
+    /// Write a table as JSON lines that `load` takes back
+    Export(ExportArgs),
     /// Put load on a cluster and measure it
     Bench(BenchArgs),
     /// Start a test cluster, break it on purpose and check that it keeps its promises

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
 use crate::failure::Failure;
-use crate::output::{Printer, counter_json, object_json, put_bytes, ttl_ms, value_text};
+use crate::output::{Printer, counter_json, escaped, object_json, put_bytes, ttl_ms, value_text};
 use crate::units::duration;
 
 /// Stands for standard input in place of a value.
@@ -37,7 +37,7 @@ impl ObjectArgs {
         Failure::new(format_args!(
             "table {} has no key {}",
             self.table,
-            self.key.display()
+            escaped(self.key())
         ))
     }
 
@@ -58,6 +58,9 @@ pub(crate) struct PutArgs {
     /// The value; - reads it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
+    /// Store a value of - as it is
+    #[arg(long)]
+    literal: bool,
     /// Only if the object has exactly this version
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["if_absent", "if_exists"])]
     if_version: Option<u64>,
@@ -133,7 +136,7 @@ pub(crate) struct ExpireArgs {
 
 /// Sets a value and shows the new version.
 pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
-    let value = value(&args.value)?;
+    let value = value(&args.value, args.literal)?;
     let reject = match (args.if_version, args.if_absent, args.if_exists) {
         (Some(version), ..) => Reject::unless_version(Version(version)),
         (None, true, _) => Reject::exists(),
@@ -154,7 +157,7 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
     Ok(output.line(format_args!("version {version}"), &json)?)
 }
 
-/// Prints a value, followed by a newline.
+/// Prints a value. A pipe gets exactly its bytes.
 pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.connect.table(table).await?;
@@ -240,8 +243,8 @@ async fn set_ttl(
     Ok(output.line(format_args!("version {version}"), &json)?)
 }
 
-fn value(argument: &OsString) -> Result<Vec<u8>, Failure> {
-    if argument != STANDARD_INPUT {
+fn value(argument: &OsString, literal: bool) -> Result<Vec<u8>, Failure> {
+    if literal || argument != STANDARD_INPUT {
         return Ok(argument.clone().into_vec());
     }
     let mut value = Vec::new();

@@ -85,6 +85,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Ttl(args) => block_on(data::ttl(&args, output)),
         CliCommand::Scan(args) => block_on(scan::scan(&args, output)),
         CliCommand::Load(args) => block_on(args.run(output)),
+        CliCommand::Export(args) => block_on(scan::export(&args, output)),
         CliCommand::Bench(args) => args.run(&cli.global),
         CliCommand::Drill(args) => drill::run(&args, &cli.global.of_drill()),
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use base64::Engine;
@@ -12,6 +13,9 @@ use serde_json::{Map, Value};
 
 /// The largest integer that every reader of JSON keeps exact.
 const MAX_JSON_INTEGER: u64 = 1 << 53;
+
+/// Whether standard output is a terminal. A scan asks for each key and value.
+static ON_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
 /// Where results go, and in which of the two forms.
 #[derive(Clone, Copy, Debug)]
@@ -34,31 +38,54 @@ impl Printer {
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
-            writeln!(out, "{json}")?;
+            writeln!(out, "{}", json_text(json))?;
         } else {
             writeln!(out, "{}", printable(&text.to_string()))?;
         }
         out.flush()
     }
 
-    /// Writes a value, followed by a newline. For text output only.
+    /// Writes a value, with a newline only on a terminal. For text output only.
     pub(crate) fn bytes(self, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(!self.json);
         let mut out = io::stdout().lock();
         out.write_all(&shown(bytes))?;
-        out.write_all(b"\n")?;
+        if *ON_TERMINAL {
+            out.write_all(b"\n")?;
+        }
         out.flush()
     }
 }
 
 /// Escapes untrusted bytes if standard output is a terminal. Otherwise leaves them unchanged.
 pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
-    if io::stdout().is_terminal() {
-        return printable(&String::from_utf8_lossy(bytes))
-            .into_bytes()
-            .into();
+    match *ON_TERMINAL {
+        true => escaped(bytes).into_bytes().into(),
+        false => bytes.into(),
     }
-    bytes.into()
+}
+
+/// A key or value as one line: tabs, newlines and bytes that are not UTF-8 are escaped too.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += &printable(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text.replace('\n', r"\n").replace('\t', r"\t")
+}
+
+/// JSON that is safe on a terminal: `serde_json` leaves the control characters from DEL on.
+pub(crate) fn json_text(json: &Value) -> String {
+    let plain = json.to_string();
+    let mut text = String::with_capacity(plain.len());
+    for one in plain.chars() {
+        match one.is_control() {
+            true => text += &format!("\\u{:04x}", u32::from(one)),
+            false => text.push(one),
+        }
+    }
+    text
 }
 
 /// Escapes the control characters in untrusted text, so that a terminal does not execute them.
@@ -135,6 +162,12 @@ mod tests {
             json.to_string(),
             r#"{"key":"clé","value_base64":"/wA=","version":7}"#
         );
+    }
+
+    #[test]
+    fn a_key_stays_in_its_line_and_column() {
+        assert_eq!(escaped(b"a\t\n\0\xff"), r"a\t\n\u{0}\xff");
+        assert_eq!(json_text(&"é\u{9b}".into()), r#""é\u009b""#);
     }
 
     #[test]

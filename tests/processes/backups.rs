@@ -100,7 +100,7 @@ fn with_too_few_backups_writes_are_refused_and_reads_go_on() {
         done.assert_failed(1, "");
         done.stderr().contains("fewer backups")
     });
-    assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v\n");
+    assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v");
 }
 
 fn segments(inventory: &[ReplicaInfo]) -> BTreeSet<SegmentId> {

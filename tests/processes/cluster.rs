@@ -26,10 +26,7 @@ fn what_is_put_is_got_counted_scanned_and_removed() {
         .as_u64()
         .unwrap();
     assert!(second > first, "versions never go back");
-    assert_eq!(
-        cluster.run(&["get", "flights", "AF1"]).stdout(),
-        "New York\n"
-    );
+    assert_eq!(cluster.run(&["get", "flights", "AF1"]).stdout(), "New York");
 
     assert_eq!(
         cluster.json(&["incr", "flights", "seats", "40"])["value"],
@@ -76,10 +73,7 @@ fn bytes_that_are_no_text_pass_through_and_appear_as_base64() {
     let got = cluster.json(&["get", "t", "k"]);
     assert_eq!(got["value_base64"], "/wAK/g==");
     assert!(got.get("value").is_none());
-    assert_eq!(
-        cluster.run(&["get", "t", "k"]).0.stdout,
-        [&bytes[..], b"\n"].concat()
-    );
+    assert_eq!(cluster.run(&["get", "t", "k"]).0.stdout, bytes);
 }
 
 #[test]
