@@ -1,6 +1,10 @@
 //! `ramkeep load`: puts the rows of a file into a table.
 
+mod csv;
+mod row;
 mod rows;
+mod store;
+mod text;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,23 +13,19 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_client::Table;
 use serde_json::json;
 
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
-use rows::{Format, Row, Rows};
-
-/// Rows in one batch.
-const BATCH_ROWS: usize = 512;
-/// Bytes after which a batch is full.
-const BATCH_BYTES: usize = 1 << 20;
+use rows::{Format, LINE_KEY};
+use store::Loaded;
+use text::TextLines;
 
 /// Load a file's rows into a table.
 ///
 /// A CSV row becomes an object whose value is JSON (column name to text); a JSON line or a plain
-/// line is stored as it is.
+/// line is stored as it is. An export becomes the objects that it was made from.
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
     /// The file to load; - is standard input
@@ -33,34 +33,45 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
-    /// The format of the file [default: by its extension: .csv, .jsonl or .ndjson, else lines]
+    /// The format of the file [default: by its extension: .csv, .tsv, .jsonl or .ndjson, else lines]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// The column or field that is the key [default: a CSV's first column; the line's number]
-    #[arg(long, value_name = "COLUMN")]
+    /// The columns or fields that make the key, or :line for the line's number [default: a CSV's
+    /// first column, else :line]
+    #[arg(long, value_name = "COLUMN,...")]
     key: Option<String>,
+    /// What separates a CSV's columns: one character, or tab [default: as in the heading]
+    #[arg(long, value_parser = delimiter)]
+    delimiter: Option<char>,
     #[command(flatten)]
     connect: ConnectArgs,
-}
-
-#[derive(Default)]
-struct Loaded {
-    rows: u64,
-    bytes: u64,
 }
 
 impl LoadArgs {
     /// Loads the file.
     pub(crate) async fn run(self, output: Printer) -> Result<(), Failure> {
-        let format = self.format.unwrap_or_else(|| Format::of(&self.file));
+        let format = self.format.or_else(|| Format::of(&self.file));
+        let key = self.key.as_deref();
+        if matches!(format, None | Some(Format::Lines)) && key.is_some_and(|key| key != LINE_KEY) {
+            return Err(Failure::usage(
+                "plain lines have no columns: give --format csv or jsonl, or leave out --key",
+            ));
+        }
+        if self.delimiter.is_some() && format != Some(Format::Csv) {
+            return Err(Failure::usage("--delimiter needs --format csv"));
+        }
         let (input, bar) = open(&self.file)?;
-        let rows = rows::read(bar.wrap_read(input), format, self.key.as_deref())?;
+        let rows = TextLines::new(bar.wrap_read(input))
+            .and_then(|lines| rows::read(lines, format, key, self.delimiter))
+            .map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
         let start = Instant::now();
-        let loaded = load(&table, rows, &bar).await;
+        let mut loaded = Loaded::default();
+        let ended = loaded.store(&table, rows, &bar).await;
         bar.finish_and_clear();
-        report(output, &self.table, &loaded?, start.elapsed())
+        ended?;
+        report(output, &self.table, &loaded, start.elapsed())
     }
 }
 
@@ -77,45 +88,30 @@ fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
     Ok((Box::new(file), bar))
 }
 
-async fn load(table: &Table, mut rows: Rows, bar: &ProgressBar) -> Result<Loaded, Failure> {
-    let mut loaded = Loaded::default();
-    let mut batch: Vec<Row> = Vec::with_capacity(BATCH_ROWS);
-    loop {
-        batch.clear();
-        let mut bytes = 0;
-        while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
-            let Some(row) = rows.next().transpose()? else {
-                break;
-            };
-            bytes += row.key.len() + row.value.len();
-            batch.push(row);
-        }
-        if batch.is_empty() {
-            return Ok(loaded);
-        }
-        write(table, &batch).await?;
-        loaded.rows += batch.len() as u64;
-        loaded.bytes += bytes as u64;
-        bar.set_message(format!("{} rows", loaded.rows));
+fn delimiter(text: &str) -> Result<char, &'static str> {
+    match text {
+        "tab" | "\\t" => Ok('\t'),
+        _ => text.parse().map_err(|_| "write one character, or tab"),
     }
-}
-
-async fn write(table: &Table, batch: &[Row]) -> Result<(), Failure> {
-    let items: Vec<_> = batch.iter().map(|row| (&row.key, &row.value)).collect();
-    let results = table.multi_write(&items).await;
-    for (row, result) in batch.iter().zip(results) {
-        result.map_err(|error| {
-            let key = String::from_utf8_lossy(&row.key);
-            Failure::new(format_args!("line {}, key {key:?}: {error}", row.line))
-        })?;
-    }
-    Ok(())
 }
 
 fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {
+    let (stored, replaced) = (loaded.stored(), loaded.rows - loaded.stored());
+    if let Some(line) = loaded.first_repeat {
+        let message = format!(
+            "{replaced} of {} rows replaced an earlier row with the same key, first on line \
+             {line}; to keep all rows, use --key COLUMN,COLUMN or --key :line",
+            loaded.rows
+        );
+        match output.is_json() {
+            true => eprintln!("{}", json!({ "warning": "replaced", "message": message })),
+            false => eprintln!("ramkeep: warning: {message}"),
+        }
+    }
     let rate = loaded.rows as f64 / elapsed.as_secs_f64().max(1e-9);
     let text = format!(
-        "{} rows, {} bytes into {table} in {:.2} s: {rate:.0} rows/s",
+        "{} rows, {} bytes into {table} in {:.2} s: {rate:.0} rows/s; \
+         {stored} stored, {replaced} replaced",
         loaded.rows,
         loaded.bytes,
         elapsed.as_secs_f64()
@@ -123,6 +119,8 @@ fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> R
     let json = json!({
         "table": table,
         "rows": loaded.rows,
+        "stored": stored,
+        "replaced": replaced,
         "bytes": loaded.bytes,
         "seconds": elapsed.as_secs_f64(),
         "rows_per_s": (rate * 10.0).round() / 10.0,

@@ -1,185 +1,137 @@
-//! The rows of a file, one after another, with the line each began on.
+//! The rows of a file in each format, and their keys.
 
-use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use clap::ValueEnum;
-use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::failure::Failure;
+use super::csv::CsvFile;
+use super::row::{Row, is_exported};
+use super::text::{TextLine, TextLines};
+
+/// The `--key` that stands for the number of a row's line.
+pub(super) const LINE_KEY: &str = ":line";
+
+/// From here on, different integers can become the same floating-point number.
+const ROUNDED: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// The format of an input file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Comma-separated values with a heading
+    /// Separated values with a heading
     Csv,
-    /// One JSON object a line
+    /// One JSON value a line, or an export
     Jsonl,
     /// Plain lines
     Lines,
 }
 
 impl Format {
-    pub(super) fn of(path: &Path) -> Self {
-        match path.extension().and_then(|ending| ending.to_str()) {
-            Some("csv") => Self::Csv,
-            Some("jsonl" | "ndjson") => Self::Jsonl,
-            _ => Self::Lines,
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        match path.extension()?.to_ascii_lowercase().to_str()? {
+            "csv" | "tsv" => Some(Self::Csv),
+            "jsonl" | "ndjson" => Some(Self::Jsonl),
+            _ => None,
         }
     }
 }
 
-/// One row: what becomes an object.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Row {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Vec<u8>,
-    pub(super) line: u64,
-}
+/// The rows of an input, in order. An error names its line.
+pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>>>;
 
-impl Row {
-    /// Fails, naming the line, if the row cannot be stored.
-    fn new(key: Vec<u8>, value: Vec<u8>, line: u64) -> Result<Self, Failure> {
-        if key.is_empty() || key.len() > MAX_KEY || value.len() > MAX_VALUE {
-            return Err(Failure::new(format_args!(
-                "line {line}: a key has 1 to {MAX_KEY} bytes and a value at most {MAX_VALUE}"
-            )));
-        }
-        Ok(Self { key, value, line })
-    }
-}
-
-/// The rows of an input, in order.
-pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, Failure>>>;
-
-/// Reads rows from `input`. `key` names the column or field that is the key.
+/// Reads rows. Without a format, the lines are an export or plain lines.
 pub(super) fn read(
-    input: impl Read + 'static,
-    format: Format,
+    lines: TextLines,
+    format: Option<Format>,
     key: Option<&str>,
-) -> Result<Rows, Failure> {
-    match format {
-        Format::Csv => csv_rows(input, key),
-        Format::Lines if key.is_some() => Err(Failure::usage(
-            "plain lines have no columns: leave out --key",
-        )),
-        Format::Lines | Format::Jsonl => {
-            let (mut reader, mut line) = (BufReader::new(input), 0);
-            let field = key.map(str::to_owned);
-            let next = move || next_line(&mut reader, &mut line, field.as_deref()).transpose();
-            Ok(Box::new(std::iter::from_fn(next)))
-        }
+    delimiter: Option<char>,
+) -> Result<Rows, String> {
+    if format == Some(Format::Csv) {
+        return csv_rows(CsvFile::open(lines, delimiter)?, key);
     }
-}
-
-fn csv_rows(input: impl Read + 'static, key: Option<&str>) -> Result<Rows, Failure> {
-    let unreadable = |error| Failure::new(format_args!("not a readable CSV file: {error}"));
-    let mut reader = csv::Reader::from_reader(input);
-    let header = reader.headers().map_err(unreadable)?.clone();
-    let index = match key {
-        None => 0,
-        Some(name) => header
-            .iter()
-            .position(|column| column == name)
-            .ok_or_else(|| {
-                let columns = header.iter().collect::<Vec<_>>().join(", ");
-                Failure::new(format_args!("no column `{name}`; the file has {columns}"))
-            })?,
+    let is_json = format == Some(Format::Jsonl);
+    let is_blank = move |line: &TextLine| {
+        line.bytes.is_empty() || is_json && line.bytes.trim_ascii().is_empty()
     };
-    Ok(Box::new(reader.into_records().map(move |record| {
-        let record = record.map_err(unreadable)?;
-        let line = record.position().map_or(0, csv::Position::line);
-        let columns: Value = header.iter().zip(&record).collect();
-        let key = record.get(index).unwrap_or_default();
-        Row::new(key.into(), columns.to_string().into_bytes(), line)
+    let mut lines = lines
+        .filter(move |line| !line.as_ref().is_ok_and(is_blank))
+        .peekable();
+    let first = lines
+        .peek()
+        .and_then(|line| parse(line.as_ref().ok()?).ok());
+    let is_export =
+        key.is_none() && format != Some(Format::Lines) && first.as_ref().is_some_and(is_exported);
+    let key = key.filter(|key| *key != LINE_KEY).map(str::to_owned);
+    Ok(Box::new(lines.map(move |line| {
+        let line = line?;
+        let number = line.number;
+        let json = (is_json || is_export).then(|| parse(&line)).transpose()?;
+        let row = match (json, &key) {
+            (Some(json), _) if is_export => Row::exported(&json, number),
+            (Some(json), Some(key)) => {
+                json_key(&json, key).and_then(|key| Row::new(key, line.bytes, number))
+            }
+            _ => Row::new(number.to_string().into(), line.bytes, number),
+        };
+        row.map_err(|why| format!("line {number}: {why}"))
     })))
 }
 
-fn next_line(
-    reader: &mut impl BufRead,
-    line: &mut u64,
-    field: Option<&str>,
-) -> Result<Option<Row>, Failure> {
-    let mut value = Vec::new();
-    loop {
-        value.clear();
-        // One byte over the limit is enough to see that a line is too long.
-        let limit = (MAX_VALUE + 2) as u64;
-        let read = reader.by_ref().take(limit).read_until(b'\n', &mut value);
-        let read = read.map_err(|error| Failure::new(format_args!("cannot read: {error}")))?;
-        if read == 0 {
-            return Ok(None);
-        }
-        *line += 1;
-        if value.ends_with(b"\n") {
-            value.pop();
-        }
-        if value.ends_with(b"\r") {
-            value.pop();
-        }
-        if !value.is_empty() {
-            break;
-        }
-    }
-    let key = match field {
-        None => line.to_string().into_bytes(),
-        Some(field) => json_key(&value, field, *line)?,
+fn csv_rows(mut file: CsvFile, key: Option<&str>) -> Result<Rows, String> {
+    let columns = file.columns.clone();
+    let find = |name: &str| {
+        let found = columns.iter().position(|column| column == name);
+        found.ok_or_else(|| format!("no column {name:?} for --key; the heading has {columns:?}"))
     };
-    Row::new(key, value, *line).map(Some)
+    let places = match key {
+        None => Some(vec![0]),
+        Some(LINE_KEY) => None,
+        Some(key) => Some(key_parts(key, find)?),
+    };
+    let records = std::iter::from_fn(move || file.record().transpose());
+    Ok(Box::new(records.map(move |record| {
+        let (line, fields) = record?;
+        let key = match &places {
+            Some(places) => joined(places.iter().map(|at| fields[*at].clone()).collect()),
+            None => line.to_string().into(),
+        };
+        let value: Value = columns.iter().zip(fields).collect();
+        Row::new(key, value.to_string().into(), line).map_err(|why| format!("line {line}: {why}"))
+    })))
 }
 
-fn json_key(value: &[u8], field: &str, line: u64) -> Result<Vec<u8>, Failure> {
-    let object: Map<String, Value> = serde_json::from_slice(value)
-        .map_err(|error| Failure::new(format_args!("line {line} is not a JSON object: {error}")))?;
-    match object.get(field) {
-        Some(Value::String(text)) => Ok(text.clone().into_bytes()),
-        Some(Value::Null) | None => Err(Failure::new(format_args!(
-            "line {line} has no field `{field}`"
-        ))),
-        Some(other) => Ok(other.to_string().into_bytes()),
-    }
+fn parse(line: &TextLine) -> Result<Value, String> {
+    serde_json::from_str(line.text()?).map_err(|error| {
+        let why = error.to_string().replace("line 1 column", "column");
+        let advice = "put one value on each line, or use --format lines";
+        format!("line {}: not JSON ({why}); {advice}", line.number)
+    })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn json_key(json: &Value, key: &str) -> Result<Vec<u8>, String> {
+    let find = |name: &str| match &json[name] {
+        Value::String(text) => Ok(text.clone()),
+        Value::Null => Err(format!("no field {name:?}; choose another with --key")),
+        large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(ROUNDED) => Err(format!(
+            "the number in {name:?} is too large for an exact key; put it in quotes"
+        )),
+        other => Ok(other.to_string()),
+    };
+    key_parts(key, find).map(joined)
+}
 
-    fn rows(text: &'static str, format: Format, key: Option<&str>) -> Result<Vec<Row>, Failure> {
-        read(text.as_bytes(), format, key)?.collect()
-    }
+/// Finds what `--key` names: one column, whose name may have commas, or else several.
+fn key_parts<T>(key: &str, find: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    let whole = find(key).map(|one| vec![one]);
+    whole.or_else(|_| key.split(',').map(find).collect())
+}
 
-    #[test]
-    fn a_csv_row_becomes_a_json_object_under_its_key_column() {
-        let all = rows("a,b\n1,\"x, y\"\n2,z\n", Format::Csv, Some("b")).expect("a good file");
-        assert_eq!(all.len(), 2);
-        assert_eq!(all[0].key, b"x, y");
-        assert_eq!(all[0].value, br#"{"a":"1","b":"x, y"}"#);
-        assert_eq!(all[1].line, 3);
+/// Joins several parts as a CSV row does, so that different parts give different keys.
+fn joined(mut parts: Vec<String>) -> Vec<u8> {
+    if parts.len() > 1 {
+        for part in parts.iter_mut().filter(|part| part.contains([',', '"'])) {
+            *part = format!("\"{}\"", part.replace('"', "\"\""));
+        }
     }
-
-    #[test]
-    fn an_unknown_column_and_a_missing_field_are_told() {
-        assert!(rows("a,b\n1,2\n", Format::Csv, Some("c")).is_err());
-        assert!(rows("{\"a\":1}\n", Format::Jsonl, Some("b")).is_err());
-        assert!(rows("not json\n", Format::Jsonl, Some("b")).is_err());
-    }
-
-    #[test]
-    fn lines_are_keyed_by_number_and_json_lines_by_field() {
-        let all = rows("one\r\n\ntwo", Format::Lines, None).expect("good lines");
-        let seen: Vec<(&[u8], &[u8])> = all
-            .iter()
-            .map(|row| (row.key.as_slice(), row.value.as_slice()))
-            .collect();
-        assert_eq!(seen, [(&b"1"[..], &b"one"[..]), (b"3", b"two")]);
-        let all = rows("{\"id\":7,\"x\":1}\n", Format::Jsonl, Some("id")).expect("good JSON");
-        assert_eq!(all[0].key, b"7");
-    }
-
-    #[test]
-    fn a_line_over_the_limit_is_told_and_not_stored() {
-        let text: &'static str = "x".repeat(MAX_VALUE + 10).leak();
-        assert!(rows(text, Format::Lines, None).is_err());
-    }
+    parts.join(",").into()
 }

@@ -14,6 +14,7 @@ mod drills;
 mod harness;
 mod identity;
 mod leases;
+mod loading;
 mod memory;
 mod once;
 mod rights;

@@ -1,0 +1,114 @@
+//! One row of a file, as the object that it becomes.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ramkeep_client::{NewObject, NewValue};
+use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+use serde_json::Value;
+
+/// The fields that `export` and `scan --json` write.
+const EXPORTED: [&str; 7] = [
+    "key",
+    "key_base64",
+    "value",
+    "value_base64",
+    "version",
+    "ttl_ms",
+    "counter",
+];
+
+/// A key and value within their limits, and the line on which they begin.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Row {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    pub(super) line: u64,
+    counter: Option<i64>,
+    ttl: Option<Duration>,
+}
+
+impl Row {
+    /// Fails if the row cannot be stored.
+    pub(super) fn new(key: Vec<u8>, value: Vec<u8>, line: u64) -> Result<Self, String> {
+        match (key.len(), value.len()) {
+            (len, _) if !(1..=MAX_KEY).contains(&len) => Err(format!(
+                "the key has {len} bytes, but needs 1 to {MAX_KEY}; choose another with --key"
+            )),
+            (_, len) if len > MAX_VALUE => Err(format!(
+                "the value has {len} bytes, but may have at most {MAX_VALUE}; split the row"
+            )),
+            _ => Ok(Self {
+                key,
+                value,
+                line,
+                counter: None,
+                ttl: None,
+            }),
+        }
+    }
+
+    /// The object that a line of an export describes.
+    pub(super) fn exported(json: &Value, line: u64) -> Result<Self, String> {
+        if !is_exported(json) {
+            let what = "the file begins as an export, but this line has other fields";
+            return Err(format!("{what}; --key :line stores each line as it is"));
+        }
+        let counter = match (&json["counter"], &json["value"]) {
+            (Value::Null | Value::Bool(false), _) => None,
+            (Value::Bool(true), value) => {
+                let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
+                Some(number.ok_or("the `value` of a counter must be an integer of 64 bits")?)
+            }
+            _ => return Err("`counter` must be true or false".to_owned()),
+        };
+        let value = match counter {
+            Some(number) => number.to_le_bytes().to_vec(),
+            None => bytes(json, "value")?,
+        };
+        let ttl = match &json["ttl_ms"] {
+            Value::Null => None,
+            ms => Some(ms.as_u64().ok_or("`ttl_ms` must be a whole number")?),
+        };
+        Ok(Self {
+            counter,
+            ttl: ttl.map(Duration::from_millis),
+            ..Self::new(bytes(json, "key")?, value, line)?
+        })
+    }
+
+    /// What is written under the key.
+    pub(super) fn object(&self) -> NewObject<'_> {
+        let bytes = NewValue::Bytes(&self.value);
+        NewObject {
+            value: self.counter.map_or(bytes, NewValue::Counter),
+            ttl: self.ttl,
+        }
+    }
+
+    /// Bytes of key and value.
+    pub(super) fn size(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+}
+
+/// Whether `json` has a key, a value and a version, and only fields that `export` writes.
+pub(super) fn is_exported(json: &Value) -> bool {
+    json.as_object().is_some_and(|fields| {
+        let has = |start| fields.keys().filter(|name| name.starts_with(start)).count() == 1;
+        let is_known = |name: &String| EXPORTED.contains(&name.as_str());
+        has("key") && has("value") && json["version"].is_u64() && fields.keys().all(is_known)
+    })
+}
+
+/// The bytes under `name` or `name_base64`.
+fn bytes(json: &Value, name: &str) -> Result<Vec<u8>, String> {
+    let decoded = || {
+        STANDARD
+            .decode(json[format!("{name}_base64")].as_str()?)
+            .ok()
+    };
+    let bytes = json[name].as_str().map(Vec::from).or_else(decoded);
+    bytes.ok_or_else(|| format!("an export needs text in `{name}` or base64 in `{name}_base64`"))
+}
