@@ -23,6 +23,7 @@ mod counts;
 mod crash;
 mod cut;
 mod down;
+mod expiry;
 mod faults;
 mod fill;
 mod healing;
@@ -81,6 +82,8 @@ pub(crate) enum DrillArgs {
     Clients(clients::ClientsArgs),
     /// Cut links between processes, and check that work resumes when the links heal
     Cut(cut::CutArgs),
+    /// Kill servers while objects expire, and check that none returns and none goes early
+    Expiry(expiry::ExpiryDrillArgs),
     /// Run the crash, corrupt and cold drills several times, and print one table
     All(all::AllArgs),
 }
@@ -144,6 +147,7 @@ impl DrillArgs {
             Self::Churn(args) => args.run(round).await,
             Self::Clients(args) => args.run(round).await,
             Self::Cut(args) => args.run(round).await,
+            Self::Expiry(args) => args.run(round).await,
             Self::All(args) => args.run(round).await,
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use ramkeep_master::store::{WallClock, DataSession, MasterLease, Store, StoreConfig};
+use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::data::{
@@ -90,6 +90,8 @@ struct ModelStore {
     /// The highest version that a key ever had.
     highest: BTreeMap<ObjectName, u64>,
     dropped: BTreeSet<TableId>,
+    /// The number of each key that an increment changed last.
+    counters: BTreeMap<ObjectName, i64>,
     /// Every state that a key has had.
     ever: BTreeSet<(ObjectName, u64, Vec<u8>)>,
 }
@@ -171,8 +173,12 @@ impl StoreRun {
             } => self.batch(&envelopes, lease(held)),
             MasterInput::Raw(bytes) => raw(&bytes),
             MasterInput::Release { lease: held } => {
-                self.session
-                    .release(&self.store, WallClock::STOPPED, || lease(held), &mut self.out);
+                self.session.release(
+                    &self.store,
+                    WallClock::STOPPED,
+                    || lease(held),
+                    &mut self.out,
+                );
             }
             MasterInput::Durable => self.make_durable(),
             MasterInput::TakeAgain => {
@@ -202,7 +208,9 @@ impl StoreRun {
             Party::server(ServerId(1)),
             Party::client(ClientId(1)),
         );
-        let mut batch = self.session.begin(&self.store, WallClock::STOPPED, &mut self.out);
+        let mut batch = self
+            .session
+            .begin(&self.store, WallClock::STOPPED, &mut self.out);
         for asks in envelopes.iter().take(8) {
             let asks = &asks[..asks.len().min(40)];
             let mut payload = Vec::new();
@@ -242,8 +250,12 @@ impl StoreRun {
                 log.set_durable(head, length);
             }
         }
-        self.session
-            .release(&self.store, WallClock::STOPPED, || MasterLease::Held, &mut self.out);
+        self.session.release(
+            &self.store,
+            WallClock::STOPPED,
+            || MasterLease::Held,
+            &mut self.out,
+        );
     }
 
     fn take_answers(&mut self) {
@@ -336,6 +348,7 @@ impl ModelStore {
             }
             (FuzzedOp::Write { len, filler }, _) => {
                 assert_eq!(status, Status::Ok);
+                self.counters.remove(&name);
                 self.set(name, version, vec![*filler; usize::from(*len)]);
             }
             (FuzzedOp::Remove, _) => {
@@ -345,7 +358,7 @@ impl ModelStore {
             (FuzzedOp::Increment(by), current) => {
                 let counter = match current {
                     None => Some(0),
-                    Some((_, value)) => value.try_into().ok().map(i64::from_le_bytes),
+                    Some((_, value)) => self.counters.get(&name).copied().or(integer(&value)),
                 };
                 let Some(counter) = counter else {
                     assert_eq!((status, version), (Status::NotACounter, old));
@@ -356,6 +369,7 @@ impl ModelStore {
                     return;
                 };
                 assert_eq!((status, &value[..]), (Status::Ok, &sum.to_le_bytes()[..]));
+                self.counters.insert(name.clone(), sum);
                 self.set(name, version, value);
             }
             (FuzzedOp::Scan { .. }, _) => unreachable!("checked as a page"),
@@ -393,6 +407,12 @@ impl ModelStore {
             last = Some(place);
         }
     }
+}
+
+/// The number that prints as exactly this text.
+fn integer(text: &[u8]) -> Option<i64> {
+    let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == text).then_some(number)
 }
 
 fn rules(ask: &FuzzedItem) -> RejectRules {

@@ -1,7 +1,9 @@
 //! Clocks that start anywhere and run at their own rate.
 
-use ramkeep_wire::Micros;
+use std::time::Duration;
+
 use ramkeep_wire::limits::CLOCK_RATE_PARTS;
+use ramkeep_wire::{Micros, WallTime};
 
 use crate::rng::Rng;
 
@@ -21,6 +23,13 @@ const _: () = {
 
 /// Clocks differ by at most this many parts per million from true time; two of them by twice that.
 pub const MAX_DRIFT_PPM: i64 = 4_950;
+
+/// Two readings of wall clocks at one moment differ by less than this.
+pub const WALL_SKEW: Duration = Duration::from_millis(100);
+/// Microseconds between two jumps of a wall clock that jumps.
+const WALL_JUMPS_EVERY: u64 = 30_000;
+/// The wall time at which every run begins.
+const WALL_ORIGIN: u64 = 1_700_000_000_000_000;
 
 impl Clock {
     /// A clock as a machine might have it.
@@ -46,6 +55,15 @@ impl Clock {
     pub fn shows(&self, now: Micros) -> Micros {
         let scaled = i128::from(now.0) * i128::from(1_000_000 + self.ppm) / 1_000_000;
         Micros(self.origin + scaled as u64)
+    }
+
+    /// The wall clock at true time `now`. It is off by a constant on half of the machines. On the
+    /// others it jumps back and forth.
+    #[must_use]
+    pub fn wall(&self, now: Micros) -> WallTime {
+        let jumps = (self.origin % 2) * (now.0 / WALL_JUMPS_EVERY);
+        let off = Rng::new(self.origin + jumps).below(0..WALL_SKEW.as_micros() as u64);
+        WallTime(WALL_ORIGIN + now.0 + off)
     }
 
     /// The first moment of true time at which it shows at least `shown`.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, Envelope, Header};
+use ramkeep_wire::{Micros, WallTime};
 
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
@@ -43,6 +43,12 @@ impl Context<'_> {
     #[must_use]
     pub fn clock_now(&self) -> Micros {
         self.clock.shows(self.events.now())
+    }
+
+    /// Reads the wall clock.
+    #[must_use]
+    pub fn wall(&self) -> WallTime {
+        self.clock.wall(self.events.now())
     }
 
     /// Asks for a connection to an address.

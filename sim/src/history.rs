@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
 
+use crate::lifetimes::Lifetime;
+
 /// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invocation {
@@ -130,6 +132,8 @@ pub struct History {
     stamp: u64,
     keys: BTreeMap<TableKey, usize>,
     operations: Vec<Vec<RecordedOp>>,
+    /// The objects that expire, by the number in their key. They are not among the other keys.
+    pub lifetimes: Vec<Lifetime>,
 }
 
 impl History {

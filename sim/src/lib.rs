@@ -13,6 +13,7 @@ pub mod events;
 pub mod faults;
 pub mod history;
 pub mod inspect;
+pub mod lifetimes;
 pub mod network;
 pub mod node;
 pub mod promise;

@@ -400,3 +400,17 @@ fn seeds_alone_catch_what_loses_or_shows_too_much() {
         assert!(seed_that_finds(mutant, SEEDS).is_some(), "{mutant:?}");
     }
 }
+
+#[test]
+fn seeds_catch_the_faults_of_expiry() {
+    for (mutant, words) in [
+        (master::REPLAY_FORGETS_EXPIRY, "after its deadline"),
+        (master::CLEANER_FORGETS_EXPIRY, "after its deadline"),
+        (master::EXPIRE_UNLOGGED, "seen again"),
+    ] {
+        let finds = |seed: &u64| play(*seed, Some(mutant)).findings.concat().contains(words);
+        let seed = (0..SEEDS).find(finds);
+        println!("{}: seed {seed:?}", mutant.0);
+        assert!(seed.is_some(), "{mutant:?} is not caught");
+    }
+}

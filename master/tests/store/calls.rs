@@ -413,10 +413,10 @@ struct Made {
 impl Made {
     fn ask(&self) -> Ask<'_> {
         match self.op {
-            0 => ask(Op::Write, &self.key, &[0; 8]),
+            0 => ask(Op::Write, &self.key, b"0"),
             1 => ask(Op::Remove, &self.key, b""),
             2 => ask(Op::Increment, &self.key, ONE),
-            _ => if_absent(&self.key, &[9; 8]),
+            _ => if_absent(&self.key, b"9"),
         }
     }
 }
@@ -459,7 +459,7 @@ impl Model {
             (1, _) => (Status::Ok, None),
             (2, _) => (Status::Ok, Some(before.unwrap_or(0) + 1)),
             (_, Some(there)) => (Status::Rejected, Some(there)),
-            (_, None) => (Status::Ok, Some(i64::from_le_bytes([9; 8]))),
+            (_, None) => (Status::Ok, Some(9)),
         };
         assert_eq!(reply.status, status);
         if made.op == 2 {

@@ -6,6 +6,7 @@ mod cleaning;
 mod concurrent;
 mod crowds;
 mod durable;
+mod expiry;
 mod log;
 mod memory;
 mod model;

@@ -40,6 +40,7 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         2 => prop::collection::vec(any::<u8>(), 0..400),
         2 => (-3..3i64).prop_map(|n| n.to_le_bytes().to_vec()),
+        1 => "[-+]?[0-2]{1,2}".prop_map(String::into_bytes),
         1 => Just(i64::MAX.to_le_bytes().to_vec()),
     ]
 }
@@ -76,10 +77,18 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![8 => operate, 2 => any::<u8>().prop_map(Step::Progress), 1 => Just(Step::Close)]
 }
 
+/// The number that prints as exactly this text.
+fn integer(text: &[u8]) -> Option<i64> {
+    let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == text).then_some(number)
+}
+
 /// The expected contents of the store, and when clients may see them.
 #[derive(Default)]
 struct Model {
     objects: Objects,
+    /// The number of each key that an increment changed last.
+    counters: BTreeMap<Vec<u8>, i64>,
     /// Where each key's last mutation ends.
     changed: BTreeMap<Vec<u8>, LogPosition>,
     safe_version: u64,
@@ -113,20 +122,22 @@ impl Model {
         match op {
             Op::Write => {
                 put(value);
+                self.counters.remove(key);
                 (Reply::new(Status::Ok, next, b""), true)
             }
             Op::Increment => {
                 let counter = match current {
-                    None => Ok(0),
-                    Some((_, bytes)) => <[u8; 8]>::try_from(&bytes[..]).map(i64::from_le_bytes),
+                    None => Some(0),
+                    Some((_, bytes)) => self.counters.get(key).copied().or(integer(&bytes)),
                 };
-                let Ok(counter) = counter else {
+                let Some(counter) = counter else {
                     return (Reply::new(Status::NotACounter, number, b""), false);
                 };
                 let Some(sum) = counter.checked_add(operand.unwrap()) else {
                     return (Reply::new(Status::Overflow, number, b""), false);
                 };
                 put(&sum.to_le_bytes());
+                self.counters.insert(key.to_vec(), sum);
                 (Reply::new(Status::Ok, next, &sum.to_le_bytes()), true)
             }
             Op::Remove => {
@@ -134,7 +145,7 @@ impl Model {
                 let removed = self.objects.remove(key).is_some();
                 (Reply::new(Status::Ok, number, b""), removed)
             }
-            Op::Read | Op::Scan => unreachable!("handled above, or not asked"),
+            Op::Read | Op::Scan | Op::Expire => unreachable!("handled above, or not asked"),
         }
     }
 

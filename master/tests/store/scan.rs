@@ -29,7 +29,7 @@ fn cursor(range: (u64, u64), at: Spot, after: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn everything() -> Vec<u8> {
+pub(crate) fn everything() -> Vec<u8> {
     cursor(EVERYTHING, Spot(0), b"")
 }
 

@@ -11,7 +11,7 @@ use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
     ClientId, ClientLease, ClusterId, KeyHash, LeaseSecret, LogPosition, Party, RpcId, Secrets,
-    SegmentId, ServerId, TableId, Version,
+    SegmentId, ServerId, TableId, Version, WallTime,
 };
 
 pub(crate) const TABLE: TableId = TableId(1);
@@ -77,6 +77,12 @@ pub(crate) struct Connection {
     pub(crate) ack: RpcId,
     pub(crate) rpc: RpcId,
     pub(crate) next_id: u32,
+    /// What the wall clock of the store shows.
+    pub(crate) wall: WallTime,
+    /// The attributes of the next item.
+    pub(crate) gives: Attributes,
+    /// The attributes of the last answer.
+    pub(crate) told: Attributes,
 }
 
 pub(crate) struct Ask<'a> {
@@ -134,7 +140,7 @@ impl Connection {
                 rules,
                 key,
                 value,
-                attributes: Attributes::NONE,
+                attributes: std::mem::take(&mut self.gives),
             }
             .write(&mut payload);
             if self.client != ClientId(0) {
@@ -143,19 +149,19 @@ impl Connection {
             ids.push(id);
         }
         data::set_count(&mut payload, start, asks.len() as u32);
-        let mut batch = self.session.begin(store, WallClock::STOPPED, &mut self.out);
+        let wall = WallClock(&|| self.wall);
+        let mut batch = self.session.begin(store, wall, &mut self.out);
         batch.envelope(&header(), &payload).unwrap();
         batch.end(|| lease);
         ids
     }
 
     pub(crate) fn release(&mut self, store: &Store) {
-        while self.session.release(
-            store,
-            WallClock::STOPPED,
-            || MasterLease::Held,
-            &mut self.out,
-        ) {}
+        let wall = WallClock(&|| self.wall);
+        while self
+            .session
+            .release(store, wall, || MasterLease::Held, &mut self.out)
+        {}
     }
 
     /// All answers that have come, by item.
@@ -168,6 +174,7 @@ impl Connection {
             assert_eq!(envelope.header.to, header().from);
             let mut reader = Reader(envelope.payload);
             while let Some(item) = ResponseItem::read(&mut reader).unwrap() {
+                self.told = item.attributes;
                 let ResponseItem {
                     status,
                     version,

@@ -14,6 +14,7 @@ use ramkeep_wire::{LogPosition, Version};
 
 use super::zones::KeyState;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
+use crate::lifetimes;
 
 /// The result of replaying a log.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +66,8 @@ impl Replayed {
             }
             _ => return,
         };
-        if !counts(&place) {
+        // Objects that expire have a checker of their own.
+        if !counts(&place) || lifetimes::number_of(&place.1).is_some() {
             return;
         }
         if state.version().is_some() {

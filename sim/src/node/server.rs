@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ramkeep_backup::{Backup, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer};
-use ramkeep_master::store::Cleaned;
+use ramkeep_master::store::{Cleaned, WallClock};
 use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
 use ramkeep_rpc::{Batch, Identity, Proved, Wake};
 use ramkeep_server::core::{
@@ -36,6 +36,8 @@ use crate::watch::ServerWatch;
 const STEPS: [usize; 4] = [1, 3, 3, 20];
 /// Pauses between the turns of a replayer or the cleaner, in microseconds.
 const PACES: [u64; 5] = [30, 300, 300, 2_000, 8_000];
+/// The search for overdue objects is late by this many paces, so that clients meet some of them.
+const EXPIRY_LAG: u32 = 100;
 /// A replica is read back every so many milliseconds.
 const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
 
@@ -77,6 +79,8 @@ pub struct ServerNode {
     lines: BTreeMap<ConnectionId, DataConnection>,
     replays: ReplayThreads,
     cleaning: Cleaning,
+    /// When the search for overdue objects goes on.
+    expires_at: Micros,
     carried: Carried,
     stopped: bool,
     /// Set if the backup lies.
@@ -123,6 +127,7 @@ impl ServerNode {
             lines: BTreeMap::new(),
             replays,
             cleaning,
+            expires_at: now,
             carried: Carried::default(),
             stopped: false,
             liar: None,
@@ -239,7 +244,7 @@ impl ServerNode {
         let kind = envelope.header.kind;
         let answered = if DATA_KINDS.contains(&kind) {
             self.watch.asked(inbound, &envelope);
-            let answered = self.data(now, inbound, bytes, &mut out);
+            let answered = self.data(context, inbound, bytes, &mut out);
             self.watch.told(inbound, &out);
             answered
         } else if CONTROL_KINDS.contains(&kind) {
@@ -287,7 +292,7 @@ impl ServerNode {
 
     fn data(
         &mut self,
-        now: Micros,
+        context: &Context<'_>,
         inbound: ConnectionId,
         bytes: &[u8],
         out: &mut Vec<u8>,
@@ -300,12 +305,20 @@ impl ServerNode {
                 new.insert(DataConnection { data, wake })
             }
         };
-        line.data.handle(&mut Batch::new(bytes), out, &|| now)
+        let wall = WallClock(&|| context.wall());
+        line.data
+            .handle(&mut Batch::new(bytes), out, &|| context.now, wall)
     }
 
     /// Runs background work, then performs the core's outputs until none are left.
     fn act(&mut self, context: &mut Context<'_>) {
         self.replay(context.now);
+        if let Some(plane) = self.core.plane()
+            && context.now >= self.expires_at
+        {
+            let next = plane.remove_overdue(context.now, context.wall());
+            self.expires_at = next + self.cleaning.pace * EXPIRY_LAG;
+        }
         self.clean(context.now);
         loop {
             self.perform_all(context);
@@ -418,7 +431,8 @@ impl ServerNode {
                 continue;
             }
             let mut out = Vec::new();
-            line.data.release(&mut out, &|| now);
+            line.data
+                .release(&mut out, &|| now, WallClock(&|| context.wall()));
             self.watch.told(*inbound, &out);
             self.connections.send_inbound(context, *inbound, &out);
         }

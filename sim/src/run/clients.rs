@@ -47,6 +47,7 @@ impl RunClients {
             many_per_mille: *rng.choose(&[(30, 3), (100, 6), (150, 30)]),
             cancels_per_mille: *rng.choose(&[1, 3, 10]),
             held_per_mille: *rng.choose(&[5, 30]),
+            expiring_per_mille: *rng.fork(10).choose(&[50, 150, 300]),
         };
         Self {
             mix,

@@ -257,6 +257,12 @@ impl Run {
     }
 
     fn judge_history(&mut self) {
+        for life in &self.world.history.lifetimes {
+            if let Err(why) = life.check() {
+                let key = String::from_utf8_lossy(&life.key);
+                self.report.findings.push(format!("{key} {why}"));
+            }
+        }
         for ((table, key), why) in check_history(&self.world.history) {
             let key = String::from_utf8_lossy(&key).into_owned();
             let operations = self.world.history.of(&(table, key.clone().into_bytes()));

@@ -2,7 +2,7 @@
 
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::ServerId;
-use ramkeep_wire::entry::object_len;
+use ramkeep_wire::entry::{OPTIONAL_LEN, object_len};
 
 use super::Run;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
@@ -57,7 +57,12 @@ impl Run {
             });
             value.map_or(0, |value| object_len(key.len(), value) as u64 + OF_INDEX)
         };
-        its.map(object).sum()
+        // A recovery replays overdue objects too, so all of these may count.
+        let expiring = (self.world.history.lifetimes.iter())
+            .map(|life| (life.table, life.key.clone()))
+            .filter(|place| inspect::tablet_of(&hasher, &tablets, place).is_some())
+            .map(|(_, key)| (object_len(key.len(), key.len()) + OPTIONAL_LEN) as u64 + OF_INDEX);
+        its.map(object).chain(expiring).sum()
     }
 
     /// Dead masters whose tablets are down, since there is no memory for them.

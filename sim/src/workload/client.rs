@@ -13,6 +13,7 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
 
 use super::convert::{describe, describe_result, operation};
+use super::expiring::ExpiringCall;
 use super::scan::WorkloadScan;
 use super::{ClientStep, PlannedCall, Workload};
 use crate::context::Context;
@@ -47,6 +48,7 @@ pub struct ClientConfig {
 enum Purpose {
     Create,
     Scan(Box<WorkloadScan>),
+    Expiring(ExpiringCall),
     Keys {
         tickets: Vec<Ticket>,
         /// An admin may drop the table.
@@ -212,10 +214,11 @@ impl ClientBooks {
         let call = match plan.steps[0] {
             ClientStep::Scan => {
                 let table = *context.rng.choose(&self.tables);
-                let scan = Box::new(WorkloadScan::begin(context.history, table));
+                let scan = Box::new(WorkloadScan::begin(context, table));
                 let from = ScanPosition::default();
                 self.begin_page(context, &mut sessions[session], session, &from, scan)
             }
+            ClientStep::Expiring => self.begin_expiring(context, &mut sessions[session], session),
             ClientStep::Key(..) | ClientStep::Doomed(..) => {
                 self.begin_keys(context, &mut sessions[session], session, &plan)
             }
@@ -245,7 +248,7 @@ impl ClientBooks {
                     doomed = true;
                     places.push((place.clone(), action));
                 }
-                ClientStep::Scan => {}
+                ClientStep::Scan | ClientStep::Expiring => {}
             }
         }
         let mut tickets = Vec::new();
@@ -280,13 +283,23 @@ impl ClientBooks {
         let table = scan.table();
         let page = Operation::Scan { table, from };
         let begun = session.begin(context.now, id, page, deadline);
-        let begun = begun.map_err(|error| match error {
-            NotStarted::Full => Error::Timeout {
-                maybe_applied: false,
-            },
-            NotStarted::Refused(error) => error,
-        });
+        let begun = begun.map_err(not_started);
         self.keep(number, id, vec![begun], Purpose::Scan(scan))
+    }
+
+    fn begin_expiring<L: Clone>(
+        &mut self,
+        context: &mut Context<'_>,
+        session: &mut ClientSession<L>,
+        number: usize,
+    ) -> &mut WorkloadCall {
+        let (id, deadline) = (session.open(true), context.now + self.config.deadline);
+        let call = ExpiringCall::begin(context, &self.tables);
+        context.say(format_args!("asks {call:?}"));
+        let operation = call.operation(&context.history.lifetimes);
+        let begun = session.begin(context.now, id, operation, deadline);
+        let begun = begun.map_err(not_started);
+        self.keep(number, id, vec![begun], Purpose::Expiring(call))
     }
 
     fn end_calls<L: Clone>(
@@ -349,6 +362,10 @@ impl ClientBooks {
                     context.history.complete(ticket, outcome);
                 }
             }
+            Purpose::Expiring(call) => {
+                let result = results.pop().expect("the call has one operation");
+                call.end(context, result.inspect_err(|error| self.judge(error)));
+            }
             Purpose::Create => {
                 if let Some(Ok(Told::Answer(answer))) = results.pop()
                     && let Answer::Table(table) = *answer
@@ -394,7 +411,7 @@ impl ClientBooks {
             self.begin_page(context, session, number, &next, scan);
             return true;
         }
-        let twice = scan.end(context.history, self.config.number);
+        let twice = scan.end(context, self.config.number);
         self.repeated.extend(twice);
         false
     }
@@ -412,7 +429,7 @@ impl ClientBooks {
                 version,
                 value: value.to_le_bytes().to_vec(),
             },
-            Ok(Told::Page(_) | Told::Answer(_)) => Observed::Unknown,
+            Ok(Told::Page(_) | Told::Answer(_) | Told::TtlSet(_)) => Observed::Unknown,
             Err(Error::Rejected { version }) => Observed::Rejected { version },
             Err(Error::NotACounter) => Observed::NotACounter,
             Err(Error::Overflow) => Observed::Overflow,
@@ -438,5 +455,14 @@ impl ClientBooks {
         if !expected {
             self.complaints.push(error.to_string());
         }
+    }
+}
+
+fn not_started(error: NotStarted) -> Error {
+    match error {
+        NotStarted::Full => Error::Timeout {
+            maybe_applied: false,
+        },
+        NotStarted::Refused(error) => error,
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod client;
 mod convert;
+mod expiring;
 mod scan;
 pub mod tables;
 
@@ -22,12 +23,14 @@ pub enum ClientStep {
     Doomed(TableKey, Invocation),
     /// Look at every object.
     Scan,
+    /// An operation on an object that expires.
+    Expiring,
 }
 
 /// What a client does in one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedCall {
-    /// One scan, or one or more operations on keys.
+    /// One scan, one operation on an object that expires, or one or more operations on keys.
     pub steps: Vec<ClientStep>,
     /// The client cancels the call after this time, unless it has finished.
     pub cancelled_after: Option<Duration>,
@@ -54,6 +57,8 @@ pub struct Mix {
     pub cancels_per_mille: u64,
     /// Calls in a thousand whose results are collected late.
     pub held_per_mille: u64,
+    /// Calls in a thousand on objects that expire. They do not count as steps.
+    pub expiring_per_mille: u64,
 }
 
 impl Mix {
@@ -67,6 +72,7 @@ impl Mix {
         many_per_mille: (0, 1),
         cancels_per_mille: 0,
         held_per_mille: 0,
+        expiring_per_mille: 0,
     };
 }
 
@@ -80,6 +86,8 @@ const HELD_FOR: u64 = 50_000;
 #[derive(Debug)]
 pub struct Workload {
     rng: Rng,
+    /// A separate stream, so that workloads without expiry keep their draws.
+    expiring: Rng,
     client: u32,
     mix: Mix,
     made: usize,
@@ -94,6 +102,7 @@ impl Workload {
     #[must_use]
     pub fn new(rng: Rng, client: u32, mix: Mix) -> Self {
         Self {
+            expiring: rng.fork(1),
             rng,
             client,
             mix,
@@ -129,9 +138,13 @@ impl Workload {
                 held_for: Duration::ZERO,
             });
         }
-        let mut steps = vec![self.next_step()?];
+        let expires = !self.is_over() && self.expiring.per_mille(self.mix.expiring_per_mille);
+        let mut steps = match expires {
+            true => vec![ClientStep::Expiring],
+            false => vec![self.next_step()?],
+        };
         let (many, most) = self.mix.many_per_mille;
-        if steps[0] != ClientStep::Scan && self.rng.per_mille(many) {
+        if matches!(steps[0], ClientStep::Key(..)) && self.rng.per_mille(many) {
             let count = self.rng.below(1..most) as usize;
             let more = std::iter::from_fn(|| self.next_step()).take(count);
             steps.extend(more.filter(|step| *step != ClientStep::Scan));

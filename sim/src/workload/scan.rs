@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ramkeep_client::Object;
-use ramkeep_wire::TableId;
+use ramkeep_wire::{Micros, TableId};
 
-use crate::history::{History, Invocation, Observed, TableKey};
+use crate::context::Context;
+use crate::history::{Invocation, Observed, TableKey};
+use crate::lifetimes::{Sighting, number_of};
 
 /// A scan under way.
 #[derive(Debug)]
@@ -17,11 +19,16 @@ pub(super) struct WorkloadScan {
     known: Vec<TableKey>,
     found: BTreeMap<TableKey, Observed>,
     twice: Vec<TableKey>,
+    /// The true time at which it began.
+    asked: Micros,
+    /// The objects that expire, by their number.
+    expiring: BTreeMap<usize, Object>,
 }
 
 impl WorkloadScan {
     /// Starts a scan of `table`.
-    pub(super) fn begin(history: &mut History, table: TableId) -> Self {
+    pub(super) fn begin(context: &mut Context<'_>, table: TableId) -> Self {
+        let history = &mut *context.history;
         let known = history.keys().map(|(place, _)| place);
         Self {
             table,
@@ -29,6 +36,8 @@ impl WorkloadScan {
             invoked: history.tick(),
             found: BTreeMap::new(),
             twice: Vec::new(),
+            asked: context.events.now(),
+            expiring: BTreeMap::new(),
         }
     }
 
@@ -41,6 +50,11 @@ impl WorkloadScan {
     pub(super) fn found(&mut self, objects: Vec<(Bytes, Object)>) {
         for (key, object) in objects {
             let place = (self.table, key.to_vec());
+            if let Some(number) = number_of(&key) {
+                let before = self.expiring.insert(number, object);
+                self.twice.extend(before.map(|_| place));
+                continue;
+            }
             let found = Observed::Found {
                 version: object.version,
                 value: object.value.to_vec(),
@@ -52,7 +66,16 @@ impl WorkloadScan {
     }
 
     /// Records the finished scan in the history. Returns the keys that appeared twice.
-    pub(super) fn end(mut self, history: &mut History, client: u32) -> Vec<TableKey> {
+    pub(super) fn end(mut self, context: &mut Context<'_>, client: u32) -> Vec<TableKey> {
+        let history = &mut *context.history;
+        let lives = history.lifetimes.iter_mut().enumerate();
+        for (number, life) in lives.filter(|(_, life)| life.table == self.table) {
+            life.sightings.push(Sighting {
+                asked: self.asked,
+                answered: context.events.now(),
+                found: self.expiring.remove(&number),
+            });
+        }
         for place in self.known {
             self.found.entry(place).or_insert(Observed::Absent);
         }

@@ -1,0 +1,166 @@
+//! Objects that expire, and counters that know their kind.
+
+use std::time::Duration;
+
+use ramkeep_master::store::{Cleaned, Gate, Store};
+use ramkeep_wire::data::{Op, Status};
+use ramkeep_wire::{ClientId, LogPosition, RpcId, WallTime};
+
+use crate::durable::make_durable;
+use crate::replay::{empty, log_of, lost, recover};
+use crate::scan::everything;
+use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, replay, segments, store, whole};
+
+const TTL: Duration = Duration::from_micros(100);
+const DEADLINE: WallTime = WallTime(100);
+const ONE: &[u8] = &1i64.to_le_bytes();
+
+/// Runs an operation to its end, while the backups answer.
+fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Reply {
+    let id = client.send(store, &[ask])[0];
+    while client.session.holds() {
+        make_durable(store);
+        client.release(store);
+    }
+    client.replies().remove(&id).unwrap()
+}
+
+fn write_for(store: &Store, client: &mut Connection, key: &[u8], value: &[u8]) -> Status {
+    client.gives.ttl = Some(TTL);
+    call(store, client, ask(Op::Write, key, value)).status
+}
+
+/// A store in which `k` expires at [`DEADLINE`].
+fn with_object() -> (Store, Connection) {
+    let (store, mut client) = (store(true, 4_096, 8), Connection::default());
+    assert_eq!(write_for(&store, &mut client, b"k", b"5"), Status::Ok);
+    (store, client)
+}
+
+/// The time that `k` has left.
+fn left(store: &Store, client: &mut Connection) -> Option<Duration> {
+    assert_eq!(
+        call(store, client, ask(Op::Read, b"k", b"")).status,
+        Status::Ok
+    );
+    client.told.ttl
+}
+
+/// More steps than a round through a small index takes.
+fn remove_overdue(store: &Store, now: WallTime) -> u64 {
+    (0..100).map(|_| store.remove_overdue(now).removed).sum()
+}
+
+#[test]
+fn no_answer_calls_an_object_expired_before_its_tombstone_is_durable() {
+    let cursor = everything();
+    for (asked, status, value) in [
+        (ask(Op::Read, b"k", b""), Status::Absent, &b""[..]),
+        (ask(Op::Expire, b"k", b""), Status::Absent, b""),
+        (ask(Op::Remove, b"k", b""), Status::Ok, b""),
+        (ask(Op::Scan, b"", &cursor), Status::Ok, &[0xff; 8]),
+    ] {
+        let (store, mut client) = with_object();
+        client.wall = DEADLINE;
+        let id = client.send(&store, &[asked])[0];
+        (0..100).for_each(|_| client.release(&store));
+        assert!(client.replies().is_empty());
+        make_durable(&store);
+        client.release(&store);
+        assert_eq!(client.replies()[&id], Reply::new(status, 0, value));
+        assert!(replay(&store, store.durability().position()).is_empty());
+        client.wall = WallTime(0);
+        assert_eq!(client.read(&store, b"k").unwrap().status, Status::Absent);
+    }
+}
+
+#[test]
+fn a_master_that_cannot_append_says_nothing_of_an_overdue_object() {
+    let (store, mut client) = with_object();
+    store.set_write_gate(Gate::NotEnoughBackups);
+    client.wall = DEADLINE;
+    for asked in [ask(Op::Read, b"k", b""), ask(Op::Scan, b"", &everything())] {
+        assert_eq!(call(&store, &mut client, asked).status, Status::RetryLater);
+    }
+    assert_eq!(remove_overdue(&store, DEADLINE), 0);
+}
+
+#[test]
+fn an_increment_keeps_the_deadline_and_a_write_clears_it() {
+    let (store, mut client) = with_object();
+    client.wall = WallTime(50);
+    let sum = call(&store, &mut client, ask(Op::Increment, b"k", ONE));
+    assert_eq!(sum.value, 6i64.to_le_bytes());
+    assert_eq!(left(&store, &mut client), Some(TTL / 2));
+    client.gives.ttl = Some(TTL);
+    call(&store, &mut client, ask(Op::Expire, b"k", b""));
+    assert_eq!(left(&store, &mut client), Some(TTL));
+    assert!(client.told.counter);
+    call(&store, &mut client, ask(Op::Write, b"k", ONE));
+    assert_eq!(left(&store, &mut client), None);
+    assert!(!client.told.counter);
+    assert_eq!(remove_overdue(&store, WallTime(1_000)), 0);
+}
+
+#[test]
+fn a_counter_is_written_with_8_bytes_and_begins_anew_when_it_has_expired() {
+    let (store, mut client) = with_object();
+    for (value, status) in [(&b"1"[..], Status::Invalid), (ONE, Status::Ok)] {
+        client.gives.counter = true;
+        assert_eq!(write_for(&store, &mut client, b"k", value), status);
+    }
+    for (wall, version, sum) in [(WallTime(0), 3, 2i64), (DEADLINE, 4, 1)] {
+        client.wall = wall;
+        let reply = call(&store, &mut client, ask(Op::Increment, b"k", ONE));
+        assert_eq!(reply, Reply::new(Status::Ok, version, &sum.to_le_bytes()));
+    }
+    assert_eq!(left(&store, &mut client), None);
+}
+
+#[test]
+fn an_expire_that_is_sent_again_does_not_move_the_deadline() {
+    let (store, mut client) = with_object();
+    client.client = ClientId(1);
+    for wall in [WallTime(10), WallTime(60)] {
+        (client.wall, client.rpc, client.gives.ttl) = (wall, RpcId(1), Some(TTL));
+        let reply = call(&store, &mut client, ask(Op::Expire, b"k", b""));
+        assert_eq!(reply, Reply::new(Status::Ok, 2, b""));
+    }
+    assert_eq!(left(&store, &mut client), Some(TTL / 2));
+}
+
+#[test]
+fn a_deadline_outlives_cleaning_and_recovery_and_only_the_owner_acts_on_it() {
+    let (dead, mut client) = with_object();
+    let first = segments(&dead)[0];
+    for _ in 0..100 {
+        call(&dead, &mut client, ask(Op::Write, b"other", &[0; 500]));
+        while dead.clean(Some(1_000)) == Cleaned::Worked {}
+        make_durable(&dead);
+    }
+    assert!(!segments(&dead).contains(&first));
+    let (heir, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+    recover(&heir, &[tablet], &log_of(&dead, MASTER));
+    assert_eq!(remove_overdue(&heir, DEADLINE), 0);
+    heir.take_tablets(&[whole(TABLE)]).unwrap();
+    assert_eq!(left(&heir, &mut client), Some(TTL));
+    assert_eq!(remove_overdue(&heir, DEADLINE), 1);
+}
+
+#[test]
+fn writers_wait_for_a_master_that_is_full_of_overdue_objects() {
+    let (store, mut client) = (store(false, 64 << 10, 4), Connection::default());
+    let write = |client: &mut Connection, number: u64| {
+        write_for(&store, client, &number.to_le_bytes(), &[0; 1_000])
+    };
+    let full = (0..1_000).find(|number| write(&mut client, *number) == Status::OutOfMemory);
+    let full = full.unwrap();
+    client.wall = DEADLINE;
+    assert_eq!(write(&mut client, full), Status::RetryLater);
+    assert_eq!(remove_overdue(&store, DEADLINE), full);
+    for number in 0..full {
+        while store.clean(None) != Cleaned::Rests {}
+        assert_eq!(write(&mut client, number), Status::Ok);
+    }
+    assert_eq!(write(&mut client, full), Status::OutOfMemory);
+}

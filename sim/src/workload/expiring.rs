@@ -1,0 +1,95 @@
+//! Calls on objects that expire: writes, changes of the time to live, and reads.
+
+use ramkeep_client::{Error, NewObject, NewValue, Operation, Outcome as Told, Reject};
+use ramkeep_wire::{Micros, TableId};
+
+use crate::context::Context;
+use crate::lifetimes::{Lifetime, Sighting, Term, TermFate};
+
+/// Upper bounds for a time to live, in microseconds. An object ends at once, among its readers,
+/// around a recovery, or after the run.
+const TTLS: [u64; 4] = [20_000, 300_000, 3_000_000, 100_000_000];
+/// Half of the calls go to this many newest objects.
+const RECENT: usize = 4;
+
+/// A call under way.
+#[derive(Debug)]
+pub(super) struct ExpiringCall {
+    object: usize,
+    /// The term that the call sets; `None` for a read.
+    term: Option<usize>,
+    asked: Micros,
+}
+
+impl ExpiringCall {
+    /// Draws a call and records its begin.
+    pub(super) fn begin(context: &mut Context<'_>, tables: &[TableId]) -> Self {
+        let asked = context.events.now();
+        let (rng, all) = (&mut *context.rng, &mut context.history.lifetimes);
+        let among = if all.is_empty() || rng.percent(20) {
+            all.push(Lifetime::new(*rng.choose(tables), all.len()));
+            1
+        } else {
+            all.len().min(*rng.choose(&[RECENT, usize::MAX]))
+        };
+        let object = all.len() - 1 - rng.index(among);
+        let terms = &mut all[object].terms;
+        let changes = |write: &Term| matches!(write.fate, TermFate::Set(..)) && rng.percent(15);
+        let term = terms.first().is_none_or(changes).then(|| {
+            let most = *rng.choose(&TTLS);
+            let ttl = rng.percent(85).then(|| rng.micros(0..most));
+            let fate = TermFate::Open;
+            terms.push(Term { asked, ttl, fate });
+            terms.len() - 1
+        });
+        Self {
+            object,
+            term,
+            asked,
+        }
+    }
+
+    /// The client operation of the call.
+    pub(super) fn operation<'a>(&self, all: &'a [Lifetime]) -> Operation<'a> {
+        let life = &all[self.object];
+        let (table, key) = (life.table, &life.key[..]);
+        match self.term.map(|term| (term, life.terms[term].ttl)) {
+            None => Operation::Read { table, key },
+            Some((0, ttl)) => Operation::Put {
+                table,
+                key,
+                object: NewObject {
+                    value: NewValue::Bytes(key),
+                    ttl,
+                },
+                reject: Reject::never(),
+            },
+            Some((_, ttl)) => Operation::Expire { table, key, ttl },
+        }
+    }
+
+    /// Records the result.
+    pub(super) fn end(self, context: &mut Context<'_>, result: Result<Told, Error>) {
+        let (asked, answered) = (self.asked, context.events.now());
+        let life = &mut context.history.lifetimes[self.object];
+        if let Some(term) = self.term {
+            life.terms[term].fate = match result {
+                Ok(Told::Written(new) | Told::TtlSet(Some(new))) => TermFate::Set(new, answered),
+                Err(Error::Timeout {
+                    maybe_applied: true,
+                }) => TermFate::Open,
+                _ => TermFate::Void,
+            };
+        }
+        let found = match result {
+            Ok(Told::Read(found)) => found,
+            Ok(Told::TtlSet(None)) => None,
+            _ => return,
+        };
+        life.sightings.push(Sighting {
+            asked,
+            answered,
+            found,
+        });
+    }
+}
