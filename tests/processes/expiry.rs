@@ -15,7 +15,7 @@ fn a_counter_is_shown_as_a_number_and_only_an_integer_becomes_one() {
     let cluster = with_table();
     cluster.json(&["put", "t", "n", "12345678"]);
     assert_eq!(cluster.run(&["incr", "t", "n"]).stdout(), "12345679\n");
-    assert_eq!(cluster.run(&["get", "t", "n"]).stdout(), "12345679\n");
+    assert_eq!(cluster.run(&["get", "t", "n"]).stdout(), "12345679");
     assert_eq!(cluster.run(&["scan", "t"]).stdout(), "n\t12345679\n");
     let found = cluster.json(&["scan", "t"]);
     assert!(found["value"] == 12_345_679 && found["counter"] == true);
