@@ -705,6 +705,10 @@ fn golden_commands_never_change() {
     });
     let mut commands = golden_cluster_commands(golden);
     commands.extend(golden_recovery_and_access_commands(golden));
+    commands.push(Command::SetQuota {
+        table: TableId(3),
+        bytes: Some(300),
+    });
     let hex: String = commands
         .iter()
         .map(|command| {
