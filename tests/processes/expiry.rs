@@ -51,7 +51,7 @@ fn servers_remove_expired_objects_that_nobody_reads() {
         let status = cluster.json(&["status"]);
         let servers = status["servers"].as_array().unwrap().iter();
         servers
-            .filter_map(|one| one["master"]["objects"].as_u64())
+            .filter_map(|one| one["memory"]["objects"].as_u64())
             .sum()
     };
     cluster.json(&["put", "t", "k", "v"]);

@@ -91,7 +91,7 @@ fn entries_keep_their_bytes() {
     ];
     check("entry_object", &entry(NewEntry::Object(object)));
     let expiring = Object {
-        expiry: Some(ramkeep_wire::WallTime(1_700_000_000_000_000)),
+        expiry: Some(WallTime(1_700_000_000_000_000)),
         ..object
     };
     check("entry_object_expiring", &entry(NewEntry::Object(expiring)));
@@ -105,10 +105,8 @@ fn entries_keep_their_bytes() {
     );
     check("entry_tombstone", &entry(NewEntry::Tombstone(tombstone)));
     check("entry_completion", &entry(NewEntry::Completion(completion)));
-    check(
-        "entry_safe_version",
-        &entry(NewEntry::SafeVersion(Version(10))),
-    );
+    let safe = NewEntry::SafeVersion(Version(10));
+    check("entry_safe_version", &entry(safe));
     check(
         "entry_segment_header",
         &entry(NewEntry::SegmentHeader(header)),
@@ -243,7 +241,7 @@ fn a_counter_that_expires_keeps_its_bytes() {
     let object = Object {
         table,
         version,
-        expiry: Some(ramkeep_wire::WallTime(9)),
+        expiry: Some(WallTime(9)),
         counter: true,
         replaces: None,
         key,

@@ -529,7 +529,10 @@ impl Model {
 
     fn check(&self) {
         for (key, value) in &self.objects {
-            assert_eq!(counter(&self.store, key), *value, "of {key:?}");
+            // Adding nothing gives the number of a counter and of a text alike.
+            let add = ask(Op::Increment, key, &[0; 8]);
+            let sum = call_of(ClientId(0), &self.store, 0, 0, add);
+            assert_eq!(sum.value, value.to_le_bytes(), "of {key:?}");
         }
         assert_eq!(self.store.stats().objects, self.objects.len() as u64);
     }
