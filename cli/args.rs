@@ -7,12 +7,12 @@ use crate::bench::BenchArgs;
 use crate::cert::CertArgs;
 use crate::cluster::args::UpArgs;
 use crate::coordinator::CoordinatorArgs;
-use crate::data::{GetArgs, IncrArgs, PutArgs, RmArgs};
+use crate::data::{ExpireArgs, GetArgs, IncrArgs, KeyArgs, PutArgs, RmArgs};
 use crate::drill::DrillArgs;
 use crate::global::Global;
 use crate::load::LoadArgs;
 use crate::recovery::RecoveryArgs;
-use crate::scan::ScanArgs;
+use crate::scan::{ExportArgs, ScanArgs};
 use crate::server::ServerArgs;
 use crate::status::StatusArgs;
 use crate::table::TableArgs;
@@ -70,10 +70,18 @@ pub(crate) enum CliCommand {
     Rm(RmArgs),
     /// Add to a counter and show it
     Incr(IncrArgs),
+    /// Let a key expire after some time
+    Expire(ExpireArgs),
+    /// Keep a key from expiring
+    Persist(KeyArgs),
+    /// Show how long a key still lives
+    Ttl(KeyArgs),
     /// Show every object of a table
     Scan(ScanArgs),
     /// Load a file's rows into a table
     Load(LoadArgs),
+    /// Write a table as JSON lines that `load` takes back
+    Export(ExportArgs),
     /// Put load on a cluster and measure it
     Bench(BenchArgs),
     /// Start a test cluster, break it on purpose and check that it keeps its promises

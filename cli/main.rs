@@ -23,6 +23,7 @@ mod global;
 mod load;
 mod output;
 mod process;
+mod quota;
 mod recovery;
 mod rescue;
 mod runtime;
@@ -79,8 +80,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Get(args) => block_on(data::get(&args, output)),
         CliCommand::Rm(args) => block_on(data::rm(&args, output)),
         CliCommand::Incr(args) => block_on(data::incr(&args, output)),
+        CliCommand::Expire(args) => block_on(data::expire(&args, output)),
+        CliCommand::Persist(args) => block_on(data::persist(&args, output)),
+        CliCommand::Ttl(args) => block_on(data::ttl(&args, output)),
         CliCommand::Scan(args) => block_on(scan::scan(&args, output)),
         CliCommand::Load(args) => block_on(args.run(output)),
+        CliCommand::Export(args) => block_on(scan::export(&args, output)),
         CliCommand::Bench(args) => args.run(&cli.global),
         CliCommand::Drill(args) => drill::run(&args, &cli.global.of_drill()),
     }

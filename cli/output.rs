@@ -3,10 +3,19 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ramkeep_client::Object;
 use serde_json::{Map, Value};
+
+/// The largest integer that every reader of JSON keeps exact.
+const MAX_JSON_INTEGER: u64 = 1 << 53;
+
+/// Whether standard output is a terminal. A scan asks for each key and value.
+static ON_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
 /// Where results go, and in which of the two forms.
 #[derive(Clone, Copy, Debug)]
@@ -29,31 +38,54 @@ impl Printer {
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
-            writeln!(out, "{json}")?;
+            writeln!(out, "{}", json_text(json))?;
         } else {
             writeln!(out, "{}", printable(&text.to_string()))?;
         }
         out.flush()
     }
 
-    /// Writes a value, followed by a newline. For text output only.
+    /// Writes a value, with a newline only on a terminal. For text output only.
     pub(crate) fn bytes(self, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(!self.json);
         let mut out = io::stdout().lock();
         out.write_all(&shown(bytes))?;
-        out.write_all(b"\n")?;
+        if *ON_TERMINAL {
+            out.write_all(b"\n")?;
+        }
         out.flush()
     }
 }
 
 /// Escapes untrusted bytes if standard output is a terminal. Otherwise leaves them unchanged.
 pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
-    if io::stdout().is_terminal() {
-        return printable(&String::from_utf8_lossy(bytes))
-            .into_bytes()
-            .into();
+    match *ON_TERMINAL {
+        true => escaped(bytes).into_bytes().into(),
+        false => bytes.into(),
     }
-    bytes.into()
+}
+
+/// A key or value as one line: tabs, newlines and bytes that are not UTF-8 are escaped too.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += &printable(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text.replace('\n', r"\n").replace('\t', r"\t")
+}
+
+/// JSON that is safe on a terminal: `serde_json` leaves the control characters from DEL on.
+pub(crate) fn json_text(json: &Value) -> String {
+    let plain = json.to_string();
+    let mut text = String::with_capacity(plain.len());
+    for one in plain.chars() {
+        match one.is_control() {
+            true => text += &format!("\\u{:04x}", u32::from(one)),
+            false => text.push(one),
+        }
+    }
+    text
 }
 
 /// Escapes the control characters in untrusted text, so that a terminal does not execute them.
@@ -76,12 +108,41 @@ pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
 }
 
 /// An object as `get --json` and `scan --json` print it.
-pub(crate) fn object_json(key: &[u8], value: &[u8], version: u64) -> Value {
+pub(crate) fn object_json(key: &[u8], found: &Object) -> Value {
     let mut object = Map::new();
     put_bytes(&mut object, "key", key);
-    put_bytes(&mut object, "value", value);
-    object.insert("version".to_owned(), version.into());
+    if let Some(number) = found.counter() {
+        object.insert("value".to_owned(), counter_json(number));
+        object.insert("counter".to_owned(), true.into());
+    } else {
+        put_bytes(&mut object, "value", &found.value);
+    }
+    object.insert("version".to_owned(), found.version.0.into());
+    if let Some(ttl) = found.ttl {
+        object.insert("ttl_ms".to_owned(), ttl_ms(ttl).into());
+    }
     Value::Object(object)
+}
+
+/// A counter in JSON: a number, or a string where a reader would round the number.
+pub(crate) fn counter_json(number: i64) -> Value {
+    match number.unsigned_abs() <= MAX_JSON_INTEGER {
+        true => number.into(),
+        false => number.to_string().into(),
+    }
+}
+
+/// A time to live in milliseconds, rounded up so that a living object never shows 0.
+pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+}
+
+/// A value as `get` and `scan` print it: its bytes, or the digits of a counter.
+pub(crate) fn value_text(object: &Object) -> Cow<'_, [u8]> {
+    match object.counter() {
+        Some(number) => number.to_string().into_bytes().into(),
+        None => object.value[..].into(),
+    }
 }
 
 #[cfg(test)]
@@ -90,11 +151,23 @@ mod tests {
 
     #[test]
     fn text_stays_text_and_other_bytes_become_base64() {
-        let json = object_json("clé".as_bytes(), &[0xff, 0x00], 7);
+        let object = Object {
+            value: vec![0xff, 0x00].into(),
+            version: ramkeep_client::Version(7),
+            ttl: None,
+            is_counter: false,
+        };
+        let json = object_json("clé".as_bytes(), &object);
         assert_eq!(
             json.to_string(),
             r#"{"key":"clé","value_base64":"/wA=","version":7}"#
         );
+    }
+
+    #[test]
+    fn a_key_stays_in_its_line_and_column() {
+        assert_eq!(escaped(b"a\t\n\0\xff"), r"a\t\n\u{0}\xff");
+        assert_eq!(json_text(&"é\u{9b}".into()), r#""é\u009b""#);
     }
 
     #[test]

@@ -54,8 +54,11 @@ pub enum Error {
     /// This client lacks the right; nothing was done.
     #[error("this client has no right to do that: `ramkeep user` shows who may do what")]
     Denied,
-    /// The object to increment is not 8 bytes long.
-    #[error("not a counter: the object to increment is not 8 bytes long")]
+    /// The object to increment is neither a counter nor the decimal text of an `i64`.
+    #[error(
+        "not a counter: the value must be a counter or a plain integer such as 5 or -12; \
+         overwrite or remove it first"
+    )]
     NotACounter,
     /// The sum, or the object's next version, would not fit in 64 bits; nothing was changed.
     #[error("the sum, or the next version, would not fit in 64 bits; nothing was changed")]
@@ -87,6 +90,13 @@ pub enum Error {
     /// An answer broke the protocol. This is a bug, or another program listens at that address.
     #[error("unexpected answer: {0}")]
     Protocol(String),
+    /// The table would exceed its quota; nothing was written. Each master enforces its own share
+    /// of the quota, so keys of other masters may still fit.
+    #[error(
+        "the table would exceed its quota, of which each server has a share; remove objects, or \
+         raise the quota with `ramkeep table quota`"
+    )]
+    QuotaExceeded,
 }
 
 fn describe(version: &Option<Version>) -> String {
@@ -106,6 +116,7 @@ impl Error {
                 maybe_applied: false
             } | Self::Unavailable { .. }
                 | Self::OutOfMemory
+                | Self::QuotaExceeded
                 | Self::NotEnoughBackups
         )
     }

@@ -22,9 +22,11 @@ use ramkeep_wire::{
 use super::account::{Account, LEAST_SEGMENTS};
 use super::cleaner::Cleaner;
 use super::completions::Completions;
+use super::deadlines::Deadlines;
 use super::durability::Durability;
 use super::entries::Entries;
 use super::log::{Log, LogConfig, LogError, most_segments};
+use super::quotas::Quotas;
 use super::replay::Replays;
 use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
@@ -155,7 +157,9 @@ impl Store {
                 index: index_writer,
                 hasher,
                 sweep: Sweep::default(),
+                deadlines: Deadlines::NONE,
                 replays: Replays::default(),
+                quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
                 account,
             })),
@@ -170,7 +174,8 @@ impl Store {
     /// Replaces the access rules, and waits for mutations that run under the old rules.
     pub fn set_access(&self, access: Access) {
         self.access.store(Arc::new(access));
-        drop(self.writer());
+        let mut writer = self.writer();
+        writer.quotas.divide(&self.access(), &self.tablets());
     }
 
     /// Verifies the seal of a client lease.
@@ -311,6 +316,8 @@ impl Store {
         for grant in grants {
             writer.replay_taken(grant);
         }
+        writer.quotas.divide(&self.access(), &tablets);
+        writer.deadlines.tablets_taken();
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }
