@@ -21,6 +21,9 @@ use crate::mutants;
 
 /// A coordinator that owes an answer, or a connection, for this long is given up for the next.
 pub const PATIENCE: Duration = Duration::from_millis(500);
+/// A new process that has no connection after this time also tries the next coordinator. The first
+/// attempt goes on, so a slow network loses nothing.
+pub const HEAD_START: Duration = Duration::from_millis(50);
 /// How long a silent coordinator is avoided, even if others name it as the leader. Together with
 /// [`PATIENCE`] this outlasts an election. It is short, because the coordinator may only be slow.
 pub const AVOID: Duration = Duration::from_millis(300);
@@ -186,6 +189,9 @@ impl Peers {
         if let Some(peer) = self.get_mut(peer) {
             peer.connecting = None;
             peer.cluster = cluster;
+        }
+        if self.is_new() && self.connecting_since().is_some() && self.get(peer).is_some() {
+            self.current = peer;
         }
         if peer == self.current {
             self.resting = None;
@@ -469,6 +475,8 @@ impl Peers {
         let late = self.connecting_until().is_some_and(|until| until <= now);
         if late {
             self.give_up(now, self.current, "no connection in time");
+        } else if let Some((_, rival)) = self.rival().filter(|(from, _)| *from <= now) {
+            (self.current, self.turn) = (rival, rival);
         }
         late
     }
@@ -476,15 +484,32 @@ impl Peers {
     /// When [`Peers::tick`] has something to do.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
-        self.resting.or_else(|| self.connecting_until())
+        let rival = self.rival().map(|(from, _)| from);
+        self.resting.or(rival).or_else(|| self.connecting_until())
+    }
+
+    /// Whether no leader has answered yet, so that one coordinator is as good as another.
+    fn is_new(&self) -> bool {
+        self.ballot == Ballot::default()
+    }
+
+    /// When the current coordinator's [`HEAD_START`] ends, and which coordinator is tried then.
+    fn rival(&self) -> Option<(Micros, usize)> {
+        let since = self.is_new().then(|| self.connecting_since())??;
+        let is_untried =
+            |peer: &&KnownPeer| peer.connecting.is_none() && peer.trouble.is_none() && !peer.silent;
+        Some((since + HEAD_START, self.all.iter().find(is_untried)?.number))
     }
 
     fn connecting_until(&self) -> Option<Micros> {
+        Some(self.connecting_since()? + PATIENCE)
+    }
+
+    fn connecting_since(&self) -> Option<Micros> {
         if self.resting.is_some() {
             return None;
         }
-        let since = self.get(self.current)?.connecting?;
-        Some(since + PATIENCE)
+        self.get(self.current)?.connecting
     }
 }
 
@@ -552,6 +577,26 @@ mod tests {
         // But the leader is the leader, however late it says so.
         assert!(peers.judge(NOW, 0, &led(1)));
         assert_eq!((peers.current(), peers.trouble()), (0, None));
+    }
+
+    #[test]
+    fn a_new_process_asks_the_coordinator_that_is_connected_first() {
+        for first in [0, 1] {
+            let (mut peers, later) = (peers(), NOW + HEAD_START);
+            assert_eq!(peers.ready(NOW), Some(0));
+            peers.connecting(0);
+            assert_eq!(peers.next_timeout(), Some(later));
+            assert!(!peers.tick(later), "the first attempt goes on");
+            assert_eq!(peers.ready(later), Some(1));
+            peers.connecting(1);
+            peers.link_up(first, ClusterId::default());
+            peers.link_up(1 - first, ClusterId::default());
+            assert_eq!(peers.ready(later), Some(first));
+            // A known leader has more time.
+            assert!(peers.judge(later, first, &led(1)));
+            peers.connecting(first);
+            assert_eq!(peers.next_timeout(), Some(later + PATIENCE));
+        }
     }
 
     #[test]
