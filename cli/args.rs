@@ -6,6 +6,7 @@ use crate::access::{ChangeArgs, UserArgs};
 use crate::bench::BenchArgs;
 use crate::cert::CertArgs;
 use crate::cluster::args::UpArgs;
+use crate::config::ConfigArgs;
 use crate::coordinator::CoordinatorArgs;
 use crate::data::{GetArgs, IncrArgs, PutArgs, RmArgs};
 use crate::drill::DrillArgs;
@@ -79,4 +80,7 @@ pub(crate) enum CliCommand {
     /// Start a test cluster, break it on purpose and check that it keeps its promises
     #[command(subcommand)]
     Drill(DrillArgs),
+    /// Show the settings and where they come from
+    #[command(subcommand)]
+    Config(ConfigArgs),
 }

@@ -1,10 +1,11 @@
 //! How commands find and reach a cluster.
 
 use std::fmt::Display;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::{Client, Error, Table};
+use ramkeep_control::peers::PATIENCE;
 use ramkeep_rpc::{Address, ConnectError, Identity, Link, PollMode};
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
@@ -17,7 +18,7 @@ use crate::units;
 pub(crate) const DEFAULT_COORDINATORS: [&str; 3] =
     ["127.0.0.1:7100", "127.0.0.1:7101", "127.0.0.1:7102"];
 
-/// How long a leader is looked for: some coordinators may be down, and an election under way.
+/// How long a leader is looked for where nothing listens, or where all refuse this process.
 pub(crate) const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Flags of every command that talks to a cluster.
@@ -45,18 +46,16 @@ impl ConnectArgs {
     /// A client of the cluster.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let addresses = self.addresses();
-        let builder = Client::builder()
-            .coordinators(addresses.clone())
-            .deadline(self.deadline.min(CONNECT_PATIENCE));
-        let connected =
-            self.credentials
-                .give(builder)
-                .connect()
-                .await
-                .map_err(|error| match error {
-                    Error::Unavailable { reason } => no_answer(&addresses.join(","), reason),
-                    error => Failure::new(error),
-                })?;
+        let connect = |time| {
+            let builder = Client::builder().coordinators(addresses.clone());
+            self.credentials.give(builder.deadline(time)).connect()
+        };
+        let connected = find_leader(self.deadline, connect)
+            .await
+            .map_err(|error| match error {
+                Error::Unavailable { reason } => no_answer(&addresses.join(","), reason),
+                error => Failure::new(error),
+            })?;
         Ok(connected.with_deadline(self.deadline))
     }
 
@@ -76,6 +75,27 @@ impl ConnectArgs {
             error => operation_failed(name, error),
         }
     }
+}
+
+/// Calls `ask` with [`CONNECT_PATIENCE`]. If a coordinator is there, but slow or without a leader,
+/// calls `ask` again with the rest of the deadline.
+pub(crate) async fn find_leader<T, E: Display, F: Future<Output = Result<T, E>>>(
+    deadline: Duration,
+    ask: impl Fn(Duration) -> F,
+) -> Result<T, E> {
+    let begin = Instant::now();
+    let error = match ask(deadline.min(CONNECT_PATIENCE)).await {
+        Err(error) => error,
+        found => return found,
+    };
+    let (reason, rest) = (error.to_string(), deadline.saturating_sub(begin.elapsed()));
+    let signs = ["does not lead", "in time", "no answer"];
+    // A shorter try could end without a reason.
+    if rest > PATIENCE && signs.iter().any(|sign| reason.contains(sign)) {
+        tracing::info!(reason, "no leader yet; trying until the deadline");
+        return ask(rest).await;
+    }
+    Err(error)
 }
 
 /// The failure to report when an operation on table `name` failed.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
-use ramkeep_coordinator::shell::{Running, ShellConfig};
+use ramkeep_coordinator::shell::files::FilesError;
+use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::Address;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Settings};
 use ramkeep_wire::limits::MAX_REPLICAS;
@@ -21,7 +22,7 @@ use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
 use crate::runtime::block_on;
-use crate::units;
+use crate::{addresses, constants, machine, units};
 
 /// `coordinator`: run one, or replace one.
 #[derive(Clone, Debug, Args)]
@@ -49,6 +50,10 @@ struct RunArgs {
     /// Where to listen, as host:port or unix:/path
     #[arg(long, value_name = "ADDRESS")]
     listen: Address,
+    /// Where others reach this coordinator, as host:port; port 0 is the port of --listen [default:
+    /// --listen; for 0.0.0.0, its own address in --peers, or the one that leads to the peers]
+    #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
+    advertise: Option<Address>,
     /// Directory of the journal; no other process may use it
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -98,10 +103,7 @@ fn peer(text: &str) -> Result<(PeerId, Address), String> {
     if id == 0 {
         return Err("coordinators are numbered from 1".into());
     }
-    let address = address
-        .parse::<Address>()
-        .map_err(|error| error.to_string())?;
-    Ok((PeerId(id), address))
+    Ok((PeerId(id), addresses::advertise(address)?))
 }
 
 impl RunArgs {
@@ -118,6 +120,21 @@ impl RunArgs {
             ));
         }
         Ok(self.peers.clone())
+    }
+
+    /// The address that others get for this coordinator.
+    fn advertised(&self, credentials: &CredentialArgs) -> Result<Address, Failure> {
+        let listed = self.peers.iter().find(|(id, _)| id.0 == self.id);
+        match (&self.advertise, listed) {
+            (Some(given), _) => Ok(given.clone()),
+            // Without credentials the listener refuses a wildcard, and says why.
+            _ if credentials.are_none() => Ok(self.listen.clone()),
+            (None, Some((_, listed))) if addresses::is_wildcard(&self.listen) => Ok(listed.clone()),
+            (None, _) => {
+                let peers: Vec<_> = self.peers.iter().map(|(_, at)| at.clone()).collect();
+                addresses::reachable(&self.listen, &peers)
+            }
+        }
     }
 
     fn timing(&self) -> Result<Timing, Failure> {
@@ -177,7 +194,8 @@ impl RunArgs {
             ));
         }
         let config = ShellConfig {
-            listen: self.listen.clone(),
+            listen: addresses::to_bind(&self.listen),
+            advertise: self.advertised(credentials)?,
             directory: self.data.clone(),
             peer: PeerId(self.id),
             peers: self.group()?,
@@ -188,7 +206,9 @@ impl RunArgs {
         };
         block_on(async {
             let mut signals = StopSignals::listen()?;
-            let running = Running::start(&config).map_err(Failure::new)?;
+            let running = start(&config).map_err(Failure::new)?;
+            let (asked, kept) = (config.settings.clone(), running.settings());
+            tokio::spawn(async move { constants::warn_of_ignored(&asked, kept.wait().await) });
             let announcement = Announcement {
                 role: ProcessRole::Coordinator,
                 id: self.id.into(),
@@ -203,6 +223,22 @@ impl RunArgs {
                 .map_err(Failure::new)
         })
     }
+}
+
+/// Starts a coordinator, once a dying one has released the port and the directory.
+fn start(config: &ShellConfig) -> Result<Running, ShellError> {
+    if let Some(limit) = machine::file_limit() {
+        tracing::warn!(
+            "`ulimit -f` allows files of {limit}, and this coordinator stops when its journal \
+             needs more: remove that limit"
+        );
+    }
+    if let Some(at) = config.listen.as_ip() {
+        // The listener reports a port that stays taken.
+        let _ = machine::await_port(at);
+    }
+    let is_held = |error: &_| matches!(error, ShellError::Files(FilesError::Locked(_)));
+    machine::once_released(|| Running::start(config), is_held)
 }
 
 /// Flags of `coordinator replace`.

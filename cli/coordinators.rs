@@ -1,11 +1,13 @@
 //! Sends a command's requests to the coordinators, and explains failures from their status.
 
+use std::time::Duration;
+
 use ramkeep_client::Error;
 use ramkeep_control::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, Response};
 
-use crate::connect::{CONNECT_PATIENCE, ConnectArgs, no_answer, operation_failed};
+use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, no_answer, operation_failed};
 use crate::failure::Failure;
 use crate::units::Size;
 
@@ -14,6 +16,7 @@ use crate::units::Size;
 pub(crate) struct CoordinatorClient {
     group: Group,
     addresses: String,
+    deadline: Duration,
 }
 
 impl CoordinatorClient {
@@ -23,17 +26,22 @@ impl CoordinatorClient {
         Ok(Self {
             group,
             addresses: addresses.join(","),
+            deadline: CONNECT_PATIENCE,
         })
     }
 
     /// A client for the coordinators that a command's flags name.
     pub(crate) fn of(args: &ConnectArgs) -> Result<Self, Failure> {
-        Self::new(&args.addresses(), args.credentials.identity()?)
+        Ok(Self {
+            deadline: args.deadline,
+            ..Self::new(&args.addresses(), args.credentials.identity()?)?
+        })
     }
 
     /// Returns the leader's answer, which may be a refusal.
     pub(crate) async fn answer(&self, request: &Request) -> Result<Response, Failure> {
-        let answered = self.group.call_within(request, CONNECT_PATIENCE).await;
+        let ask = |time| self.group.call_within(request, time);
+        let answered = find_leader(self.deadline, ask).await;
         answered.map_err(|error| no_answer(&self.addresses, error.0))
     }
 
@@ -79,7 +87,8 @@ fn shortage(status: &ClusterStatus) -> Option<String> {
 }
 
 async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
-    let asked = CoordinatorClient::of(args).ok()?;
+    let asked =
+        CoordinatorClient::new(&args.addresses(), args.credentials.identity().ok()?).ok()?;
     match asked.ask(&Request::Status).await.ok()?.answer {
         Answer::Status(status) => Some(status),
         _ => None,

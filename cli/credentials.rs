@@ -29,6 +29,11 @@ pub(crate) struct CredentialArgs {
 }
 
 impl CredentialArgs {
+    /// Whether only processes of this user on this machine can connect.
+    pub(crate) fn are_none(&self) -> bool {
+        self.key_file.is_none() && self.certificate.is_none() && !self.insecure
+    }
+
     /// Sets these credentials on a client builder.
     pub(crate) fn give(&self, mut builder: Builder) -> Builder {
         if let Some(file) = &self.key_file {

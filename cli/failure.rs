@@ -54,6 +54,7 @@ impl Failure {
         match self {
             Self::Failed(message) => Self::Failed(format!("{message}; {why}")),
             Self::NoCluster(message) => Self::NoCluster(format!("{message}; {why}")),
+            Self::Usage(message) => Self::Usage(format!("{message}; {why}")),
             other => other,
         }
     }

@@ -6,6 +6,7 @@ use clap::Args;
 
 /// Flags of every command.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Common options")]
 pub(crate) struct Global {
     /// JSON on standard output, one object a line, and nothing else there
     #[arg(long, global = true)]

@@ -7,12 +7,15 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod addresses;
 mod args;
 mod bench;
 mod cert;
 mod cluster;
 mod columns;
+mod config;
 mod connect;
+mod constants;
 mod coordinator;
 mod coordinators;
 mod credentials;
@@ -21,6 +24,7 @@ mod drill;
 mod failure;
 mod global;
 mod load;
+mod machine;
 mod output;
 mod process;
 mod recovery;
@@ -37,32 +41,38 @@ mod up;
 
 use std::process::ExitCode;
 
+use clap::CommandFactory;
+
 use crate::args::{Cli, CliCommand};
+use crate::config::ConfigArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
 use crate::runtime::block_on;
+use crate::settings::Layers;
 
 fn main() -> ExitCode {
     process::take_name();
-    let cli = match settings::parse(std::env::args_os().collect()) {
-        Ok(cli) => cli,
+    let layers = Layers::read(Cli::command(), std::env::args_os().collect());
+    let (cli, layers) = match layers.and_then(|layers| Ok((layers.parse::<Cli>()?, layers))) {
+        Ok(parsed) => parsed,
         Err(failure) => {
             let json = std::env::args_os().any(|flag| flag == "--json");
             return failure.report(Printer::new(json));
         }
     };
     trace::start(cli.global.trace.as_deref(), cli.global.verbose);
+    layers.warn_of_unknown_variables();
     if !cli.global.core_dumps {
         process::leave_no_core();
     }
     let output = Printer::new(cli.global.json);
-    match run(cli) {
+    match run(cli, &layers) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(output),
+        Err(failure) => layers.explain(failure).report(output),
     }
 }
 
-fn run(cli: Cli) -> Result<(), Failure> {
+fn run(cli: Cli, layers: &Layers) -> Result<(), Failure> {
     let output = Printer::new(cli.global.json);
     match cli.command {
         CliCommand::Up(args) => up::run(&args, &cli.global),
@@ -83,5 +93,6 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Load(args) => block_on(args.run(output)),
         CliCommand::Bench(args) => args.run(&cli.global),
         CliCommand::Drill(args) => drill::run(&args, &cli.global.of_drill()),
+        CliCommand::Config(ConfigArgs::Show(args)) => block_on(args.run(layers, output)),
     }
 }

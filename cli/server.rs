@@ -10,18 +10,20 @@ use std::time::Duration;
 
 use clap::Args;
 use ramkeep_backup::layout::{Geometry, LayoutError};
-use ramkeep_backup::shell::{BackupService, Stock, geometry};
-use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, clock};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry};
+use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::coordinator::Roles;
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
+use crate::addresses;
 use crate::connect::DEFAULT_COORDINATORS;
 use crate::coordinators;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
+use crate::machine;
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::runtime;
@@ -39,6 +41,10 @@ pub(crate) struct ServerArgs {
     /// Where to listen, as host:port or unix:/path,...; the first is for clients
     #[arg(long, value_delimiter = ',', value_name = "ADDRESSES", required = true)]
     listen: Vec<Address>,
+    /// Where others reach the first address of --listen, as host:port; port 0 is the port of
+    /// --listen [default: that address; for 0.0.0.0, the one that leads to the coordinators]
+    #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
+    advertise: Option<Address>,
     /// The cluster's coordinators, as host:port,... [default: 127.0.0.1:7100 to 7102]
     #[arg(long, value_delimiter = ',', value_name = "ADDRESSES")]
     coordinators: Option<Vec<String>>,
@@ -94,20 +100,55 @@ impl ServerArgs {
         }
     }
 
-    /// An existing directory keeps its segment size, and shrinks only if `--frames` says so.
+    /// An existing directory keeps its segment size, and all its frames: any may hold a replica.
     fn geometry(&self) -> Result<Geometry, LayoutError> {
         let found = geometry(&self.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
         let segments = self.memory.0.div_ceil(segment_size.into());
         let usual = u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX);
-        let usual = found.map_or(usual, |found| found.frames().max(usual));
-        Geometry::new(self.frames.unwrap_or(usual), segment_size)
+        let kept = found.map_or(0, |found| found.frames());
+        if let Some(asked) = self.frames.filter(|asked| *asked < kept) {
+            let data = self.data.display();
+            tracing::warn!("{data} keeps its {kept} frames, not {asked}: frames are never removed");
+        }
+        Geometry::new(self.frames.unwrap_or(usual).max(kept), segment_size)
+    }
+
+    /// The addresses that others get for these listeners.
+    fn advertised(&self, listening: &[Serving]) -> Result<Vec<String>, Failure> {
+        let coordinators = self.coordinators()?;
+        let mut given = self.advertise.clone();
+        let told = listening
+            .iter()
+            .map(Serving::address)
+            .map(|own| match (given.take(), own) {
+                (Some(Address::Tcp { host, port: 0 }), &Address::Tcp { port, .. }) => {
+                    Ok(Address::Tcp { host, port })
+                }
+                (Some(given), _) => Ok(given),
+                (None, _) => addresses::reachable(own, &coordinators),
+            });
+        told.map(|one| one.map(|address| address.to_string()))
+            .collect()
+    }
+
+    fn coordinators(&self) -> Result<Vec<Address>, Failure> {
+        let usual = || DEFAULT_COORDINATORS.map(str::to_owned).to_vec();
+        coordinators::parse(&self.coordinators.clone().unwrap_or_else(usual))
+    }
+
+    /// Warns if this server would not fit when it is full. A parent checks for all its children.
+    fn check_room(&self) {
+        if self.parent.is_none() {
+            let memory = if self.no_master { Size(0) } else { self.memory };
+            let found = geometry(&self.data).filter(|_| !self.no_backup);
+            let frames = found.map_or(0, |found| found.file_len() as u64);
+            machine::check_room(memory, Size(frames), &self.data);
+        }
     }
 
     fn options(&self) -> Result<ServerOptions, Failure> {
-        let usual = || DEFAULT_COORDINATORS.map(str::to_owned).to_vec();
-        let coordinators = self.coordinators.clone().unwrap_or_else(usual);
-        let coordinators = coordinators::parse(&coordinators)?;
+        let coordinators = self.coordinators()?;
         Ok(ServerOptions {
             roles: self.roles(),
             coordinators: coordinators.iter().map(Address::to_string).collect(),
@@ -162,8 +203,8 @@ async fn serve(
     )
     .map_err(Failure::new)?;
     let listening = listen(args, pool, &identity, &shell.router())?;
-    let addresses = listening.iter().map(|one| one.address().to_string());
-    let addresses: Vec<String> = addresses.collect();
+    let addresses = args.advertised(&listening)?;
+    args.check_room();
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
     let server = tokio::select! {
         server = shell.joined() => server,
@@ -211,12 +252,19 @@ fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
         return Ok(None);
     }
     let geometry = args.geometry().map_err(Failure::new)?;
+    let size = Size(geometry.file_len() as u64);
+    if let Some(limit) = machine::file_limit().filter(|limit| *limit < size) {
+        return Err(Failure::usage(format_args!(
+            "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
+        )));
+    }
     let stock = if args.prefault {
         Stock::AtOnce
     } else {
         Stock::WhenQuiet
     };
-    let backup = BackupService::open_with(&args.data, geometry, clock::now(), stock)
+    let open = || BackupService::open_with(&args.data, geometry, clock::now(), stock);
+    let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
     Ok(Some(backup))
 }
@@ -227,8 +275,9 @@ fn listen(
     identity: &Identity,
     router: &Router,
 ) -> Result<Vec<Serving>, Failure> {
-    let serve = |address| pool.serve(address, identity, router.clone());
-    let listening = args.listen.iter().map(serve);
+    let is_held = |why: &_| matches!(why, BindError::Io { error, .. } if machine::is_taken(error));
+    let serve = |at| machine::once_released(|| pool.serve(&at, identity, router.clone()), is_held);
+    let listening = args.listen.iter().map(addresses::to_bind).map(serve);
     listening.map(|one| one.map_err(Failure::new)).collect()
 }
 

@@ -12,12 +12,7 @@ use crate::units::{self, Size};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpArgs {
     /// Coordinators: 1, 3 or 5
-    #[arg(
-        long,
-        default_value_t = 3,
-        env = "RAMKEEP_UP_COORDINATORS",
-        hide_env = true
-    )]
+    #[arg(long, default_value_t = 3, env = "RAMKEEP_UP_COORDINATORS")]
     pub(crate) coordinators: u32,
     /// Processes with a master and a backup each
     #[arg(long, default_value_t = 4)]

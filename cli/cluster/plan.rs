@@ -25,6 +25,8 @@ use crate::cert;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::machine;
+use crate::units::Size;
 
 /// Distance from the first coordinator's port to the first server's port.
 const SERVER_PORTS_ABOVE: u16 = 10;
@@ -108,6 +110,8 @@ pub(crate) fn plan_cluster(
             .switch("--prefault", args.prefault);
         servers.push(one);
     }
+    let memory = Size(args.memory.0.saturating_mul(args.servers.into()));
+    machine::check_room(memory, Size(bytes_of_frames(args)), &servers[0].directory);
     let own = credentials(args, Role::Operator, "operator", &place)?;
     Ok(ClusterPlan {
         coordinators,
@@ -214,12 +218,14 @@ fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
         .take(args.coordinators as usize)
         .collect();
     for &port in &ports {
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| match error.kind() {
-            ErrorKind::AddrInUse => Failure::new(format_args!(
-                "port {port} is taken, perhaps by another cluster; stop that one or choose \
+        machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
+            match error.kind() {
+                ErrorKind::AddrInUse => Failure::new(format_args!(
+                    "port {port} is taken, perhaps by another cluster; stop that one or choose \
                  another port with --port"
-            )),
-            _ => Failure::new(format_args!("cannot listen on port {port}: {error}")),
+                )),
+                _ => Failure::new(format_args!("cannot listen on port {port}: {error}")),
+            }
         })?;
     }
     Ok(ports)

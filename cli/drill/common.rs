@@ -10,12 +10,7 @@ use crate::units::Size;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
     /// Coordinators: 3 or 5
-    #[arg(
-        long,
-        default_value_t = 3,
-        env = "RAMKEEP_DRILL_COORDINATORS",
-        hide_env = true
-    )]
+    #[arg(long, default_value_t = 3, env = "RAMKEEP_DRILL_COORDINATORS")]
     pub(super) coordinators: u32,
     /// Processes with a master and a backup each
     #[arg(long, default_value_t = 4)]

@@ -18,6 +18,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
         "ballot": ballot.round,
         "decided": status.decided,
         "replicas": status.settings.replicas,
+        "settings": crate::constants::json(&status.settings),
         "coordinators": status.coordinators.iter().map(|coordinator| json!({
             "id": coordinator.peer.0,
             "address": coordinator.address,

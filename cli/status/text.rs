@@ -25,6 +25,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> String {
         "cluster {}: {} copies of each write; coordinator {} leads, ballot {ballot}\n",
         status.cluster, status.settings.replicas, status.leader
     );
+    let _ = writeln!(text, "{}\n", crate::constants::text(&status.settings));
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status));
     if status.tables.is_empty() {

@@ -305,7 +305,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     let _moved = start(&with(&flags[2], &changed));
     let remedy = format!("(coordinator 1) again with 3={to}");
     await_that("it says from where it calls", || {
-        let status = running.run(&["status", "--json"]);
+        let status = running.run(&["status", "--json", "--deadline", "3s"]);
         if status.code() == 0 {
             return false;
         }

@@ -17,5 +17,6 @@ mod leases;
 mod memory;
 mod once;
 mod rights;
+mod starting;
 mod supervision;
 mod tools;

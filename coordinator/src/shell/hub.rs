@@ -12,11 +12,12 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Condvar, Mutex};
 use ramkeep_rpc::wires::{WireEnd, WireId};
 use ramkeep_rpc::{Batch, Identity, Peer, PollMode, Wake, WireHandler, Wiring, clock};
+use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 use super::error::ShellError;
 use crate::desk::{Desk, DeskOutput, DiskJob, SessionId};
@@ -65,6 +66,8 @@ pub(super) struct Hub {
     asked: Condvar,
     failure: Mutex<Option<ShellError>>,
     failed: Notify,
+    /// The cluster's settings, once they are known.
+    pub(super) settings: Arc<SetOnce<Settings>>,
 }
 
 impl Hub {
@@ -90,6 +93,7 @@ impl Hub {
             asked: Condvar::new(),
             failure: Mutex::new(None),
             failed: Notify::new(),
+            settings: Arc::default(),
         });
         (hub, jobs)
     }
@@ -185,7 +189,12 @@ impl Hub {
                     }
                 }
                 DeskOutput::Reply { session, bytes } => inner.reply(session, bytes),
-                DeskOutput::KnowCluster(cluster) => drop(self.identity.join(cluster)),
+                DeskOutput::KnowCluster(cluster) => {
+                    let _ = self.identity.join(cluster);
+                    if let Some(settings) = inner.desk.core().state().settings() {
+                        let _ = self.settings.set(settings.clone());
+                    }
+                }
                 DeskOutput::KnowServers(servers, blocked) => {
                     self.identity.know_servers(servers);
                     self.identity.block(blocked);

@@ -28,6 +28,7 @@ use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, cloc
 use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{Party, PeerId, postcards};
+use tokio::sync::SetOnce;
 
 use crate::core::{Config, Coordinator, RecoverError};
 use crate::desk::Desk;
@@ -45,6 +46,8 @@ const STOP_GRACE: Duration = Duration::from_millis(500);
 pub struct ShellConfig {
     /// Where to listen; port 0 for any.
     pub listen: Address,
+    /// Where others reach it; port 0 for the port at which it listens.
+    pub advertise: Address,
     /// Where its journal is. Belongs to this peer alone.
     pub directory: PathBuf,
     /// Which peer it is.
@@ -114,6 +117,12 @@ impl Running {
         self.serving.address()
     }
 
+    /// The settings that the cluster was made with. Set when this coordinator learns them.
+    #[must_use]
+    pub fn settings(&self) -> Arc<SetOnce<Settings>> {
+        self.hub.settings.clone()
+    }
+
     /// Serves until `stop` is ready, then stops in order.
     ///
     /// # Errors
@@ -143,8 +152,13 @@ fn with_port(config: &ShellConfig) -> Result<ShellConfig, ShellError> {
             port: free.port(),
         };
     }
+    if let Address::Tcp { port: told @ 0, .. } = &mut config.advertise
+        && let Address::Tcp { port, .. } = config.listen
+    {
+        *told = port;
+    }
     if config.peers.is_empty() {
-        config.peers = vec![(config.peer, config.listen.clone())];
+        config.peers = vec![(config.peer, config.advertise.clone())];
     }
     Ok(config)
 }
@@ -156,7 +170,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
     let core_config = Config {
         peer: config.peer,
         incarnation: files.incarnation(),
-        address: config.listen.to_string(),
+        address: config.advertise.to_string(),
         peers: peers.map(|(id, at)| (*id, at.to_string())).collect(),
         settings: config.settings.clone(),
         timing: config.timing,

@@ -71,6 +71,7 @@ impl Group {
     pub fn start(&mut self, peer: u32) -> Result<(), ShellError> {
         let config = ShellConfig {
             listen: self.address(peer).clone(),
+            advertise: self.address(peer).clone(),
             directory: self.directory(peer),
             peer: PeerId(peer),
             peers: self.peers.clone(),
