@@ -41,7 +41,11 @@ pub mod service;
 #[cfg(feature = "sockets")]
 mod socket;
 #[cfg(feature = "sockets")]
+mod spare;
+#[cfg(feature = "sockets")]
 mod stream;
+#[cfg(feature = "sockets")]
+mod throttle;
 #[cfg(feature = "sockets")]
 pub mod tls;
 mod wake;
