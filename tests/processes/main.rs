@@ -19,5 +19,6 @@ mod loading;
 mod memory;
 mod once;
 mod rights;
+mod starting;
 mod supervision;
 mod tools;
