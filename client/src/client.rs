@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_rpc::{Identity, PollMode};
+use ramkeep_rpc::{Address, Identity, PollMode};
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request};
 use ramkeep_wire::limits::is_table_name;
@@ -16,8 +16,11 @@ use crate::session::ClientSession;
 use crate::shell::{ClientState, Lane, ask, drive, wait_for_map};
 use crate::table::Table;
 
-/// A connection to a cluster. Cheap to clone, and usable from any task and thread; it lives on the
-/// tokio runtime that it was connected on, and ends with it.
+/// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
+///
+/// The client does its background work on the tokio runtime that connected it. If that runtime is
+/// idle or dropped while calls wait elsewhere, the client moves the work to a thread of its own.
+/// The move delays those calls once, by about a tenth of a second.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<ClientState>,
@@ -138,22 +141,14 @@ impl Builder {
     /// Connects: returns when a coordinator has answered with the tablet map.
     ///
     /// # Errors
-    /// [`Error::KeyFile`], and [`Error::Unavailable`] when no coordinator answers within the
-    /// deadline or they refuse the key.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
+    /// [`Error::Config`], [`Error::KeyFile`], and [`Error::Unavailable`] when no coordinator
+    /// answers within the deadline or they refuse the key.
     ///
     /// # Cancel safety
     /// Cancel safe: dropping the future closes the connections opened so far.
     pub async fn connect(self) -> Result<Client, Error> {
         let unavailable = |reason: String| Error::Unavailable { reason };
-        if self.coordinators.is_empty() || self.coordinators.len() > MAX_COORDINATORS {
-            return Err(unavailable(format!(
-                "expected 1 to {MAX_COORDINATORS} coordinators, got {}",
-                self.coordinators.len()
-            )));
-        }
+        check_coordinators(&self.coordinators)?;
         let identity = Identity::from_files(
             self.key_file.as_deref(),
             self.certificate.as_deref(),
@@ -171,7 +166,7 @@ impl Builder {
         }
         let shared = Arc::new(ClientState::new(lanes));
         for lane in &shared.lanes {
-            drive(lane.clone());
+            drive(lane).map_err(|error| unavailable(format!("cannot start a thread: {error}")))?;
         }
         for lane in &shared.lanes {
             wait_for_map(lane, 1, self.deadline).await?;
@@ -334,6 +329,20 @@ impl Client {
 
     fn open(&self, id: TableId, name: String) -> Table {
         Table::new(self.shared.clone(), id, name.into(), self.deadline)
+    }
+}
+
+/// Refuses a list through which no cluster can ever be reached.
+fn check_coordinators(addresses: &[String]) -> Result<(), Error> {
+    let count = addresses.len();
+    if !(1..=MAX_COORDINATORS).contains(&count) {
+        let what = format!("expected 1 to {MAX_COORDINATORS} coordinators, got {count}");
+        return Err(Error::Config(what));
+    }
+    let parsed = addresses.iter().map(|text| text.parse::<Address>());
+    match parsed.reduce(Result::or) {
+        Some(Err(error)) => Err(Error::Config(error.to_string())),
+        _ => Ok(()),
     }
 }
 

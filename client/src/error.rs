@@ -46,10 +46,12 @@ pub enum Error {
     #[error("a table's name has 1 to {MAX_TABLE_NAME} bytes, and no control characters")]
     InvalidTableName,
     /// Live data fills the memory of the master or of its backups. Removing objects makes room.
-    #[error("memory is full of live data; remove objects or add servers")]
+    #[error(
+        "live data fills a master's memory or its backups' frames; remove objects or add servers"
+    )]
     OutOfMemory,
-    /// The cluster has fewer backups than it needs for its replicas; nothing was written.
-    #[error("fewer backups are in service than each write needs; nothing was written")]
+    /// Too few backups are up and have room for another replica; nothing was written.
+    #[error("fewer backups are up and have free frames than each write needs; nothing was written")]
     NotEnoughBackups,
     /// This client lacks the right; nothing was done.
     #[error("this client has no right to do that: `ramkeep user` shows who may do what")]
@@ -87,6 +89,9 @@ pub enum Error {
     /// An answer broke the protocol. This is a bug, or another program listens at that address.
     #[error("unexpected answer: {0}")]
     Protocol(String),
+    /// The client's settings cannot work; nothing was sent.
+    #[error("wrong configuration: {0}")]
+    Config(String),
 }
 
 fn describe(version: &Option<Version>) -> String {

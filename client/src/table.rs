@@ -179,6 +179,9 @@ impl Table {
     /// Reads many keys, batched per server. The results are in the order of the keys. They are not
     /// a snapshot: each key is read separately.
     ///
+    /// All keys have one type, and byte literals of different lengths do not. Write `&["k", "key"]`
+    /// or `&[&b"k"[..], b"key"]`.
+    ///
     /// # Errors
     /// The first error of any read.
     ///

@@ -147,14 +147,15 @@ async fn a_leader_that_is_not_polled_any_more_is_replaced() {
 async fn no_coordinator_at_all_is_said_with_its_address() {
     let builder = Client::builder().deadline(Duration::from_millis(100));
     let nobody = "127.0.0.1:1";
-    let error = builder.clone().coordinators([nobody]).connect().await;
+    let error = builder.coordinators([nobody]).connect().await;
     match error.unwrap_err() {
         Error::Unavailable { reason } => assert!(reason.contains(nobody), "{reason}"),
         other => panic!("{other}"),
     }
-    let none: [&str; 0] = [];
-    let error = builder.coordinators(none).connect().await;
-    assert!(matches!(error, Err(Error::Unavailable { .. })));
+    for wrong in [&[][..], &[nobody; 100], &["no address"]] {
+        let error = Client::connect(wrong.iter().copied()).await.unwrap_err();
+        assert!(matches!(error, Error::Config(_)), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -193,19 +194,40 @@ async fn requests_wait_for_a_leader_until_the_deadline() {
     assert!(patient.await.is_ok());
 }
 
+fn current_thread() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap()
+}
+
 #[test]
-fn a_client_ends_with_the_runtime_that_connected_it() {
+fn a_client_outlives_the_runtime_that_connected_it() {
     let cluster = Cluster::start(1);
-    let runtime = || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_all().build().unwrap()
-    };
-    let first = runtime();
-    let table = first.block_on(table(&cluster));
-    let second = runtime();
-    drop(first);
-    let error = second.block_on(table.read(b"k")).unwrap_err();
-    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
+    let table = current_thread().block_on(table(&cluster));
+    assert_eq!(current_thread().block_on(table.increment("n", 1)), Ok(1));
+}
+
+#[test]
+fn a_client_works_while_the_runtime_that_connected_it_is_idle() {
+    let cluster = Cluster::start(1);
+    let home = current_thread();
+    let client = home.block_on(cluster.client());
+    // A handle drives neither the tasks nor the timers of its runtime.
+    assert_eq!(home.handle().block_on(client.tables()), Ok(Vec::new()));
+    let table = home.block_on(client.create_table("t")).unwrap();
+    assert_eq!(current_thread().block_on(table.increment("n", 1)), Ok(1));
+    let found = home.block_on(table.multi_read(&[&b"n"[..], b"longer"]));
+    assert!(matches!(found.unwrap()[..], [Some(_), None]));
+}
+
+#[test]
+fn a_call_ends_at_its_deadline_while_the_runtime_that_connected_it_is_idle() {
+    let cluster = Cluster::start(1);
+    let home = current_thread();
+    let table = home.block_on(table(&cluster));
+    home.block_on(table.write("k", "v")).unwrap();
+    cluster.order(&[Fault::Silence, Fault::Silence]);
+    let hasty = table.with_deadline(Duration::from_millis(50));
+    assert_eq!(current_thread().block_on(hasty.write("k", "w")), Err(MAYBE));
 }
 
 #[test]

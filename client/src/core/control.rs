@@ -213,7 +213,7 @@ fn refusal(refused: Refused) -> Error {
     match refused {
         Refused::NoSuchTable => Error::TableNotFound,
         Refused::TableName => Error::InvalidTableName,
-        Refused::Denied { .. } => Error::Denied,
+        Refused::Denied { .. } | Refused::Role(_) => Error::Denied,
         Refused::Limit(limit) => Error::LimitReached(limit),
         other => Error::Protocol(format!("the coordinator refused: {other}")),
     }

@@ -93,6 +93,11 @@ impl<L: Clone> SessionConnections<L> {
         })
     }
 
+    /// The targets to which a connection is up or being made.
+    pub(super) fn targets(&self) -> Vec<Target> {
+        self.ways.keys().copied().collect()
+    }
+
     /// Requests a new connection to this target.
     pub(super) fn wish(&mut self, target: Target) {
         self.last += 1;

@@ -58,11 +58,10 @@ pub struct ClientSession<L> {
     wakes: Vec<Waker>,
     /// Callers that wait for room, or for a map.
     room: Vec<Waker>,
-    maps_seen: u64,
+    /// The earliest deadline of those callers.
+    room_until: Option<Micros>,
     /// The coordinators that refused this client permanently, and why. Cleared when one accepts it.
     refused: BTreeMap<usize, String>,
-    /// The driver has ended, so no more answers arrive.
-    stopped: bool,
 }
 
 impl<L: Clone> ClientSession<L> {
@@ -79,9 +78,8 @@ impl<L: Clone> ClientSession<L> {
             begun: 0,
             wakes: Vec::new(),
             room: Vec::new(),
-            maps_seen: 0,
+            room_until: None,
             refused: BTreeMap::new(),
-            stopped: false,
         }
     }
 
@@ -101,9 +99,6 @@ impl<L: Clone> ClientSession<L> {
         operation: Operation<'_>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        if self.stopped {
-            return Err(stopped().into());
-        }
         let op = self.core.start(now, operation, deadline)?;
         let slot = op.slot().expect("an operation on data has a slot");
         if self.call_of.len() <= slot {
@@ -147,9 +142,6 @@ impl<L: Clone> ClientSession<L> {
         request: Request,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        if self.stopped {
-            return Err(stopped().into());
-        }
         let op = self.core.start_request(request, deadline)?;
         self.call_of_request.insert(op, call);
         self.calls.add(call);
@@ -160,21 +152,21 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the call's results are there.
     #[must_use]
     pub fn is_over(&self, call: CallId) -> bool {
-        self.stopped || self.calls.is_over(call)
+        self.calls.is_over(call)
     }
 
     /// The result of an operation of a call that is over.
     ///
     /// # Errors
     /// The operation's own.
+    ///
+    /// # Panics
+    /// If the call is not over, or the result was taken before.
     pub fn take(&mut self, op: OpId) -> Result<Outcome, Error> {
-        match self.core.take(op) {
-            Some(result) => result,
-            None => {
-                self.cancel(op);
-                Err(stopped())
-            }
-        }
+        self.wake_room();
+        self.core
+            .take(op)
+            .expect("a call that is over has its results")
     }
 
     /// Discards the operation's result. The caller must close the call next. An operation that was
@@ -182,6 +174,7 @@ impl<L: Clone> ClientSession<L> {
     pub fn cancel(&mut self, op: OpId) {
         self.call_of_request.remove(&op);
         self.core.cancel(op);
+        self.wake_room();
     }
 
     /// The caller is done with the call: the results of its operations were taken, or they were
@@ -266,9 +259,7 @@ impl<L: Clone> ClientSession<L> {
 
     /// Reports finished operations to their calls, and drops the connections that the core closed.
     fn drain_core(&mut self) {
-        let mut any = false;
         while let Some(op) = self.core.pop_completed() {
-            any = true;
             let call = match op.slot() {
                 Some(slot) => Some(self.call_of[slot]),
                 None => self.call_of_request.remove(&op),
@@ -277,11 +268,8 @@ impl<L: Clone> ClientSession<L> {
                 self.calls.finish(call, &mut self.wakes);
             }
         }
-        let maps = self.core.map_number();
-        if any || maps != self.maps_seen {
-            self.maps_seen = maps;
-            self.wakes.append(&mut self.room);
-        }
+        // Even an answer that finishes nothing may free the slot of a cancelled operation.
+        self.wake_room();
         while let Some(target) = self.core.pop_closing() {
             self.connections.forget(target);
         }
@@ -352,7 +340,7 @@ impl<L: Clone> ClientSession<L> {
     pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if let Target::Coordinator(peer) = target {
             self.refused.insert(peer, reason.to_owned());
-            self.wakes.append(&mut self.room);
+            self.wake_room();
         }
         self.lost(now, target, number, reason);
     }
@@ -377,7 +365,11 @@ impl<L: Clone> ClientSession<L> {
     /// When [`ClientSession::handle_tick`] has something to do.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
-        self.core.next_timeout()
+        self.core
+            .next_timeout()
+            .into_iter()
+            .chain(self.room_until)
+            .min()
     }
 
     /// Why the coordinators can't be reached, if they can't: what each of them said.
@@ -389,13 +381,10 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the answer to the refresh of this number is there.
     ///
     /// # Errors
-    /// If the session has stopped, or all coordinators refuse this client.
+    /// If all coordinators refuse this client.
     pub fn has_map(&self, number: u64) -> Result<bool, Error> {
         if self.core.map_number() >= number {
             return Ok(true);
-        }
-        if self.stopped {
-            return Err(stopped());
         }
         let is_known = |peer: &usize| !self.core.addresses(Target::Coordinator(*peer)).is_empty();
         let mut all = (0..).take_while(is_known);
@@ -423,20 +412,10 @@ impl<L: Clone> ClientSession<L> {
         Some((connection.link.clone(), bytes))
     }
 
-    /// Closes all connections and ends all calls.
-    pub fn stop(&mut self, now: Micros) {
-        self.stopped = true;
-        let up: Vec<_> = self.connections().map(|(to, _)| to).collect();
-        for target in up {
-            self.give_up(now, target, "the client has stopped");
+    /// Gives up all connections, also those being made. Unfinished operations connect anew.
+    pub fn disconnect(&mut self, now: Micros, reason: &str) {
+        for target in self.connections.targets() {
+            self.give_up(now, target, reason);
         }
-        self.calls.wake_all(&mut self.wakes);
-        self.wakes.append(&mut self.room);
-    }
-}
-
-fn stopped() -> Error {
-    Error::Unavailable {
-        reason: "the runtime on which this client was connected has stopped".to_owned(),
     }
 }

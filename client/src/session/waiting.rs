@@ -3,6 +3,8 @@
 
 use std::task::Waker;
 
+use ramkeep_wire::Micros;
+
 use super::{CallId, ClientSession, OpenConnection};
 use crate::core::Target;
 
@@ -25,9 +27,29 @@ impl<L: Clone> ClientSession<L> {
         Some(call)
     }
 
-    /// The caller waits for room, or for a map.
-    pub fn wait_for_room(&mut self, waker: &Waker) {
+    /// The caller waits for room, or for a map. It is woken at `deadline` at the latest.
+    pub fn wait_for_room(&mut self, waker: &Waker, deadline: Micros) {
         self.room.push(waker.clone());
+        self.room_until = Some(self.room_until.map_or(deadline, |at| at.min(deadline)));
+    }
+
+    /// Wakes the callers that wait for room or for a map, so that they look again.
+    pub(super) fn wake_room(&mut self) {
+        if self.room_until.take().is_some() {
+            self.wakes.append(&mut self.room);
+        }
+    }
+
+    /// Whether a caller waits for anything.
+    #[must_use]
+    pub fn has_callers(&self) -> bool {
+        self.waiting() > 0 || !self.room.is_empty()
+    }
+
+    /// Wakes every caller that waits.
+    pub fn wake_callers(&mut self) {
+        self.calls.wake_all(&mut self.wakes);
+        self.wake_room();
     }
 
     /// Whether there are wakers to wake.

@@ -57,7 +57,7 @@ impl One<'_> {
                     NotStarted::Refused(error) => Poll::Ready(Err(error)),
                     NotStarted::Full if now >= self.deadline => Poll::Ready(Err(LATE)),
                     NotStarted::Full => {
-                        state.session.wait_for_room(waker);
+                        self.lane.wait_for_room(&mut state, waker, self.deadline);
                         Poll::Pending
                     }
                 }
@@ -78,6 +78,7 @@ impl One<'_> {
         let mut state = self.lane.lock();
         let result = state.session.take(*op);
         state.session.close(*call);
+        self.lane.release(state);
         self.running = None;
         Poll::Ready(result)
     }
@@ -162,7 +163,7 @@ impl Many<'_> {
         session.begin_many(now, call, window, self.deadline, &mut self.begun);
         let begun = if self.begun.is_empty() {
             state.session.close(call);
-            state.session.wait_for_room(waker);
+            self.lane.wait_for_room(&mut state, waker, self.deadline);
             Poll::Pending
         } else {
             self.running = Some((call, Turn::new(now)));
@@ -186,6 +187,7 @@ impl Many<'_> {
         let results = results.map(|begun| begun.and_then(|op| state.session.take(op)));
         self.results.extend(results);
         state.session.close(*call);
+        self.lane.release(state);
         self.running = None;
         Poll::Ready(())
     }
@@ -220,26 +222,22 @@ pub(crate) async fn many<'o>(
 
 /// Waits until the refresh of this number was answered.
 pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Result<(), Error> {
-    let answered = poll_fn(|cx| {
-        let session = &mut lane.lock().session;
-        match session.has_map(number) {
-            Ok(true) => Poll::Ready(Ok(())),
-            Ok(false) => {
-                session.wait_for_room(cx.waker());
-                Poll::Pending
-            }
-            Err(error) => Poll::Ready(Err(error)),
+    let deadline = clock::now() + time;
+    poll_fn(|cx| {
+        let mut state = lane.lock();
+        if state.session.has_map(number)? {
+            return Poll::Ready(Ok(()));
         }
-    });
-    match tokio::time::timeout(time, answered).await {
-        Ok(result) => result,
-        Err(_elapsed) => Err(match lane.lock().session.trouble() {
-            Some(reason) => Error::Unavailable {
-                reason: reason.to_owned(),
-            },
-            None => LATE,
-        }),
-    }
+        if clock::now() < deadline {
+            lane.wait_for_room(&mut state, cx.waker(), deadline);
+            return Poll::Pending;
+        }
+        let trouble = state.session.trouble().map(str::to_owned);
+        Poll::Ready(Err(
+            trouble.map_or(LATE, |reason| Error::Unavailable { reason })
+        ))
+    })
+    .await
 }
 
 pub(crate) fn unexpected(outcome: &Outcome) -> Error {

@@ -2,15 +2,17 @@
 //! polls them.
 
 use std::future::{Future, poll_fn};
+use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::Duration;
 
 use ramkeep_rpc::{Address, Link, clock};
 use ramkeep_wire::Micros;
+use tokio::runtime::{Builder, Handle};
 
-use super::lane::Lane;
+use super::lane::{DriverPlace, DriverPulse, Lane};
 use crate::session::Connect;
 
 /// The driver's interval while callers poll. Each turn fails late operations, and replaces a leader
@@ -29,35 +31,53 @@ struct DriverPlan {
 /// What the driver remembers between turns.
 #[derive(Default)]
 struct DriverState {
+    place: DriverPlace,
     turns: u64,
     begun: u64,
 }
 
-/// Ends all that is under way when the driver is dropped with its runtime.
-struct StopGuard(Arc<Lane>);
-
-impl Drop for StopGuard {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        state.session.stop(clock::now());
-        self.0.release(state);
-    }
+/// Starts a lane's driver as a task. The task ends when the lane is shut or the driver moves.
+pub(super) fn drive_on_runtime(lane: &Arc<Lane>, runtime: &Handle) {
+    runtime.spawn(run(lane.clone(), DriverPlace::Runtime));
 }
 
-/// Starts a lane's driver on the runtime that this is called on. It ends when the lane is shut.
-pub(crate) fn drive(lane: Arc<Lane>) {
-    tokio::spawn(run(StopGuard(lane)));
+/// Starts a lane's driver on a new thread, in place of its task. The thread ends when the lane is
+/// shut.
+pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
+    let (lane, (failed, failure)) = (lane.clone(), mpsc::channel());
+    let thread = std::thread::Builder::new().name("ramkeep-client".to_owned());
+    thread.spawn(
+        move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let mut state = lane.lock();
+                state.place = DriverPlace::Thread;
+                // Only the runtime that opened a socket can sleep on it.
+                state
+                    .session
+                    .disconnect(clock::now(), "the client moves to another thread");
+                lane.release(state);
+                drop(failed);
+                runtime.block_on(run(lane, DriverPlace::Thread));
+            }
+            Err(error) => drop(failed.send(error)),
+        },
+    )?;
+    failure.recv().map_or(Ok(()), Err)
 }
 
-async fn run(stop: StopGuard) {
-    let lane = &stop.0;
-    let mut memory = DriverState::default();
+async fn run(lane: Arc<Lane>, place: DriverPlace) {
+    let mut memory = DriverState {
+        place,
+        ..DriverState::default()
+    };
     while let Some(plan) = lane.turn(&mut memory) {
         for wish in plan.connect {
             tokio::spawn(connect(lane.clone(), wish));
         }
-        wait(lane, plan.wake_at, &plan.links).await;
+        wait(&lane, plan.wake_at, &plan.links).await;
     }
+    // The last notification may have been meant for this driver's successor.
+    lane.driver.notify_one();
 }
 
 async fn wait(lane: &Lane, wake_at: Option<Micros>, links: &[Link]) {
@@ -86,7 +106,7 @@ async fn wait(lane: &Lane, wake_at: Option<Micros>, links: &[Link]) {
 
 impl Lane {
     /// Handles timers, receives if no caller does, and returns what to wait for. `None`: the client
-    /// was dropped.
+    /// was dropped, or the driver has moved.
     fn turn(&self, memory: &mut DriverState) -> Option<DriverPlan> {
         let led = self.tick(memory)?;
         self.pump();
@@ -95,6 +115,9 @@ impl Lane {
             self.pump();
         }
         let mut state = self.lock();
+        if state.place != memory.place {
+            return None;
+        }
         let mut plan = DriverPlan::default();
         let session = &mut state.session;
         plan.connect
@@ -122,9 +145,10 @@ impl Lane {
     fn tick(&self, memory: &mut DriverState) -> Option<bool> {
         let now = clock::now();
         let mut state = self.lock();
-        if state.stopping {
+        if state.stopping || state.place != memory.place {
             return None;
         }
+        state.pulse = DriverPulse::Running;
         if state.session.next_timeout().is_some_and(|at| at <= now) {
             state.session.handle_tick(now);
         }

@@ -16,6 +16,33 @@ use crate::session::{CallId, ClientSession, OpenConnection, Target};
 /// its runtime wait.
 const LOOKS_ALONE: u32 = 16;
 
+/// Where a lane's driver runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum DriverPlace {
+    /// On the runtime that connected the client.
+    #[default]
+    Runtime,
+    /// On a thread of its own.
+    Thread,
+}
+
+/// What has happened since the driver's last turn, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DriverPulse {
+    /// Nothing.
+    Running,
+    /// The watchdog has looked.
+    Quiet,
+    /// Callers wait, so the watchdog has woken the driver.
+    Woken,
+    /// The watchdog has woken the callers too.
+    Silent,
+    /// A caller has run.
+    Missed,
+    /// The driver has one last round, in case its runtime has only just resumed.
+    Stranded,
+}
+
 /// What a lane's lock guards.
 pub(super) struct LaneState {
     pub(super) session: ClientSession<Link>,
@@ -28,9 +55,18 @@ pub(super) struct LaneState {
     pub(super) window: PollWindow,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
+    pub(super) place: DriverPlace,
+    pub(super) pulse: DriverPulse,
 }
 
 impl LaneState {
+    /// Tells the watchdog that a caller runs and needs the driver.
+    fn note_caller(&mut self) {
+        if self.pulse == DriverPulse::Silent {
+            self.pulse = DriverPulse::Missed;
+        }
+    }
+
     /// Makes a waiting call the leader. Returns false if calls wait but none may lead.
     fn pass_lead(&mut self) -> bool {
         self.leader = self.session.pass_lead();
@@ -73,6 +109,8 @@ impl Lane {
             dozing: false,
             window: PollWindow::default(),
             stopping: false,
+            place: DriverPlace::Runtime,
+            pulse: DriverPulse::Running,
         };
         Self {
             state: Mutex::new(state),
@@ -109,6 +147,13 @@ impl Lane {
         }
     }
 
+    /// Registers a caller that waits for room or for a map. The driver watches its deadline.
+    pub(super) fn wait_for_room(&self, state: &mut LaneState, waker: &Waker, deadline: Micros) {
+        state.note_caller();
+        state.session.wait_for_room(waker, deadline);
+        self.driver.notify_one();
+    }
+
     /// Asks for the map anew; returns the number to wait for.
     pub(crate) fn refresh_map(&self) -> u64 {
         let mut state = self.lock();
@@ -127,7 +172,7 @@ impl Lane {
         *self.lock().session.key_hasher()
     }
 
-    /// Returns the lease and stops the driver.
+    /// Returns the lease, closes the connections and stops the driver.
     pub(crate) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -137,6 +182,11 @@ impl Lane {
             // If the message is lost, the lease expires.
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }
+        let mut state = self.lock();
+        state
+            .session
+            .disconnect(clock::now(), "the client has stopped");
+        self.release(state);
         self.driver.notify_one();
     }
 
@@ -152,6 +202,7 @@ impl Lane {
             self.leave(state, call);
             return Poll::Ready(());
         }
+        state.note_caller();
         if state.leader.is_some_and(|leader| leader != call) {
             state.session.follow(call, cx.waker());
             self.release(state);

@@ -11,14 +11,16 @@
 //!    is sent, received or awaited under the state's.
 //! 2. While a call waits, some call leads, or the driver sleeps on the sockets or is about to.
 //! 3. A leader that nobody polls any more is replaced by the driver at its next turn.
+//! 4. A driver that its runtime does not run while callers wait is replaced by the watchdog.
 
 mod call;
 mod driver;
 mod lane;
 mod lanes;
 mod spin;
+mod watchdog;
 
 pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
-pub(crate) use driver::drive;
 pub(crate) use lane::Lane;
 pub(crate) use lanes::ClientState;
+pub(crate) use watchdog::drive;

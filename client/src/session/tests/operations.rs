@@ -199,6 +199,25 @@ fn there_is_a_most_of_operations_under_way() {
 }
 
 #[test]
+fn a_caller_that_waits_for_room_is_woken_by_a_cancel_and_by_its_deadline() {
+    let mut bench = Bench::new();
+    let op = bench.start(read(&key(false, 0)));
+    let (waker, deadline) = (
+        std::task::Waker::noop(),
+        bench.now + Duration::from_micros(1),
+    );
+    let session = &mut bench.session;
+    session.wait_for_room(waker, deadline);
+    assert_eq!(session.next_timeout(), Some(deadline));
+    session.handle_tick(deadline);
+    assert_eq!(session.take_wakes(Vec::new()).len(), 1);
+    assert_ne!(session.next_timeout(), Some(deadline));
+    session.wait_for_room(waker, deadline + Duration::from_secs(1));
+    session.cancel(op);
+    assert_eq!(session.take_wakes(Vec::new()).len(), 1);
+}
+
+#[test]
 fn answers_nobody_waits_for_are_ignored() {
     let mut bench = Bench::new();
     let key = key(false, 0);
