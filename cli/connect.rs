@@ -10,7 +10,7 @@ use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
 use crate::credentials::CredentialArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::units;
 
 /// The default of `--coordinators`.
@@ -45,6 +45,9 @@ impl ConnectArgs {
     /// A client of the cluster.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let addresses = self.addresses();
+        for address in &addresses {
+            address.parse::<Address>().map_err(Failure::usage)?;
+        }
         let builder = Client::builder()
             .coordinators(addresses.clone())
             .deadline(self.deadline.min(CONNECT_PATIENCE));
@@ -55,7 +58,7 @@ impl ConnectArgs {
                 .await
                 .map_err(|error| match error {
                     Error::Unavailable { reason } => no_answer(&addresses.join(","), reason),
-                    error => Failure::new(error),
+                    error => Failure::from(error),
                 })?;
         Ok(connected.with_deadline(self.deadline))
     }
@@ -81,21 +84,53 @@ impl ConnectArgs {
 /// The failure to report when an operation on table `name` failed.
 pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
     match error {
-        Error::TableNotFound => Failure::new(format_args!(
+        Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
             "there is no table {name}; make it with `ramkeep table create {name}`"
         )),
-        Error::Unavailable { reason } => Failure::new(format_args!(
+        Error::Unavailable { reason } => FailureKind::Unavailable.saying(format_args!(
             "table {name} can't be used now ({reason}); `ramkeep status` shows more"
         )),
-        error => Failure::new(error),
+        Error::Timeout { .. } => Failure::from(error.clone())
+            .because("see `ramkeep status`, or allow a longer --deadline"),
+        error => error.clone().into(),
     }
 }
 
-/// The failure to report when no cluster answers at `addresses`.
+/// The failure to report when no leader answers at `addresses`. `reason` has the words of each
+/// coordinator that was tried. The try that got furthest decides the advice.
 pub(crate) fn no_answer(addresses: &str, reason: impl Display) -> Failure {
-    Failure::NoCluster(format!(
-        "no cluster answers at {addresses}: {reason} (`ramkeep up` starts one, --coordinators names another)"
-    ))
+    let reason = reason.to_string();
+    let says = |words: &[&str]| words.iter().any(|words| reason.contains(words));
+    let (kind, what, advice) = if says(&["the coordinator: ", "client lease"]) {
+        let advice = "`ramkeep status` shows more";
+        (FailureKind::Unavailable, "the cluster is not ready", advice)
+    } else if says(&[&Refusal::Busy.to_string()]) {
+        let advice = "close idle clients, or raise `ulimit -n` of the coordinators";
+        (FailureKind::Unavailable, "no connection is free", advice)
+    } else if says(&["is blocked"]) {
+        let advice = "an operator can run `ramkeep user unblock`";
+        (FailureKind::Denied, "access is refused", advice)
+    } else if says(&["does not lead", "leader that was replaced"]) {
+        let advice = "a majority of the coordinators must run and be reachable";
+        (
+            FailureKind::NoQuorum,
+            "no leader with a quorum answers",
+            advice,
+        )
+    } else if says(&["cluster's key", " certificate"]) {
+        let advice = "give the cluster's --key-file or a --certificate of its authority";
+        (FailureKind::Credentials, "authentication fails", advice)
+    } else if says(&["protocol version"]) {
+        let advice = "use the same build of ramkeep as the cluster";
+        (FailureKind::Usage, "another version runs", advice)
+    } else if says(&["Connection refused", "No such file"]) && !says(&["in time", "no answer"]) {
+        let advice = "`ramkeep up` starts one, --coordinators names another";
+        (FailureKind::NoCluster, "no cluster answers", advice)
+    } else {
+        let advice = "check --coordinators, the network, and that the coordinators run";
+        (FailureKind::NoCluster, "no cluster answers", advice)
+    };
+    kind.saying(format_args!("{what} at {addresses}: {reason} ({advice})"))
 }
 
 /// Connects to a server. A server accepts only processes of its own cluster. If this process knows

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
-use ramkeep_coordinator::shell::{Running, ShellConfig};
+use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::Address;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Settings};
 use ramkeep_wire::limits::MAX_REPLICAS;
@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::connect::ConnectArgs;
 use crate::coordinators::{CoordinatorClient, refusal};
 use crate::credentials::CredentialArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
@@ -172,7 +172,7 @@ impl RunArgs {
         process::allow_connections(1);
         let identity = credentials.identity()?;
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
-            return Err(Failure::new(
+            return Err(FailureKind::Credentials.saying(
                 "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",
             ));
         }
@@ -188,7 +188,10 @@ impl RunArgs {
         };
         block_on(async {
             let mut signals = StopSignals::listen()?;
-            let running = Running::start(&config).map_err(Failure::new)?;
+            let running = Running::start(&config).map_err(|error| match error {
+                ShellError::Bind(error) => error.into(),
+                error => Failure::new(error),
+            })?;
             let announcement = Announcement {
                 role: ProcessRole::Coordinator,
                 id: self.id.into(),

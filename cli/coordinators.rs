@@ -6,7 +6,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, Response};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, no_answer, operation_failed};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::units::Size;
 
 /// The coordinators of a cluster.
@@ -49,7 +49,13 @@ impl CoordinatorClient {
 
 /// The failure for a refused request.
 pub(crate) fn refusal(why: &Refused) -> Failure {
-    Failure::new(format_args!("the coordinator refuses: {why}"))
+    let kind = match why {
+        Refused::Denied { .. } | Refused::Role(_) => FailureKind::Denied,
+        Refused::NoSuchTable => FailureKind::NoTable,
+        Refused::Limit(_) => FailureKind::Limit,
+        _ => FailureKind::Other,
+    };
+    kind.saying(format_args!("the coordinator refuses: {why}"))
 }
 
 /// Adds the cluster's current shortage, if any, to a failure: it may explain a timeout.
@@ -65,6 +71,7 @@ pub(crate) async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) 
     let failure = operation_failed(name, error);
     let status = match error {
         Error::OutOfMemory => status(args).await,
+        Error::NotEnoughBackups => return with_shortage(args, failure).await,
         _ => None,
     };
     match status.and_then(|status| shortage(&status).or_else(|| fullest(&status))) {
@@ -86,7 +93,8 @@ async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     }
 }
 
-/// Describes the memory use of the master with the least room.
+/// Describes the memory use of the master with the least room. If even that master has plenty,
+/// the backups are what is full.
 fn fullest(status: &ClusterStatus) -> Option<String> {
     let masters = status.servers.iter().filter_map(|report| {
         let stats = report.heartbeat.as_ref()?.master?;
@@ -94,6 +102,12 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     });
     let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
     let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
+    if stats.room > stats.memory / 4 {
+        return Some(format!(
+            "the fullest master has only {live} of {memory}, so the backups lack frames: make room \
+             on the disk of their --data, or give them more --frames"
+        ));
+    }
     let objects = stats.objects;
     Some(format!(
         "server {server} has {live} in {objects} objects and {index} of index, of {memory}"

@@ -7,7 +7,7 @@ use ramkeep_client::Builder;
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::tls::CredentialsError;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 /// Flags of everything that connects or is connected to.
 #[derive(Clone, Debug, Default, Args)]
@@ -52,7 +52,8 @@ impl CredentialArgs {
         )
         .map_err(|error| match error {
             CredentialsError::Insecure => Failure::usage(error),
-            _ => Failure::new(format_args!("cannot use the key or certificate: {error}")),
+            _ => FailureKind::Credentials
+                .saying(format_args!("cannot use the key or certificate: {error}")),
         })
     }
 }

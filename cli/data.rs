@@ -5,13 +5,13 @@ use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Args;
-use ramkeep_client::{Reject, Version};
-use ramkeep_wire::limits::MAX_VALUE;
+use ramkeep_client::{Reject, Table, Version};
+use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::output::{Printer, object_json, put_bytes};
 
 /// Stands for standard input in place of a value.
@@ -31,8 +31,19 @@ impl ObjectArgs {
         self.key.as_bytes()
     }
 
+    /// Opens the object's table, unless the key is too long.
+    async fn open(&self, connect: &ConnectArgs) -> Result<Table, Failure> {
+        let bytes = self.key().len();
+        if bytes > MAX_KEY {
+            return Err(FailureKind::Limit.saying(format_args!(
+                "the key has {bytes} bytes, and at most {MAX_KEY} are allowed; use a shorter key"
+            )));
+        }
+        connect.table(&self.table).await
+    }
+
     fn absent(&self) -> Failure {
-        Failure::new(format_args!(
+        FailureKind::NotFound.saying(format_args!(
             "table {} has no key {}",
             self.table,
             self.key.display()
@@ -115,7 +126,7 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
         (None, false, false) => Reject::never(),
     };
     let ObjectArgs { table, .. } = &args.place;
-    let opened = args.connect.table(table).await?;
+    let opened = args.place.open(&args.connect).await?;
     let version = match opened.write_with(args.place.key(), &value, reject).await {
         Ok(version) => version,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
@@ -127,7 +138,7 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
 /// Prints a value, followed by a newline.
 pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
-    let opened = args.connect.table(table).await?;
+    let opened = args.place.open(&args.connect).await?;
     let read = opened.read(args.place.key()).await;
     let found = read.map_err(|error| operation_failed(table, &error))?;
     let object = found.ok_or_else(|| args.place.absent())?;
@@ -147,7 +158,7 @@ pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
         (None, false) => Reject::never(),
     };
     let ObjectArgs { table, .. } = &args.place;
-    let opened = args.connect.table(table).await?;
+    let opened = args.place.open(&args.connect).await?;
     let removed = opened.remove_with(args.place.key(), reject).await;
     let removed = removed.map_err(|error| operation_failed(table, &error))?;
     let version = removed.ok_or_else(|| args.place.absent())?;
@@ -158,7 +169,7 @@ pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
 /// Adds to a counter and shows its new value.
 pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
-    let opened = args.connect.table(table).await?;
+    let opened = args.place.open(&args.connect).await?;
     let value = match opened.increment(args.place.key(), args.n).await {
         Ok(value) => value,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
@@ -172,10 +183,15 @@ fn value(argument: &OsString) -> Result<Vec<u8>, Failure> {
         return Ok(argument.clone().into_vec());
     }
     let mut value = Vec::new();
-    // One byte more than is allowed, so that the client sees and refuses what is too long.
+    // One byte more than is allowed, to notice a value that is too long.
     std::io::stdin()
         .take(MAX_VALUE as u64 + 1)
         .read_to_end(&mut value)
         .map_err(|error| Failure::new(format_args!("cannot read standard input: {error}")))?;
+    if value.len() > MAX_VALUE {
+        return Err(FailureKind::Limit.saying(format_args!(
+            "the value has more than the {MAX_VALUE} bytes that are allowed; split it over keys"
+        )));
+    }
     Ok(value)
 }

@@ -4,30 +4,85 @@ use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
+use ramkeep_client::Error;
+use ramkeep_rpc::BindError;
 use ramkeep_wire::coordinator::Answer;
 use serde_json::{Value, json};
 
 use crate::output::{Printer, printable};
 
+/// The kinds of failure that a script can tell apart. `docs/errors.md` lists their causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    NotFound,
+    NotPassed,
+    Usage,
+    Credentials,
+    Rejected,
+    NoCluster,
+    NoQuorum,
+    Unavailable,
+    Timeout,
+    NoTable,
+    Denied,
+    Limit,
+    NotACounter,
+    Overflow,
+    OutOfMemory,
+    NotEnoughBackups,
+    Other,
+}
+
+impl FailureKind {
+    /// A failure of this kind.
+    pub(crate) fn saying(self, message: impl Display) -> Failure {
+        match self {
+            Self::Usage => Failure::usage(message),
+            kind => Failure::Failed(kind, message.to_string()),
+        }
+    }
+
+    /// The exit code, and the name in JSON. Scripts rely on both.
+    fn code_and_name(self) -> (u8, &'static str) {
+        match self {
+            Self::NotFound => (1, "not_found"),
+            Self::NotPassed => (1, "not_passed"),
+            Self::Usage => (2, "usage"),
+            Self::Credentials => (2, "credentials"),
+            Self::Rejected => (3, "rejected"),
+            Self::NoCluster => (4, "no_cluster"),
+            Self::NoQuorum => (4, "no_quorum"),
+            Self::Unavailable => (4, "unavailable"),
+            Self::Timeout => (4, "timeout"),
+            Self::NoTable => (5, "no_table"),
+            Self::Denied => (5, "denied"),
+            Self::Limit => (5, "limit"),
+            Self::NotACounter => (5, "not_a_counter"),
+            Self::Overflow => (5, "overflow"),
+            Self::OutOfMemory => (5, "out_of_memory"),
+            Self::NotEnoughBackups => (5, "not_enough_backups"),
+            Self::Other => (5, "failed"),
+        }
+    }
+}
+
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The command failed. Exit code 1.
-    Failed(String),
-    /// No cluster answers, or none that has a leader. Exit code 1.
-    NoCluster(String),
+    /// The command failed.
+    Failed(FailureKind, String),
     /// The command was used wrongly. Exit code 2.
     Usage(String),
     /// A message of the argument parser: wrong usage, or `--help`.
     Parser(Box<clap::Error>),
-    /// Standard output is closed. Nothing is printed. Exit code 1.
+    /// Standard output is closed. Nothing is printed. Exit code 5.
     NoReader,
 }
 
 impl Failure {
-    /// A failure of the command itself.
+    /// A failure of no particular kind. Exit code 5.
     pub(crate) fn new(message: impl Display) -> Self {
-        Self::Failed(message.to_string())
+        FailureKind::Other.saying(message)
     }
 
     /// Wrong usage that the argument parser could not see.
@@ -43,8 +98,7 @@ impl Failure {
     /// Puts context before the message.
     pub(crate) fn within(self, what: impl Display) -> Self {
         match self {
-            Self::Failed(message) => Self::Failed(format!("{what}: {message}")),
-            Self::NoCluster(message) => Self::NoCluster(format!("{what}: {message}")),
+            Self::Failed(kind, message) => Self::Failed(kind, format!("{what}: {message}")),
             other => other,
         }
     }
@@ -52,8 +106,7 @@ impl Failure {
     /// Appends a cause to the message.
     pub(crate) fn because(self, why: impl Display) -> Self {
         match self {
-            Self::Failed(message) => Self::Failed(format!("{message}; {why}")),
-            Self::NoCluster(message) => Self::NoCluster(format!("{message}; {why}")),
+            Self::Failed(kind, message) => Self::Failed(kind, format!("{message}; {why}")),
             other => other,
         }
     }
@@ -73,22 +126,24 @@ impl Failure {
         ExitCode::from(code)
     }
 
+    fn kind(&self) -> FailureKind {
+        match self {
+            Self::Failed(kind, _) => *kind,
+            Self::Usage(_) | Self::Parser(_) => FailureKind::Usage,
+            Self::NoReader => FailureKind::Other,
+        }
+    }
+
     fn code(&self) -> u8 {
         match self {
-            Self::Failed(_) | Self::NoCluster(_) | Self::NoReader => 1,
-            Self::Usage(_) => 2,
-            Self::Parser(error) => u8::from(error.use_stderr()) * 2,
+            Self::Parser(help) if !help.use_stderr() => 0,
+            _ => self.kind().code_and_name().0,
         }
     }
 
     /// The kind of failure and its message, for `--json`.
     fn json(&self) -> Value {
-        let error = match self {
-            Self::Failed(_) => "failed",
-            Self::NoCluster(_) => "no_cluster",
-            Self::Usage(_) | Self::Parser(_) => "usage",
-            Self::NoReader => "no_reader",
-        };
+        let (_, error) = self.kind().code_and_name();
         json!({ "error": error, "message": one_line(&self.to_string()) })
     }
 }
@@ -96,28 +151,50 @@ impl Failure {
 impl Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Failed(message) | Self::NoCluster(message) | Self::Usage(message) => {
-                f.write_str(&one_line(message))
-            }
+            Self::Failed(_, message) | Self::Usage(message) => f.write_str(&one_line(message)),
             Self::Parser(error) => Display::fmt(error, f),
             Self::NoReader => f.write_str("nobody reads standard output"),
         }
     }
 }
 
-/// Errors of writing to standard output.
+/// Adds no context: the error, or [`Failure::within`], must name the file.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::NoReader,
-            _ => Self::new(format_args!("cannot write to standard output: {error}")),
+            _ => Self::new(error),
         }
     }
 }
 
-impl From<ramkeep_client::Error> for Failure {
-    fn from(error: ramkeep_client::Error) -> Self {
-        Self::new(error)
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let kind = match error {
+            Error::Config(_) | Error::EmptyKey | Error::InvalidTableName => FailureKind::Usage,
+            Error::KeyFile(_) => FailureKind::Credentials,
+            Error::Rejected { .. } => FailureKind::Rejected,
+            Error::Unavailable { .. } => FailureKind::Unavailable,
+            Error::Timeout { .. } => FailureKind::Timeout,
+            Error::TableNotFound => FailureKind::NoTable,
+            Error::Denied => FailureKind::Denied,
+            Error::TooLarge | Error::Crowded | Error::LimitReached(_) => FailureKind::Limit,
+            Error::NotACounter => FailureKind::NotACounter,
+            Error::Overflow => FailureKind::Overflow,
+            Error::OutOfMemory => FailureKind::OutOfMemory,
+            Error::NotEnoughBackups => FailureKind::NotEnoughBackups,
+            _ => FailureKind::Other,
+        };
+        kind.saying(error)
+    }
+}
+
+impl From<BindError> for Failure {
+    fn from(error: BindError) -> Self {
+        match error {
+            BindError::NotLoopback(_) | BindError::Resolve { .. } => Self::usage(error),
+            _ => Self::new(error),
+        }
     }
 }
 
@@ -153,13 +230,21 @@ mod tests {
 
     #[test]
     fn a_program_is_told_what_kind_of_failure_it_is() {
-        let failure = Failure::NoCluster("nobody\n  leads".to_owned()).within("status");
+        let failure = FailureKind::NoCluster
+            .saying("nobody\n  leads")
+            .within("status");
         let told = failure.json();
         assert_eq!(told["error"], "no_cluster");
         assert_eq!(told["message"], "status: nobody leads");
-        assert_eq!(failure.code(), 1);
+        assert_eq!(failure.code(), 4);
         assert_eq!(Failure::usage("--data").json()["error"], "usage");
         assert_eq!(Failure::usage("--data").code(), 2);
+    }
+
+    #[test]
+    fn the_error_of_a_file_does_not_blame_standard_output() {
+        let failure = Failure::from(io::Error::other("it is gone")).within("frames");
+        assert_eq!(failure.to_string(), "frames: it is gone");
     }
 
     #[test]

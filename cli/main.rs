@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Standard output carries results only; with `--json` it carries JSON only. Traces and failures
 //!    go to standard error, a failure in one line, which with `--json` is a JSON object.
-//! 2. The exit code is 0 (done), 1 (failed) or 2 (wrong usage).
+//! 2. The exit code says what kind of failure it is, as `docs/errors.md` lists them.
 #![forbid(unsafe_code)]
 
 mod access;

@@ -8,6 +8,31 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
+/// Standard output, with errors that name it.
+pub(crate) struct StandardOutput(io::StdoutLock<'static>);
+
+impl StandardOutput {
+    /// Keeps other threads from writing until this value is dropped.
+    pub(crate) fn lock() -> Self {
+        Self(io::stdout().lock())
+    }
+
+    fn named(error: &io::Error) -> io::Error {
+        let message = format!("cannot write to standard output: {error}");
+        io::Error::new(error.kind(), message)
+    }
+}
+
+impl Write for StandardOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|error| Self::named(&error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush().map_err(|error| Self::named(&error))
+    }
+}
+
 /// Where results go, and in which of the two forms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
@@ -27,7 +52,7 @@ impl Printer {
 
     /// Writes one result, as `json` or as `text`, and flushes it.
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = StandardOutput::lock();
         if self.json {
             writeln!(out, "{json}")?;
         } else {
@@ -39,7 +64,7 @@ impl Printer {
     /// Writes a value, followed by a newline. For text output only.
     pub(crate) fn bytes(self, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(!self.json);
-        let mut out = io::stdout().lock();
+        let mut out = StandardOutput::lock();
         out.write_all(&shown(bytes))?;
         out.write_all(b"\n")?;
         out.flush()

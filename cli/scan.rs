@@ -1,12 +1,12 @@
 //! `ramkeep scan`: every object of a table, once.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 
 use clap::Args;
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
-use crate::output::{Printer, object_json, shown};
+use crate::output::{Printer, StandardOutput, object_json, shown};
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -20,7 +20,7 @@ pub(crate) struct ScanArgs {
 /// Prints every object: `key<TAB>value` a line, or as JSON.
 pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure> {
     let table = args.connect.table(&args.table).await?;
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = BufWriter::new(StandardOutput::lock());
     let mut objects = table.scan();
     while let Some(next) = objects.next().await {
         let (key, object) = next.map_err(|error| operation_failed(&args.table, &error))?;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use ramkeep_backup::layout::{Geometry, LayoutError};
+use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, Stock, geometry};
 use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_server::core::ServerEnd;
@@ -199,7 +199,7 @@ async fn end_of(
         Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed(end)),
         Ok(ServerEnd::Memory(error)) => {
             let memory = args.memory;
-            Err(Failure::new(format_args!("--memory {memory}: {error}")))
+            Err(Failure::usage(format_args!("--memory {memory}: {error}")))
         }
         Ok(end) => Err(Failure::new(end)),
         Err(_) => Err(Failure::new("the server's workers have ended")),
@@ -210,7 +210,16 @@ fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
     if args.no_backup {
         return Ok(None);
     }
-    let geometry = args.geometry().map_err(Failure::new)?;
+    let geometry = args.geometry().map_err(|_| {
+        let flag = match args.frames {
+            Some(frames) => format!("--frames {frames}"),
+            None => format!("--memory {}", args.memory),
+        };
+        Failure::usage(format_args!(
+            "{flag} is out of range: a backup has 1 to {MAX_FRAMES} frames, by default \
+             {FRAMES_PER_SEGMENT} for each segment of --memory; leave the flag out for its default"
+        ))
+    })?;
     let stock = if args.prefault {
         Stock::AtOnce
     } else {
@@ -229,7 +238,7 @@ fn listen(
 ) -> Result<Vec<Serving>, Failure> {
     let serve = |address| pool.serve(address, identity, router.clone());
     let listening = args.listen.iter().map(serve);
-    listening.map(|one| one.map_err(Failure::new)).collect()
+    listening.map(|one| one.map_err(Failure::from)).collect()
 }
 
 async fn stop(listening: Vec<Serving>) {

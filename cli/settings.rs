@@ -64,9 +64,9 @@ fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
 
 fn read(path: &std::path::Path) -> Result<Table, Failure> {
     let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::new(format_args!("cannot read {}: {error}", path.display())))?;
+        .map_err(|error| Failure::usage(format_args!("cannot read {}: {error}", path.display())))?;
     text.parse().map_err(|error: toml::de::Error| {
-        Failure::new(format_args!("{} is not TOML: {error}", path.display()))
+        Failure::usage(format_args!("{} is not TOML: {error}", path.display()))
     })
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::columns::Columns;
 use crate::connect::ConnectArgs;
 use crate::coordinators::with_shortage;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::output::Printer;
 
 /// What to do with tables.
@@ -54,6 +54,9 @@ async fn explained(connect: &ConnectArgs, name: &str, error: &Error) -> Failure 
     let failure = connect.failure(name, error);
     match error {
         Error::Timeout { .. } => with_shortage(connect, failure).await,
+        Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
+            "there is no table {name}; `ramkeep table list` shows the tables"
+        )),
         _ => failure,
     }
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use ramkeep_client::Client;
+use ramkeep_client::{Client, Error};
 use ramkeep_cluster::Cluster;
 
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::plan_cluster;
 use crate::connect::ConnectArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::global::Global;
 use crate::output::Printer;
 use crate::process::StopSignals;
@@ -97,7 +97,7 @@ impl BenchArgs {
             let mut signals = StopSignals::listen()?;
             tokio::select! {
                 measured = self.measure(global) => measured,
-                () = signals.recv() => Err(Failure::new("the benchmark was stopped before its end")),
+                () = signals.recv() => Err(FailureKind::NotPassed.saying("the run was stopped early")),
             }
         })
     }
@@ -146,21 +146,35 @@ impl BenchArgs {
             clients.push(self.connect.client().await?);
         }
         let plan = self.plan();
-        let table = clients[0].create_table(&self.table).await?;
         if !self.no_fill {
+            let table = clients[0].create_table(&self.table).await?;
             let bar = ProgressBar::new(plan.keys);
             let filled = run::fill(&table, &plan, |done| bar.set_position(done)).await;
             bar.finish_and_clear();
             filled?;
         }
         let end = tokio::time::sleep(plan.duration);
-        let (measured, elapsed) = run::run(clients, &self.table, plan, end).await?;
+        let ran = run::run(clients, &self.table, plan, end).await;
+        let (mut measured, elapsed) = ran.map_err(|error| match error {
+            Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
+                "there is no table {}; run without --no-fill first",
+                self.table
+            )),
+            error => error.into(),
+        })?;
+        measured.due = self.rate.map(|rate| (rate * self.seconds as f64) as u64);
         let name = self.workload.name;
         let output = Printer::new(global.json);
         output.line(measured.text(name, elapsed), &measured.json(name, elapsed))?;
         if let Some(cluster) = cluster {
             cluster.stop().await;
         }
-        Ok(())
+        match measured.error_count() {
+            0 => Ok(()),
+            failed => Err(FailureKind::NotPassed.saying(format_args!(
+                "{failed} of {} operations failed; the report lists the errors",
+                measured.operations
+            ))),
+        }
     }
 }

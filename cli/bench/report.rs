@@ -11,6 +11,8 @@ use super::workload::BenchOp;
 
 /// Longer latencies are recorded as this many microseconds.
 const LONGEST_US: u64 = 600_000_000;
+/// An open loop is overloaded if more than one in this many due operations never began.
+const OVERLOAD_PART: u64 = 20;
 
 /// Latencies and failures of one task, merged at the end.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +20,8 @@ pub(crate) struct Measured {
     histograms: BTreeMap<&'static str, Histogram<u64>>,
     pub(crate) operations: u64,
     pub(super) errors: BTreeMap<String, u64>,
+    /// The operations that an open loop was to begin.
+    pub(super) due: Option<u64>,
 }
 
 impl Measured {
@@ -71,7 +75,14 @@ impl Measured {
             "latency_us": latencies,
             "seconds": elapsed.as_secs_f64(),
             "error_kinds": self.errors,
+            "overloaded": self.backlog().is_some(),
         })
+    }
+
+    /// The operations that never began, if an open loop could not keep its rate.
+    fn backlog(&self) -> Option<u64> {
+        let due = self.due?;
+        Some(due.saturating_sub(self.operations)).filter(|left| *left > due / OVERLOAD_PART)
     }
 
     fn throughput(&self, elapsed: Duration) -> f64 {
@@ -103,6 +114,13 @@ impl Measured {
         for (error, count) in &self.errors {
             let _ = writeln!(text, "{count} times: {error}");
         }
+        if let Some(left) = self.backlog() {
+            let _ = writeln!(
+                text,
+                "overloaded: {left} due operations never began, and the latencies include the \
+                 queue; lower --rate, or raise --clients or --depth"
+            );
+        }
         text.trim_end().to_owned()
     }
 }
@@ -126,6 +144,23 @@ fn latency_json(histogram: &Histogram<u64>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_open_loop_that_falls_behind_says_so() {
+        for (due, overloaded) in [(None, false), (Some(101), false), (Some(200), true)] {
+            let measured = Measured {
+                operations: 100,
+                due,
+                ..Measured::default()
+            };
+            let second = Duration::from_secs(1);
+            assert_eq!(measured.json("a", second)["overloaded"], overloaded);
+            assert_eq!(
+                measured.text("a", second).contains("overloaded"),
+                overloaded
+            );
+        }
+    }
 
     #[test]
     fn what_tasks_measured_adds_up() {

@@ -188,10 +188,10 @@ impl BenchState {
         match found {
             // Only the initial keys must exist: another task may still be inserting a newer key.
             None if number < self.plan.keys => Err(Error::Protocol(
-                "a key that was written is not there".into(),
+                "a key is missing: was the table filled with as many --keys?".into(),
             )),
             Some(object) if object.value.len() != self.plan.value_size => Err(Error::Protocol(
-                "a value of another size than was written".into(),
+                "a value has another size: was the table filled with this --value-size?".into(),
             )),
             _ => Ok(()),
         }

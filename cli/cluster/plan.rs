@@ -161,7 +161,8 @@ fn credentials(
         Some(authority) => {
             let directory = place.directory("certificates")?.join(name);
             if directory.exists() {
-                std::fs::remove_dir_all(&directory)?;
+                std::fs::remove_dir_all(&directory)
+                    .map_err(|error| Failure::new(error).within(directory.display()))?;
             }
             cert::certify(authority, role, name, LIFE, &directory)?;
             Some(directory)

@@ -47,7 +47,7 @@ mod zombie;
 
 use clap::Subcommand;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::global::Global;
 use crate::output::Printer;
 use crate::process::StopSignals;
@@ -91,10 +91,18 @@ pub(crate) fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
     runtime::current_thread()?.block_on(async {
         let mut signals = StopSignals::listen()?;
         tokio::select! {
-            done = args.run(global) => done,
-            () = signals.recv() => Err(Failure::new("the drill was stopped before its end")),
+            done = args.run(global) => done.map_err(not_passed),
+            () = signals.recv() => Err(FailureKind::NotPassed.saying("the drill was stopped early")),
         }
     })
+}
+
+/// A drill that fails has not passed, whatever stopped it.
+fn not_passed(failure: Failure) -> Failure {
+    match failure {
+        Failure::Failed(_, message) => FailureKind::NotPassed.saying(message),
+        other => other,
+    }
 }
 
 impl DrillArgs {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::figures::overhead_per_object;
 use super::json::cleaning;
 use crate::connect::link_to_server;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::units::Size;
 
 /// Asks the server at `address`.
@@ -21,7 +21,7 @@ pub(super) async fn ask(
     patience: Duration,
 ) -> Result<ServerStatus, Failure> {
     let no_answer = |error: &dyn std::fmt::Display| {
-        Failure::new(format_args!("no server answers at {address}: {error}"))
+        FailureKind::Unavailable.saying(format_args!("no server answers at {address}: {error}"))
     };
     let link = link_to_server(address, identity, Party::NONE)
         .await

@@ -97,8 +97,9 @@ fn with_too_few_backups_writes_are_refused_and_reads_go_on() {
     let put = ["put", "t", "other", "w", "--deadline", "1s"];
     await_that("a write is refused for want of backups", || {
         let done = cluster.run(&put);
-        done.assert_failed(1, "");
-        done.stderr().contains("fewer backups")
+        let is_refused = done.stderr().contains("fewer backups");
+        done.assert_failed(if is_refused { 5 } else { 4 }, "");
+        is_refused
     });
     assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v\n");
 }

@@ -60,10 +60,10 @@ fn what_is_put_is_got_counted_scanned_and_removed() {
     assert_eq!(cluster.json(&["table", "drop", "flights"])["dropped"], true);
     cluster
         .run(&["get", "flights", "seats"])
-        .assert_failed(1, "flights");
+        .assert_failed(5, "flights");
     cluster
         .run(&["table", "drop", "flights"])
-        .assert_failed(1, "flights");
+        .assert_failed(5, "flights");
 }
 
 #[test]
@@ -88,19 +88,19 @@ fn a_condition_that_does_not_hold_is_a_failure_and_changes_nothing() {
     cluster.json(&["table", "create", "t"]);
     cluster
         .run(&["put", "t", "k", "v", "--if-exists"])
-        .assert_failed(1, "no such object");
+        .assert_failed(3, "no such object");
     let version = cluster.json(&["put", "t", "k", "1", "--if-absent"])["version"].to_string();
     cluster
         .run(&["put", "t", "k", "2", "--if-absent"])
-        .assert_failed(1, &version);
+        .assert_failed(3, &version);
     let newer =
         cluster.json(&["put", "t", "k", "3", "--if-version", &version])["version"].to_string();
     cluster
         .run(&["put", "t", "k", "4", "--if-version", &version])
-        .assert_failed(1, &newer);
+        .assert_failed(3, &newer);
     cluster
         .run(&["rm", "t", "k", "--if-version", &version])
-        .assert_failed(1, &newer);
+        .assert_failed(3, &newer);
     assert_eq!(cluster.json(&["get", "t", "k"])["value"], "3");
     cluster.json(&["rm", "t", "k", "--if-version", &newer]);
 }
@@ -207,10 +207,10 @@ fn processes_and_clients_with_the_same_key_file_understand_each_other_and_others
         cluster.json(&["get", "t", "k", "--key-file", &ours])["value"],
         "v"
     );
-    cluster.run(&["status"]).assert_failed(1, "key");
+    cluster.run(&["status"]).assert_failed(2, "key");
     cluster
         .run(&["status", "--key-file", &theirs])
-        .assert_failed(1, "key");
+        .assert_failed(2, "key");
 }
 
 #[test]

@@ -167,9 +167,9 @@ fn assert_only_the_exact_loss_is_accepted(cluster: &Cluster, one: &Value, gone: 
     let at = less.iter().position(|word| *word == "--dead").unwrap();
     less[at + 1] = less[at + 1].split(',').next().unwrap();
     let refused = "this is not what is missing";
-    cluster.run(&less).assert_failed(1, refused);
+    cluster.run(&less).assert_failed(5, refused);
     let more = [&right[..], &["--segments", "99999"]].concat();
-    cluster.run(&more).assert_failed(1, refused);
+    cluster.run(&more).assert_failed(5, refused);
     assert_eq!(cluster.json(&["status"])["losses"], serde_json::json!([]));
 }
 

@@ -51,7 +51,7 @@ fn without_a_cluster_a_command_says_so_in_one_line() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
     drop(free);
-    run(&["status", "--coordinators", &address]).assert_failed(1, &address);
+    run(&["status", "--coordinators", &address]).assert_failed(4, &address);
     let get = [
         "get",
         "t",
@@ -61,7 +61,7 @@ fn without_a_cluster_a_command_says_so_in_one_line() {
         "--deadline",
         "300ms",
     ];
-    run(&get).assert_failed(1, &address);
+    run(&get).assert_failed(4, &address);
 }
 
 /// The address in a failure shows which setting won.
@@ -76,8 +76,8 @@ fn a_flag_wins_over_a_variable_over_the_file_over_the_default() {
     )
     .unwrap();
 
-    run(&["status", "--config", config]).assert_failed(1, "/nowhere");
-    run(&["table", "list", "--config", config]).assert_failed(1, "127.0.0.1:2");
+    run(&["status", "--config", config]).assert_failed(2, "/nowhere");
+    run(&["table", "list", "--config", config]).assert_failed(4, "127.0.0.1:2");
     let with_variable = |flags: &[&str]| {
         let mut command = ramkeep();
         command
@@ -91,8 +91,8 @@ fn a_flag_wins_over_a_variable_over_the_file_over_the_default() {
                 .unwrap(),
         )
     };
-    with_variable(&[]).assert_failed(1, "127.0.0.1:3");
-    with_variable(&["--coordinators", "127.0.0.1:4"]).assert_failed(1, "127.0.0.1:4");
+    with_variable(&[]).assert_failed(4, "127.0.0.1:3");
+    with_variable(&["--coordinators", "127.0.0.1:4"]).assert_failed(4, "127.0.0.1:4");
 }
 
 #[test]
@@ -105,9 +105,9 @@ fn a_configuration_file_with_a_slip_is_refused() {
     };
     with("coordinatos = '127.0.0.1:2'").assert_failed(2, "coordinatos");
     with("[status]\nmemory = '1GiB'").assert_failed(2, "memory");
-    with("= nonsense").assert_failed(1, "TOML");
+    with("= nonsense").assert_failed(2, "TOML");
     with("deadline = 'soon'").assert_failed(2, "deadline");
-    run(&["status", "--config", "/no/such/file"]).assert_failed(1, "/no/such/file");
+    run(&["status", "--config", "/no/such/file"]).assert_failed(2, "/no/such/file");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn without_a_key_a_process_refuses_to_be_reached_from_other_machines() {
             "64MiB",
         ],
     ] {
-        run(arguments).assert_failed(1, "key file");
+        run(arguments).assert_failed(2, "key file");
     }
 }
 
@@ -144,18 +144,18 @@ fn with_json_a_failure_is_an_object_on_standard_error() {
     for (arguments, code, error) in [
         (
             &["status", "--json", "--coordinators", "127.0.0.1:1"][..],
-            1,
+            4,
             "no_cluster",
         ),
         (
             &["get", "t", "k", "--json", "--coordinators", "127.0.0.1:1"],
-            1,
+            4,
             "no_cluster",
         ),
         (
             &["table", "list", "--json", "--config", "/no/such/file"],
-            1,
-            "failed",
+            2,
+            "usage",
         ),
         (&["status", "--json", "--nonsense"], 2, "usage"),
     ] {

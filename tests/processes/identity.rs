@@ -68,7 +68,7 @@ fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
     let data = copied.to_str().unwrap();
     let flags = ["--servers", "2", "--replicas", "1", "--data", data];
     let beside = run(&[&["up", "--port", "0", "--memory", "64MiB"][..], &flags].concat());
-    assert_eq!(beside.code(), 1, "{beside:?}");
+    assert_eq!(beside.code(), 5, "{beside:?}");
     assert!(
         beside.stderr().contains("this is a copy of it"),
         "{beside:?}"
@@ -310,7 +310,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
             return false;
         }
         let told: serde_json::Value = serde_json::from_str(&status.stderr()).unwrap();
-        assert_eq!(told["error"], "no_cluster", "{told}");
+        assert_eq!(status.code(), 4, "{told}");
         told["message"].as_str().unwrap().contains(&remedy)
     });
     coordinators[0].kill();
@@ -355,7 +355,7 @@ fn a_process_of_one_role_is_refused_with_a_directory_of_the_other_and_leaves_it_
         let place = data.join(of).to_str().unwrap().to_owned();
         let line = with(flags, &[("--data", place)]);
         let refused = run(&line.iter().map(String::as_str).collect::<Vec<_>>());
-        assert_eq!(refused.code(), 1, "{refused:?}");
+        assert_eq!(refused.code(), 5, "{refused:?}");
         assert!(refused.stderr().contains(whose), "{refused:?}");
         assert_eq!(files(of), before);
     }

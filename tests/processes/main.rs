@@ -11,6 +11,7 @@ mod command_line;
 mod crowd;
 mod deployment;
 mod drills;
+mod errors;
 mod harness;
 mod identity;
 mod leases;

@@ -79,7 +79,7 @@ impl<'a> Guarded<'a> {
 
     fn may_not(&self, who: &str, line: &str) {
         let refused = self.run(who, line);
-        assert_eq!(refused.code(), 1, "{who}: {line}: {refused:?}");
+        assert_eq!(refused.code(), 5, "{who}: {line}: {refused:?}");
         let why = refused.stderr();
         assert!(why.contains("no right") || why.contains("may not"), "{why}");
     }
@@ -151,7 +151,7 @@ fn who_is_blocked_can_do_nothing_any_more() {
     guarded.may("bob", "get orders k");
     assert_eq!(
         guarded.run("olga", "user block olga").code(),
-        1,
+        5,
         "she would be locked out"
     );
     let shown = guarded.run("olga", "user --json").json();
@@ -306,7 +306,7 @@ fn nobody_is_let_in_by_everybody_unless_all_say_so() {
     assert_eq!(shown["insecure"], true);
     let shown = cluster.run(&["status", "--insecure"]);
     assert!(shown.stdout().starts_with("INSECURE"), "{shown:?}");
-    cluster.run(&["status"]).assert_failed(1, "--insecure");
+    cluster.run(&["status"]).assert_failed(2, "--insecure");
     for careful in ["--encrypt", "--key-file=/k", "--certificate=/c"] {
         let both = cluster.run(&["status", "--insecure", careful]);
         both.assert_failed(2, "--insecure lets everybody in");

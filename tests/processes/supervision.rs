@@ -94,7 +94,7 @@ fn a_cluster_with_a_directory_starts_again_with_new_servers() {
 fn a_second_cluster_on_the_same_port_says_that_it_is_taken() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    run(&["up", "--port", &port]).assert_failed(1, &format!("port {port} is taken"));
+    run(&["up", "--port", &port]).assert_failed(5, &format!("port {port} is taken"));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_directory_in_use_is_not_shared_by_a_second_cluster() {
     let flags = ["--servers", "1", "--replicas", "0", "--data", data];
     let _first = Cluster::start(&flags);
     let second = run(&[&["up", "--port", "0", "--memory", "64MiB"][..], &flags].concat());
-    assert_eq!(second.code(), 1, "{second:?}");
+    assert_eq!(second.code(), 5, "{second:?}");
     assert!(second.stderr().contains("in use"), "{second:?}");
 }
 
@@ -128,7 +128,7 @@ fn a_process_without_its_parent_ends() {
         .stdout(Stdio::null())
         .status()
         .unwrap();
-    assert_eq!(status.code(), Some(1));
+    assert_eq!(status.code(), Some(5));
 }
 
 /// The directory that a server was given.

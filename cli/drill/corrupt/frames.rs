@@ -40,13 +40,21 @@ pub(super) struct SavedFrame {
     bytes: Vec<u8>,
 }
 
+fn unusable(error: std::io::Error) -> Failure {
+    Failure::new(error).within("cannot use the frame file of a backup")
+}
+
 impl FrameFile {
     /// Opens the frame file in a backup's directory.
     pub(super) fn open(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(FRAME_FILE);
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(unusable)?;
         let mut area = vec![0; SUPERBLOCK_AREA];
-        file.read_exact_at(&mut area, 0)?;
+        file.read_exact_at(&mut area, 0).map_err(unusable)?;
         let (superblock, _) = Superblock::choose(&area)
             .map_err(|error| Failure::new(error).within(path.display()))?;
         Ok(Self {
@@ -60,7 +68,9 @@ impl FrameFile {
         let mut found = Vec::new();
         let mut page = vec![0; HEADER];
         for frame in 0..self.geometry.frames() {
-            self.file.read_exact_at(&mut page, self.at(frame))?;
+            self.file
+                .read_exact_at(&mut page, self.at(frame))
+                .map_err(unusable)?;
             let state = FrameHeader::read(&page, self.geometry.segment_size()).state;
             if let Some((slot, _)) = state.filter(|(slot, _)| slot.master == master) {
                 found.push(FramedReplica { frame, slot });
@@ -81,9 +91,9 @@ impl FrameFile {
             let offset = flip * part + random.draw() % part.max(1);
             let at = self.at(held.frame) + HEADER as u64 + offset;
             let mut byte = [0];
-            self.file.read_exact_at(&mut byte, at)?;
+            self.file.read_exact_at(&mut byte, at).map_err(unusable)?;
             byte[0] ^= 1 << (random.draw() % 8);
-            self.file.write_all_at(&byte, at)?;
+            self.file.write_all_at(&byte, at).map_err(unusable)?;
         }
         Ok(())
     }
@@ -91,7 +101,9 @@ impl FrameFile {
     /// Copies a frame as it is.
     pub(super) fn save(&self, held: &FramedReplica) -> Result<SavedFrame, Failure> {
         let mut bytes = vec![0; self.geometry.frame_len()];
-        self.file.read_exact_at(&mut bytes, self.at(held.frame))?;
+        self.file
+            .read_exact_at(&mut bytes, self.at(held.frame))
+            .map_err(unusable)?;
         // The backup may have rewritten both slots meanwhile, so check the header of the copy.
         let header = FrameHeader::read(&bytes[..HEADER], self.geometry.segment_size());
         if header.state.is_none() {
@@ -105,7 +117,9 @@ impl FrameFile {
 
     /// Restores a frame from its saved copy.
     pub(super) fn bring_back(&self, saved: &SavedFrame) -> Result<(), Failure> {
-        Ok(self.file.write_all_at(&saved.bytes, self.at(saved.frame))?)
+        self.file
+            .write_all_at(&saved.bytes, self.at(saved.frame))
+            .map_err(unusable)
     }
 
     fn at(&self, frame: u32) -> u64 {

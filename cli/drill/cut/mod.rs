@@ -113,7 +113,7 @@ impl CutArgs {
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let hosts = 1 + self.common.coordinators + self.common.servers;
         let mut network = match NamespaceNetwork::make(hosts as usize) {
-            Err(Failure::Failed(why)) => {
+            Err(Failure::Failed(_, why)) => {
                 let mut report = Report::new("cut");
                 report.add(facts! { skipped: why });
                 return Ok(report);

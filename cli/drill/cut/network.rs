@@ -179,7 +179,9 @@ fn ip(commands: impl IntoIterator<Item = String>) -> Result<(), Failure> {
         // If this write fails, `ip` has ended and explains why on standard error.
         let _ = input.write_all(words.as_bytes());
     }
-    let done = child.wait_with_output()?;
+    let done = child
+        .wait_with_output()
+        .map_err(|error| why(&error.to_string()))?;
     if done.status.success() {
         return Ok(());
     }
