@@ -44,6 +44,8 @@
 //! again takes effect exactly once (RIFL, Lee et al., SOSP 2015). An [`Error`] says whether the
 //! operation may have been applied.
 //!
+//! Programs without an async runtime use the module `blocking`.
+//!
 //! # Latency
 //! The task that awaits an answer polls the socket itself, so one read at a time costs little more
 //! than a bare echo over the same socket. That holds on current-thread runtimes. A multi-thread
@@ -65,6 +67,8 @@ mod position;
 pub mod session;
 mod types;
 
+#[cfg(feature = "shell")]
+pub mod blocking;
 #[cfg(feature = "shell")]
 mod client;
 #[cfg(feature = "shell")]

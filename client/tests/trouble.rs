@@ -11,6 +11,7 @@ mod common;
 use std::time::Duration;
 
 use common::{Cluster, Fault};
+use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Client, Error, Table};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::data::Status;
@@ -246,4 +247,29 @@ fn a_client_is_usable_from_another_runtime() {
         table.write(b"k", b"v").await.unwrap();
         assert!(table.read(b"k").await.unwrap().is_some());
     });
+}
+
+#[test]
+fn a_blocking_client_needs_no_runtime() {
+    let cluster = Cluster::start(2);
+    let client = BlockingClient::connect([&cluster.coordinator]).unwrap();
+    let table = client.create_table("t").unwrap();
+    std::thread::scope(|threads| {
+        for _ in 0..4 {
+            threads.spawn(|| (0..25).for_each(|_| assert!(table.increment("n", 1).is_ok())));
+        }
+    });
+    assert_eq!(table.increment("n", 0), Ok(100));
+    assert!(table.multi_write(&[("k", "v")])[0].is_ok());
+    assert_eq!(table.scan().map(Result::unwrap).count(), 2);
+    cluster.order(&[Fault::Silence]);
+    let hasty = table.with_deadline(Duration::from_millis(50));
+    assert!(matches!(hasty.remove("k"), Err(Error::Timeout { .. })));
+}
+
+#[tokio::test]
+async fn a_blocking_client_works_on_the_runtime_that_it_blocks() {
+    let cluster = Cluster::start(1);
+    let client = BlockingClient::connect([&cluster.coordinator]).unwrap();
+    assert_eq!(client.create_table("t").unwrap().read("k"), Ok(None));
 }

@@ -17,10 +17,12 @@ mod call;
 mod driver;
 mod lane;
 mod lanes;
+mod park;
 mod spin;
 mod watchdog;
 
 pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
 pub(crate) use lane::Lane;
 pub(crate) use lanes::ClientState;
+pub(crate) use park::block_on;
 pub(crate) use watchdog::drive;

@@ -1,0 +1,159 @@
+//! The client for programs without an async runtime.
+//!
+//! ```no_run
+//! use ramkeep_client::blocking::BlockingClient;
+//!
+//! let client = BlockingClient::connect(["127.0.0.1:7100"])?;
+//! let flights = client.create_table("flights")?;
+//! flights.write("LH400", "on time")?;
+//! for entry in flights.scan() {
+//!     let (key, object) = entry?;
+//!     println!("{key:?} {:?}", object.value);
+//! }
+//! # Ok::<(), ramkeep_client::Error>(())
+//! ```
+//!
+//! Each method does what the async method of that name does, with the same errors and deadline.
+//! A background thread connects, renews the client lease and watches deadlines. Answers wake that
+//! thread too, so a call costs some microseconds more than on a current-thread runtime.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_wire::access::{AccessChange, Rights};
+use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::{TableId, Version};
+
+use crate::client::{Builder, Client, TableInfo};
+use crate::error::Error;
+use crate::scan::Scan;
+use crate::shell::block_on;
+use crate::table::Table;
+use crate::types::{Object, Reject};
+
+/// Defines methods that wait for the async methods of the same names.
+macro_rules! blocking {
+    ($of:ident: $(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("Waits for [`", stringify!($of), "::", stringify!($name), "`].")]
+        pub fn $name(&self, $($argument: $type),*) -> $result {
+            block_on(self.0.$name($($argument),*))
+        }
+    )*};
+}
+
+/// A [`Client`] whose calls block. Cheap to clone, and usable from any thread.
+#[derive(Clone, Debug)]
+pub struct BlockingClient(Client);
+
+impl BlockingClient {
+    /// Waits for [`Client::connect`].
+    pub fn connect(coordinators: impl IntoIterator<Item: Into<String>>) -> Result<Self, Error> {
+        Self::connect_with(Client::builder().coordinators(coordinators))
+    }
+
+    /// Waits for [`Builder::connect`].
+    pub fn connect_with(builder: Builder) -> Result<Self, Error> {
+        block_on(builder.connect()).map(Self)
+    }
+
+    /// A clone of this client whose operations have another deadline.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self(self.0.with_deadline(deadline))
+    }
+
+    /// Waits for [`Client::create_table`].
+    pub fn create_table(&self, name: &str) -> Result<BlockingTable, Error> {
+        block_on(self.0.create_table(name)).map(BlockingTable)
+    }
+
+    /// Waits for [`Client::table`].
+    pub fn table(&self, name: &str) -> Result<BlockingTable, Error> {
+        block_on(self.0.table(name)).map(BlockingTable)
+    }
+
+    blocking! { Client:
+        fn drop_table(name: &str) -> Result<(), Error>;
+        fn tables() -> Result<Vec<TableInfo>, Error>;
+        fn change_access(change: AccessChange) -> Result<Rights, Error>;
+        fn status() -> Result<ClusterStatus, Error>;
+    }
+}
+
+/// A [`Table`] whose calls block. Cheap to clone, and usable from any thread.
+#[derive(Clone, Debug)]
+pub struct BlockingTable(Table);
+
+impl BlockingTable {
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    /// Its id.
+    #[must_use]
+    pub fn id(&self) -> TableId {
+        self.0.id()
+    }
+
+    /// A clone of this table whose operations have another deadline.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self(self.0.with_deadline(deadline))
+    }
+
+    blocking! { Table:
+        fn read(key: impl AsRef<[u8]>) -> Result<Option<Object>, Error>;
+        fn write(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Version, Error>;
+        fn write_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, reject: Reject)
+            -> Result<Version, Error>;
+        fn remove(key: impl AsRef<[u8]>) -> Result<Option<Version>, Error>;
+        fn remove_with(key: impl AsRef<[u8]>, reject: Reject) -> Result<Option<Version>, Error>;
+        fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
+        fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
+        fn multi_write(items: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)])
+            -> Vec<Result<Version, Error>>;
+        fn multi_remove(keys: &[impl AsRef<[u8]>]) -> Vec<Result<Option<Version>, Error>>;
+    }
+
+    /// [`Table::scan`] as an iterator.
+    pub fn scan(&self) -> BlockingScan {
+        BlockingScan(self.0.scan())
+    }
+
+    /// [`Table::sample`] as an iterator.
+    pub fn sample(&self, key: impl AsRef<[u8]>) -> BlockingScan {
+        BlockingScan(self.0.sample(key))
+    }
+}
+
+/// A [`Scan`] as an iterator. After an error it tries the same page again, so a loop that skips
+/// errors may never end.
+#[derive(Debug)]
+#[must_use = "iterators do nothing unless consumed"]
+pub struct BlockingScan(Scan);
+
+impl Iterator for BlockingScan {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_method_of_a_table_has_a_blocking_form() {
+        for line in include_str!("table.rs").lines() {
+            if let Some(("    pub" | "    pub async", rest)) = line.split_once(" fn ") {
+                let name = rest.split(['(', '<']).next().unwrap();
+                assert!(
+                    include_str!("blocking.rs").contains(&format!("fn {name}(")),
+                    "{name}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Waits for a call on a plain thread. Calls need no runtime, because the driver has one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Runs `call` to its end on the calling thread.
+pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
+    let waker = Waker::from(Arc::new(Unparker(thread::current())));
+    let mut call = pin!(call);
+    loop {
+        match call.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => thread::park(),
+        }
+    }
+}
