@@ -71,7 +71,9 @@ pub(crate) async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) 
     let failure = operation_failed(name, error);
     let status = match error {
         Error::OutOfMemory => status(args).await,
-        Error::NotEnoughBackups => return with_shortage(args, failure).await,
+        Error::NotEnoughBackups | Error::Timeout { .. } => {
+            return with_shortage(args, failure).await;
+        }
         _ => None,
     };
     match status.and_then(|status| shortage(&status).or_else(|| fullest(&status))) {

@@ -85,7 +85,7 @@ impl ExampleShell {
             await_that(row, || {
                 let done = self.run(example.trim_matches('`'));
                 let said = done.stderr();
-                print!("{example}: {} {said}", done.code());
+                println!("{example}: {} {}", done.code(), said.trim_end());
                 let told = said.lines().last().unwrap_or_default().parse::<Value>();
                 told.is_ok_and(|told| told["error"] == error.trim_matches('`'))
                     && done.code() == code.parse::<i32>().unwrap()
@@ -138,6 +138,7 @@ fn refusals_of_a_healthy_cluster_are_as_documented() {
         "ramkeep table create t
         ramkeep put t k text
         ramkeep incr t n 9223372036854775807
+        ramkeep revoke all --everyone --all-tables
         ramkeep user block bob",
     );
     shell.check("In a healthy cluster");
@@ -171,7 +172,7 @@ fn full_backups_are_as_documented() {
 fn a_dead_backup_is_as_documented() {
     let without_backup = |wait| {
         let mut shell = ExampleShell::new();
-        let flags = "--coordinators 1 --servers 1 --backups 1 --replicas 1 --backup-wait";
+        let flags = "--coordinators 1 --servers 1 --backups 2 --replicas 2 --backup-wait";
         let cluster = shell.up(&format!("{flags} {wait}"));
         shell.prepare("ramkeep table create t; ramkeep put t k v");
         cluster.of_role("backup")[0].kill();
