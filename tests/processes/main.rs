@@ -12,6 +12,7 @@ mod crowd;
 mod deployment;
 mod drills;
 mod errors;
+mod expiry;
 mod harness;
 mod identity;
 mod leases;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ramkeep_master::store::{MasterLease, Store};
+use ramkeep_master::store::{MasterLease, Store, WallClock};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::limits::{MAX_CLIENTS_NAMED, MAX_RPC_WINDOW};
@@ -128,9 +128,12 @@ fn a_result_that_is_told_again_is_a_read() {
     let mut again = caller(CLIENT, 0, 1);
     again.send_under(&store, MasterLease::Lost, &[ask(Op::Increment, b"n", ONE)]);
     assert!(again.replies().is_empty(), "the lease is not held");
-    again
-        .session
-        .release(&store, || MasterLease::Gone, &mut again.out);
+    again.session.release(
+        &store,
+        WallClock::STOPPED,
+        || MasterLease::Gone,
+        &mut again.out,
+    );
     let replies: Vec<_> = again.replies().into_values().collect();
     assert_eq!(replies, [Reply::new(Status::WrongServer, 0, b"")]);
 }
@@ -410,10 +413,10 @@ struct Made {
 impl Made {
     fn ask(&self) -> Ask<'_> {
         match self.op {
-            0 => ask(Op::Write, &self.key, &[0; 8]),
+            0 => ask(Op::Write, &self.key, b"0"),
             1 => ask(Op::Remove, &self.key, b""),
             2 => ask(Op::Increment, &self.key, ONE),
-            _ => if_absent(&self.key, &[9; 8]),
+            _ => if_absent(&self.key, b"9"),
         }
     }
 }
@@ -456,7 +459,7 @@ impl Model {
             (1, _) => (Status::Ok, None),
             (2, _) => (Status::Ok, Some(before.unwrap_or(0) + 1)),
             (_, Some(there)) => (Status::Rejected, Some(there)),
-            (_, None) => (Status::Ok, Some(i64::from_le_bytes([9; 8]))),
+            (_, None) => (Status::Ok, Some(9)),
         };
         assert_eq!(reply.status, status);
         if made.op == 2 {
