@@ -29,7 +29,7 @@ use crate::error::Error;
 use crate::scan::Scan;
 use crate::shell::block_on;
 use crate::table::Table;
-use crate::types::{Object, Reject};
+use crate::types::{NewObject, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
 macro_rules! blocking {
@@ -108,12 +108,19 @@ impl BlockingTable {
         fn write(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Version, Error>;
         fn write_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, reject: Reject)
             -> Result<Version, Error>;
+        fn write_for(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration)
+            -> Result<Version, Error>;
+        fn put(key: impl AsRef<[u8]>, object: NewObject<'_>, reject: Reject)
+            -> Result<Version, Error>;
+        fn expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Version>, Error>;
+        fn persist(key: impl AsRef<[u8]>) -> Result<Option<Version>, Error>;
         fn remove(key: impl AsRef<[u8]>) -> Result<Option<Version>, Error>;
         fn remove_with(key: impl AsRef<[u8]>, reject: Reject) -> Result<Option<Version>, Error>;
         fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
         fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
         fn multi_write(items: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)])
             -> Vec<Result<Version, Error>>;
+        fn multi_put(items: &[(impl AsRef<[u8]>, NewObject<'_>)]) -> Vec<Result<Version, Error>>;
         fn multi_remove(keys: &[impl AsRef<[u8]>]) -> Vec<Result<Option<Version>, Error>>;
     }
 
