@@ -97,7 +97,7 @@ impl BenchArgs {
             let mut signals = StopSignals::listen()?;
             tokio::select! {
                 measured = self.measure(global) => measured,
-                () = signals.recv() => Err(FailureKind::NotPassed.saying("the run was stopped early")),
+                () = signals.recv() => Err(FailureKind::NotPassed.saying("the run was stopped")),
             }
         })
     }

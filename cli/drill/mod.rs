@@ -95,7 +95,7 @@ pub(crate) fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
         tokio::select! {
             done = args.run(global) => done.map_err(not_passed),
-            () = signals.recv() => Err(FailureKind::NotPassed.saying("the drill was stopped early")),
+            () = signals.recv() => Err(FailureKind::NotPassed.saying("the drill was stopped")),
         }
     })
 }

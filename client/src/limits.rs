@@ -35,8 +35,11 @@ pub(crate) const BUSY_LAST: Duration = Duration::from_millis(8);
 pub(crate) const SILENCE: Duration = Duration::from_millis(500);
 /// An operation sent to the wrong server waits this long for a newer map before it tries the old.
 pub(crate) const MAP_PATIENCE: Duration = Duration::from_millis(200);
-/// The interval of the watchdog. It moves a driver that does not run after five rounds at most.
+/// The interval of the watchdog. It moves a driver that does not run after about five rounds.
 pub const WATCHDOG_ROUND: Duration = Duration::from_millis(25);
+/// How often callers yield in vain before their driver may move. A runtime that is only slow runs a
+/// woken task after some dozens of polls, however long they take.
+pub const WATCHDOG_YIELDS: u32 = 1_024;
 
 const _: () =
     assert!(REQUEST_HEADER_LEN + ITEM_HEADER_LEN + 16 + MAX_KEY + MAX_VALUE <= MAX_PAYLOAD);

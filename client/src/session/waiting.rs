@@ -46,6 +46,11 @@ impl<L: Clone> ClientSession<L> {
         self.waiting() > 0 || !self.room.is_empty()
     }
 
+    /// Wakes one caller.
+    pub fn wake(&mut self, waker: &Waker) {
+        self.wakes.push(waker.clone());
+    }
+
     /// Wakes every caller that waits.
     pub fn wake_callers(&mut self) {
         self.calls.wake_all(&mut self.wakes);

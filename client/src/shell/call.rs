@@ -230,6 +230,7 @@ pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Re
         }
         if clock::now() < deadline {
             lane.wait_for_room(&mut state, cx.waker(), deadline);
+            lane.release(state);
             return Poll::Pending;
         }
         let trouble = state.session.trouble().map(str::to_owned);

@@ -9,7 +9,7 @@ use ramkeep_wire::{KeyHasher, Micros};
 use tokio::sync::Notify;
 
 use super::spin::{PollWindow, Spin};
-use crate::limits::MAX_LINK_UNSENT;
+use crate::limits::{MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
 /// Socket polls per turn of a leader that is the only waiting call. Bounds how long other tasks of
@@ -35,9 +35,9 @@ pub(super) enum DriverPulse {
     Quiet,
     /// Callers wait, so the watchdog has woken the driver.
     Woken,
-    /// The watchdog has woken the callers too.
-    Silent,
-    /// A caller has run.
+    /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
+    Silent { yields: u32 },
+    /// The callers have yielded in vain.
     Missed,
     /// The driver has one last round, in case its runtime has only just resumed.
     Stranded,
@@ -60,11 +60,17 @@ pub(super) struct LaneState {
 }
 
 impl LaneState {
-    /// Tells the watchdog that a caller runs and needs the driver.
-    fn note_caller(&mut self) {
-        if self.pulse == DriverPulse::Silent {
+    /// While the driver is silent, counts a yield of this caller and returns true.
+    fn yields_to_driver(&mut self, waker: &Waker) -> bool {
+        let DriverPulse::Silent { yields } = &mut self.pulse else {
+            return false;
+        };
+        *yields += 1;
+        if *yields == WATCHDOG_YIELDS {
             self.pulse = DriverPulse::Missed;
         }
+        self.session.wake(waker);
+        true
     }
 
     /// Makes a waiting call the leader. Returns false if calls wait but none may lead.
@@ -149,9 +155,10 @@ impl Lane {
 
     /// Registers a caller that waits for room or for a map. The driver watches its deadline.
     pub(super) fn wait_for_room(&self, state: &mut LaneState, waker: &Waker, deadline: Micros) {
-        state.note_caller();
-        state.session.wait_for_room(waker, deadline);
-        self.driver.notify_one();
+        if !state.yields_to_driver(waker) {
+            state.session.wait_for_room(waker, deadline);
+            self.driver.notify_one();
+        }
     }
 
     /// Asks for the map anew; returns the number to wait for.
@@ -202,7 +209,10 @@ impl Lane {
             self.leave(state, call);
             return Poll::Ready(());
         }
-        state.note_caller();
+        if state.yields_to_driver(cx.waker()) {
+            self.release(state);
+            return Poll::Pending;
+        }
         if state.leader.is_some_and(|leader| leader != call) {
             state.session.follow(call, cx.waker());
             self.release(state);

@@ -5,8 +5,8 @@
 //! then gives the driver a thread of its own.
 //!
 //! # Invariants
-//! 1. A driver moves only if callers run and the driver does not. A runtime that pauses together
-//!    with its callers keeps its driver.
+//! 1. A driver moves only if callers run and the driver does not. A runtime that is slow, or pauses
+//!    with its callers, keeps its driver.
 //! 2. The watchdog wakes no driver that takes turns, and no driver that nobody waits for.
 //! 3. The thread runs exactly while [`WATCHED`] is not empty.
 
@@ -73,9 +73,9 @@ fn is_stranded(lane: &Lane) -> bool {
         }
         DriverPulse::Woken => {
             state.session.wake_callers();
-            DriverPulse::Silent
+            DriverPulse::Silent { yields: 0 }
         }
-        DriverPulse::Silent => DriverPulse::Silent,
+        silent @ DriverPulse::Silent { .. } => silent,
         DriverPulse::Missed => DriverPulse::Stranded,
         DriverPulse::Running | DriverPulse::Quiet | DriverPulse::Stranded => DriverPulse::Quiet,
     };
@@ -91,6 +91,7 @@ mod tests {
     use ramkeep_wire::Micros;
 
     use super::*;
+    use crate::limits::WATCHDOG_YIELDS;
     use crate::session::ClientSession;
 
     #[test]
@@ -103,6 +104,8 @@ mod tests {
         assert!(!moves(), "nobody waits");
         poll();
         assert!(!moves(), "the caller pauses too");
+        (1..WATCHDOG_YIELDS).for_each(|_| poll());
+        assert!(!moves(), "the runtime may only be slow");
         poll();
         assert!(moves());
     }
