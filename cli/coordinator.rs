@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::connect::ConnectArgs;
 use crate::coordinators::{CoordinatorClient, refusal};
 use crate::credentials::CredentialArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
@@ -189,7 +189,7 @@ impl RunArgs {
         process::allow_connections(1);
         let identity = credentials.identity()?;
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
-            return Err(Failure::new(
+            return Err(FailureKind::Credentials.saying(
                 "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",
             ));
         }
@@ -206,7 +206,10 @@ impl RunArgs {
         };
         block_on(async {
             let mut signals = StopSignals::listen()?;
-            let running = start(&config).map_err(Failure::new)?;
+            let running = start(&config).map_err(|error| match error {
+                ShellError::Bind(error) => error.into(),
+                error => Failure::new(error),
+            })?;
             let (asked, kept) = (config.settings.clone(), running.settings());
             tokio::spawn(async move { constants::warn_of_ignored(&asked, kept.wait().await) });
             let announcement = Announcement {

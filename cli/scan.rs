@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
-use crate::output::{Printer, json_text, object_json, shown, value_text};
+use crate::output::{Printer, StandardOutput, json_text, object_json, shown, value_text};
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -68,7 +68,7 @@ pub(crate) async fn export(args: &ExportArgs, output: Printer) -> Result<(), Fai
 }
 
 async fn print(table: &Table, filter: &ScanFilter, output: Printer) -> Result<(), Failure> {
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = BufWriter::new(StandardOutput::lock());
     let write = |key: &[u8], object: &Object| {
         if output.is_json() {
             return Ok(write_json(&mut out, key, object)?);

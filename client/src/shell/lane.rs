@@ -9,12 +9,39 @@ use ramkeep_wire::{KeyHasher, Micros};
 use tokio::sync::Notify;
 
 use super::spin::{PollWindow, Spin};
-use crate::limits::MAX_LINK_UNSENT;
+use crate::limits::{MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
 /// Socket polls per turn of a leader that is the only waiting call. Bounds how long other tasks of
 /// its runtime wait.
 const LOOKS_ALONE: u32 = 16;
+
+/// Where a lane's driver runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum DriverPlace {
+    /// On the runtime that connected the client.
+    #[default]
+    Runtime,
+    /// On a thread of its own.
+    Thread,
+}
+
+/// What has happened since the driver's last turn, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DriverPulse {
+    /// Nothing.
+    Running,
+    /// The watchdog has looked.
+    Quiet,
+    /// Callers wait, so the watchdog has woken the driver.
+    Woken,
+    /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
+    Silent { yields: u32 },
+    /// The callers have yielded in vain.
+    Missed,
+    /// The driver has one last round, in case its runtime has only just resumed.
+    Stranded,
+}
 
 /// What a lane's lock guards.
 pub(super) struct LaneState {
@@ -28,9 +55,24 @@ pub(super) struct LaneState {
     pub(super) window: PollWindow,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
+    pub(super) place: DriverPlace,
+    pub(super) pulse: DriverPulse,
 }
 
 impl LaneState {
+    /// While the driver is silent, counts a yield of this caller and returns true.
+    fn yields_to_driver(&mut self, waker: &Waker) -> bool {
+        let DriverPulse::Silent { yields } = &mut self.pulse else {
+            return false;
+        };
+        *yields += 1;
+        if *yields == WATCHDOG_YIELDS {
+            self.pulse = DriverPulse::Missed;
+        }
+        self.session.wake(waker);
+        true
+    }
+
     /// Makes a waiting call the leader. Returns false if calls wait but none may lead.
     fn pass_lead(&mut self) -> bool {
         self.leader = self.session.pass_lead();
@@ -73,6 +115,8 @@ impl Lane {
             dozing: false,
             window: PollWindow::default(),
             stopping: false,
+            place: DriverPlace::Runtime,
+            pulse: DriverPulse::Running,
         };
         Self {
             state: Mutex::new(state),
@@ -109,6 +153,14 @@ impl Lane {
         }
     }
 
+    /// Registers a caller that waits for room or for a map. The driver watches its deadline.
+    pub(super) fn wait_for_room(&self, state: &mut LaneState, waker: &Waker, deadline: Micros) {
+        if !state.yields_to_driver(waker) {
+            state.session.wait_for_room(waker, deadline);
+            self.driver.notify_one();
+        }
+    }
+
     /// Asks for the map anew; returns the number to wait for.
     pub(crate) fn refresh_map(&self) -> u64 {
         let mut state = self.lock();
@@ -127,7 +179,7 @@ impl Lane {
         *self.lock().session.key_hasher()
     }
 
-    /// Returns the lease and stops the driver.
+    /// Returns the lease, closes the connections and stops the driver.
     pub(crate) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -137,6 +189,11 @@ impl Lane {
             // If the message is lost, the lease expires.
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }
+        let mut state = self.lock();
+        state
+            .session
+            .disconnect(clock::now(), "the client has stopped");
+        self.release(state);
         self.driver.notify_one();
     }
 
@@ -151,6 +208,10 @@ impl Lane {
         if state.session.is_over(call) {
             self.leave(state, call);
             return Poll::Ready(());
+        }
+        if state.yields_to_driver(cx.waker()) {
+            self.release(state);
+            return Poll::Pending;
         }
         if state.leader.is_some_and(|leader| leader != call) {
             state.session.follow(call, cx.waker());
