@@ -75,7 +75,7 @@ pub(crate) enum CliCommand {
     Expire(ExpireArgs),
     /// Keep a key from expiring
     Persist(KeyArgs),
-    /// Show how long a key still lives
+    /// Show the seconds that a key still lives, or `none`
     Ttl(KeyArgs),
     /// Show every object of a table
     Scan(ScanArgs),

@@ -229,8 +229,8 @@ pub(crate) async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> 
     let found = read.map_err(|error| operation_failed(table, &error))?;
     let left = found.ok_or_else(|| args.place.absent())?.ttl.map(ttl_ms);
     let text = match left {
-        Some(ms) => humantime::format_duration(Duration::from_millis(ms)).to_string(),
-        None => "does not expire".to_owned(),
+        Some(ms) => ms.div_ceil(1_000).to_string(),
+        None => "none".to_owned(),
     };
     Ok(output.line(text, &args.place.json("ttl_ms", left))?)
 }

@@ -35,7 +35,10 @@ fn a_time_to_live_is_set_shown_changed_and_kept() {
         let left = cluster.json(command)["ttl_ms"].as_u64().unwrap();
         assert!((1..=3_600_000).contains(&left), "{command:?}");
     }
+    let ttl = || cluster.run(&["ttl", "t", "k"]).stdout().trim().to_owned();
+    assert!((1..=3_600).contains(&ttl().parse::<u32>().unwrap()));
     cluster.json(&["persist", "t", "k"]);
+    assert_eq!(ttl(), "none");
     assert_eq!(cluster.json(&["ttl", "t", "k"])["ttl_ms"], Value::Null);
     cluster.json(&["expire", "t", "k", "0s"]);
     for command in ["get", "ttl", "persist"] {
