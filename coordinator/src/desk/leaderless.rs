@@ -9,6 +9,9 @@ use super::Desk;
 /// Longer than elections take.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
+const EMPTY_AND_ALONE: &str = "its directory is empty, and it has no --peers. Restart this \
+    coordinator with its old directory, with the --peers of a cluster, or with --new-cluster";
+
 fn lost_its_directory(id: paxos::PeerId, at: &str) -> String {
     format!("coordinator {id} at {at} has lost its directory")
 }
@@ -22,30 +25,28 @@ impl Desk {
             let others = setup.peers.iter().filter(|(id, _)| *id != setup.me);
             let others: Vec<&str> = others.map(|(_, at)| at.as_str()).collect();
             return Some(match (setup.founds, others.is_empty()) {
-                (false, true) => "its directory is empty, and it knows no other coordinators: start it \
-                                  with its own directory, with the --peers of a group to join, or with \
-                                  --new-cluster to make a new cluster"
-                    .to_owned(),
+                (false, true) => EMPTY_AND_ALONE.to_owned(),
                 (false, false) => format!(
-                    "its directory is empty, and it waits for the group of {} to take it in: start \
-                     those with their directories. To make a new cluster, start all of them with \
-                     --new-cluster",
+                    "its directory is empty, so the coordinators at {} must add it to their group. \
+                     Start them with their old directories. To create a new cluster, start all \
+                     coordinators with --new-cluster",
                     others.join(", ")
                 ),
                 (true, _) => format!(
-                    "it makes a new cluster as soon as all of {} are there with empty directories",
+                    "the new cluster waits for the coordinators at {}: start them with \
+                     --new-cluster and empty directories",
                     others.join(", ")
                 ),
             });
         };
         if !node.is_member() {
-            return Some("it is no member of the group yet".to_owned());
+            return Some("the group has not added this coordinator yet".to_owned());
         }
         if let (Some(at), Some(was)) = (node.has_moved_to(), group.member(setup.me)) {
             let (me, was) = (setup.me, &was.address);
             return Some(format!(
-                "the group has coordinator {me} at {was}, and its own --peers have it at {at}: if it was moved, \
-                 start another one again with {me}={at} in its --peers, so that all find it"
+                "the group expects coordinator {me} at {was}, but its --peers say {at}. If you \
+                 moved it, restart another coordinator with {me}={at} in --peers"
             ));
         }
         let mut moved = Vec::new();
@@ -58,7 +59,7 @@ impl Desk {
             if let Some(calls) = node.calls_from(id) {
                 moved.push(format!("{id}={calls}"));
                 return Some(format!(
-                    "coordinator {id} calls from {calls}, and does not answer at {at}"
+                    "coordinator {id} connects from {calls}, but does not answer at {at}"
                 ));
             }
             Some(match node.has_called(id) {
@@ -72,17 +73,17 @@ impl Desk {
             return None;
         }
         let away = away.join(", ");
-        let missing = format!("{majority} of the {all} coordinators have to be there: {away}.");
+        let missing = format!("an election needs {majority} of the {all} coordinators: {away}.");
         if !moved.is_empty() {
             let (me, moved) = (setup.me, moved.join(","));
             return Some(format!(
-                "{missing} If it was moved there, and nothing runs where it was, start this one (coordinator \
-                 {me}) again with {moved} in its --peers"
+                "{missing} If you moved that coordinator and nothing runs at its old address, \
+                 restart coordinator {me} with {moved} in --peers"
             ));
         }
         Some(format!(
-            "{missing} Start one of them with its directory; if those directories are lost for good, stop this \
-             one and go on from what it has with `ramkeep coordinator rescue`"
+            "{missing} Start the missing coordinators with their directories. If the directories \
+             are lost, stop this coordinator and run `ramkeep coordinator rescue` on its directory"
         ))
     }
 

@@ -95,7 +95,10 @@ fn a_missing_segment_is_named_and_another_try_finds_it() {
     let missing = rest.remove(1);
     let mut world = World::new([(2, Backup::with(&rest)), (3, Backup::with(&rest))]);
     let reason = world.fail(&order);
-    let named = format!("no backup has {:?} of server-1 whole", missing.0.segment);
+    let named = format!(
+        "no backup has an intact copy of {:?} of server-1",
+        missing.0.segment
+    );
     assert!(reason.starts_with(&named), "{reason}");
     world.settle();
     while world.store.sweep(64) {}
@@ -329,7 +332,7 @@ fn an_open_replica_of_a_closed_segment_does_not_count() {
     let mut world = World::new([(2, Backup::with(&open))]);
     let reason = world.fail(&order);
     assert!(
-        reason.contains("another state on server-2") && reason.contains("open"),
+        reason.contains("a different copy on server-2") && reason.contains("open"),
         "{reason}"
     );
     assert!(world.bad().is_empty(), "it is not damaged");

@@ -119,9 +119,13 @@ impl Coordinator {
         }
         let phase = match &progress.phase {
             _ if let Some(Obstacle::Waiting(why)) = &progress.obstacle => why.clone(),
-            _ if progress.found.is_some() => "the plan is decided".into(),
+            _ if progress.found.is_some() => {
+                "the coordinators choose servers to replay the log".into()
+            }
             SearchPhase::Searching(search) => search.phase() + &set_aside(progress),
-            SearchPhase::Idle | SearchPhase::Fencing => "backups are told of the crash".into(),
+            SearchPhase::Idle | SearchPhase::Fencing => {
+                "the leader tells the backups of the crash".into()
+            }
         };
         (phase, false)
     }
@@ -167,31 +171,31 @@ fn replays(
             let others = view.candidates(&Budget::default(), &BTreeMap::new());
             stuck |= others.is_empty();
             texts.push(match others.is_empty() {
-                true => format!("{by:?} has crashed as well, and no master is ready to replay"),
-                false => format!("{by:?} has crashed as well: another is to replay"),
+                true => format!("{by:?} crashed during the replay, and no other master is ready"),
+                false => format!("{by:?} crashed during the replay; another master takes over"),
             });
             continue;
         }
         if let Some(lacks) = view.lacks_backups(by) {
             stuck = true;
-            texts.push(format!("{by:?} is to replay; {}", lacks.text));
+            texts.push(format!("{by:?} cannot replay yet: {}", lacks.text));
             continue;
         }
         texts.push(match replay.map(|replay| &replay.said) {
             Some(TryStatus::Cannot(why)) => {
                 stuck = true;
-                format!("{by:?} can't: {why}")
+                format!("{by:?} cannot replay the log: {why}")
             }
             Some(TryStatus::NoRoom { needs }) => {
                 let takes = size(*needs);
-                format!("{by:?} has no room for its part, which takes {takes}")
+                format!("{by:?} lacks memory: its part of the log needs {takes}")
             }
             Some(TryStatus::Replays { done, of }) if *of > 0 => {
                 format!("{by:?} replays: {done} of {of} segments")
             }
-            Some(TryStatus::Replays { .. }) => format!("{by:?} replays"),
-            Some(TryStatus::NotReady) => format!("{by:?} waits for backups of its own"),
-            Some(TryStatus::Nothing) | None => format!("{by:?} is to replay"),
+            Some(TryStatus::Replays { .. }) => format!("{by:?} replays the log"),
+            Some(TryStatus::NotReady) => format!("{by:?} waits for its own backups"),
+            Some(TryStatus::Nothing) | None => format!("{by:?} is about to replay the log"),
         });
     }
     let more = texts.len().saturating_sub(MAX_NAMED);

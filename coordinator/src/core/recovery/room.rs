@@ -122,8 +122,8 @@ impl<'v> RecoveryView<'v> {
         } else if with_frames < copies {
             let text = format!(
                 "{by:?} needs free frames on {copies} other servers, and {with_frames} have some \
-                 beside those that are kept for recoveries: start another server, or one again with \
-                 more --frames, or with more room below its --data"
+                 (frames reserved for recoveries do not count): start another server, or restart \
+                 one with more --frames or with more free space in its --data directory"
             );
             (ShortageKind::Frames, text)
         } else {
@@ -169,9 +169,9 @@ impl<'v> RecoveryView<'v> {
                 let who = match count {
                     1 => format!("{server:?}"),
                     many if many == masters.len() => "any server".into(),
-                    many => format!("{server:?}, or one of {} others,", many - 1),
+                    many => format!("{server:?} or one of {} others", many - 1),
                 };
-                let text = format!("should {who} die, {text}");
+                let text = format!("if {who} crashes, {text}");
                 let is_now = false;
                 Shortage {
                     kind,
@@ -197,7 +197,7 @@ impl<'v> RecoveryView<'v> {
         (takes > room).then(|| {
             let (lacking, takes, room) = (takes - room, size(takes), size(room));
             let text =
-                format!("its data takes {takes} of memory, and the others have room for {room}");
+                format!("its data needs {takes} of memory, but the others have room for {room}");
             (lacking, text + ": start another server")
         })
     }
@@ -219,8 +219,8 @@ impl<'v> RecoveryView<'v> {
         let left = self.backups_left(master, masters);
         let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
         let text = format!(
-            "who replays its data needs {copies} other servers with backups, and would have {left}: \
-             start {lacking} more"
+            "the server that recovers its data needs {copies} other servers with backups, but \
+             would have {left}: start {lacking} more"
         );
         Some((lacking, text))
     }
@@ -243,8 +243,8 @@ impl<'v> RecoveryView<'v> {
             return None;
         }
         let text = format!(
-            "{needed} frames are needed for what it holds, and free on the others are {free:?}: \
-             start another server, or one again with more --frames"
+            "its recovery needs {needed} frames, but the other backups have only {free:?} free: \
+             start another server, or restart one with more --frames"
         );
         Some((needed, text))
     }

@@ -135,7 +135,7 @@ impl EndSearch {
             return Looked::Waits;
         }
         if backups.is_empty() {
-            return Looked::Stuck(Stuck::from("no backup is there"));
+            return Looked::Stuck(Stuck::from("no backup is running"));
         }
         if self.reading.is_none() {
             match finder.step(dead, &self.shown(), gone) {
@@ -213,7 +213,7 @@ impl EndSearch {
         match left_out.next() {
             None => stuck,
             Some((server, _)) => Stuck {
-                why: format!("{}; {server:?} has not shown yet what it holds", stuck.why),
+                why: format!("{}; {server:?} has not listed its replicas yet", stuck.why),
                 missing: None,
             },
         }
@@ -294,15 +294,15 @@ impl EndSearch {
         if let Some(reading) = &self.reading {
             let (segment, by) = (reading.held.replica.segment, reading.held.by);
             let what = if reading.only_proves { "" } else { "the head " };
-            return format!("{by:?} is read: {what}{segment:?}");
+            return format!("the leader reads {what}{segment:?} from {by:?}");
         }
         let mut open = (self.listings.iter()).filter(|(_, listing)| !listing.complete);
         match open.next() {
-            None => "backups have answered".to_owned(),
+            None => "all backups have listed their replicas".to_owned(),
             Some((first, _)) => {
                 let more = and_more(" ", open.count());
                 format!(
-                    "{first:?}{more} has yet to show what it holds, of {}",
+                    "waiting for the list of replicas from {first:?}{more} ({} backups in all)",
                     self.listings.len()
                 )
             }
@@ -586,7 +586,7 @@ mod tests {
         bench.backups.clear();
         assert!(
             matches!(bench.look(), Looked::Stuck(_)),
-            "no backup is there"
+            "no backup is running"
         );
         bench.backups.insert(B, there());
         bench.waits();
@@ -616,7 +616,7 @@ mod tests {
             panic!("it waits for ever");
         };
         assert!(bench.search.is_listed());
-        assert!(stuck.why.contains("server-3 has not shown"), "{stuck:?}");
+        assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
         assert_eq!(stuck.missing, None, "it may have what is missing");
         // Another search does not begin with that.
         bench.search = EndSearch::new(bench.now, LEASE);
@@ -661,7 +661,7 @@ mod tests {
         let Looked::Stuck(stuck) = bench.look() else {
             panic!("it waits for ever");
         };
-        assert!(stuck.why.contains("server-3 has not shown"), "{stuck:?}");
+        assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
         assert_eq!(stuck.missing, None, "it may have what is missing");
     }
 

@@ -144,9 +144,9 @@ fn who_lacks_a_moved_coordinator_says_from_where_it_calls_and_what_leads_out() {
     let said = lab.desks[leader].why_nobody_leads().unwrap();
     let (from, flag) = (
         format!(
-            "coordinator {moved} calls from elsewhere, and does not answer at coordinator-{moved}"
+            "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"
         ),
-        format!("coordinator {}) again with {moved}=elsewhere", leader + 1),
+        format!("restart coordinator {} with {moved}=elsewhere", leader + 1),
     );
     for part in ["2 of the 3", &from, &flag] {
         assert!(said.contains(part), "{said}");

@@ -102,7 +102,7 @@ impl Gather {
             }
         }
         let master = self.master;
-        let mut text = format!("no backup has {segment:?} of {master:?} whole");
+        let mut text = format!("no backup has an intact copy of {segment:?} of {master:?}");
         let mut add = |what: &str, who: String| text.push_str(&format!("; {what} {who}"));
         if !damaged.is_empty() {
             add("damaged on", format!("{damaged:?}"));
@@ -110,12 +110,12 @@ impl Gather {
         for (server, length, closed) in other {
             let state = if closed { "closed" } else { "open" };
             add(
-                "another state on",
+                "a different copy on",
                 format!("{server:?} ({length} bytes, {state})"),
             );
         }
         if !silent.is_empty() {
-            add("held by silent", format!("{silent:?}"));
+            add("no answer from its backups", format!("{silent:?}"));
         }
         text
     }

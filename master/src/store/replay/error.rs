@@ -12,7 +12,7 @@ pub enum ReplayError {
     #[error("there is no memory left for it")]
     OutOfMemory,
     /// Admission found too little memory. Nothing was appended.
-    #[error("it needs {needs} bytes of memory, and {room} are to be had")]
+    #[error("the replay needs {needs} bytes of memory, but only {room} are free")]
     NoRoom {
         /// Bytes needed.
         needs: u64,

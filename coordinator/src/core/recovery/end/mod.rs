@@ -448,13 +448,13 @@ impl Finder {
         };
         let is_damaged = self.aside().any(|(_, segment)| segment == first.segment);
         let what = if is_damaged {
-            "has no copy that proves itself"
+            "has only damaged copies"
         } else {
             "is missing"
         };
         let mut why = format!("{:?} of {} bytes {what}", first.segment, first.length);
         if missing.len() > 1 {
-            why += &format!(", with {} more", missing.len() - 1);
+            why += &format!(" (and {} more segments)", missing.len() - 1);
         }
         let damaged = |held: &HeldReplica| self.aside().any(|one| one == (held.by, first.segment));
         let other = shown
@@ -467,7 +467,10 @@ impl Finder {
                 "open"
             };
             let length = held.replica.length;
-            why += &format!("; {:?} has it {state} with {length} bytes", held.by);
+            why += &format!(
+                "; {:?} has a different copy ({state}, {length} bytes)",
+                held.by
+            );
         }
         if let Some(by) = gone.held.get(&first.segment) {
             why += &format!("; {by:?}, which crashed, held it");
@@ -478,8 +481,7 @@ impl Finder {
     }
 
     fn no_head(&self, dead: &CrashedLog, shown: &[HeldReplica]) -> String {
-        let mut why =
-            String::from("no backup that is there holds an open head of its log that counts");
+        let mut why = String::from("no backup has a valid copy of the newest segment of the log");
         let open =
             |held: &&HeldReplica| !held.replica.closed && held.replica.kind == SegmentKind::Head;
         let old = shown.iter().filter(open).find(|held| !dead.counts(held));
@@ -490,7 +492,7 @@ impl Finder {
             } else {
                 "was outdated by a change of backups"
             };
-            why += &format!("; that of {segment:?} at {by:?} {what}");
+            why += &format!("; the copy of {segment:?} at {by:?} {what}");
         }
         why
     }
@@ -593,7 +595,7 @@ pub(super) fn and_more(separator: &str, more: usize) -> String {
 fn maybe_with(gone: &Gone) -> String {
     let named: Vec<_> = gone.backups.iter().take(NAMED).collect();
     let more = and_more(", ", gone.backups.len() - named.len());
-    format!("it may be with one that crashed: {named:?}{more}")
+    format!("these crashed backups may have a copy: {named:?}{more}")
 }
 
 #[cfg(test)]

@@ -304,7 +304,7 @@ fn a_segment_of_the_digest_must_be_there_closed_as_named() {
             why.contains("segment-6") && why.contains("missing"),
             "{why}"
         );
-        assert!(why.contains("server-2 has it"), "{why}");
+        assert!(why.contains("server-2 has a different copy"), "{why}");
     }
     let stored = [head.clone(), closed_at(&s1, D), closed_at(&s0, A)];
     assert_eq!(end(&dead(), &stored), is(&head));
@@ -436,10 +436,7 @@ fn a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is() {
     let (found, [_, proved]) = search_with(&dead(), &none, &[], &[5]);
     let stuck = found.unwrap_err();
     assert_eq!(stuck.missing, Some(loss(&[], &[5], false)));
-    assert!(
-        stuck.why.contains("no copy that proves itself"),
-        "{stuck:?}"
-    );
+    assert!(stuck.why.contains("only damaged copies"), "{stuck:?}");
     assert_eq!(proved.len(), 2);
     // What is given up is not read.
     let accepting = CrashedLog {
