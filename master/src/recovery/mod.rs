@@ -194,7 +194,7 @@ impl RecoveryMaster {
         let tablets = store.tablets();
         self.active.retain(|active| {
             let mut ranges = active.order.tablets.iter();
-            !ranges.all(|lost| tablets.iter().any(|owned| owned.range == lost.range))
+            !ranges.all(|lost| tablets.takeover_of(&lost.range).is_some())
                 || active.order.tablets.is_empty()
         });
     }
@@ -412,14 +412,10 @@ fn end(store: &Store, active: &Active) {
 /// The reply to an order whose tablets are all served here already.
 fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
     let tablets = store.tablets();
-    let taken = |range: &TabletGrant| {
-        let owned = tablets.iter().find(|owned| owned.range == *range);
-        owned.map(|owned| owned.takeover)
-    };
     let positions: Option<Vec<_>> = order
         .tablets
         .iter()
-        .map(|lost| taken(&lost.range))
+        .map(|lost| tablets.takeover_of(&lost.range))
         .collect();
     positions
         .filter(|all| !all.is_empty())

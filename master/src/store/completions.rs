@@ -341,12 +341,17 @@ impl Completions {
 
     /// Forgets the results for keys in `ranges`.
     pub(super) fn forget_where(&mut self, ranges: &[TabletGrant]) {
+        let mut ranges = ranges.to_vec();
+        ranges.sort_unstable();
         for calls in &mut self.calls {
             if calls.saved.is_empty() {
                 continue;
             }
             calls.saved.retain(|saved| {
-                let is_gone = ranges.iter().any(|range| saved.is_of(range));
+                // The ranges are disjoint, so only one can have the hash.
+                let place = (saved.table, saved.hash);
+                let at = ranges.partition_point(|range| (range.table, range.last) < place);
+                let is_gone = ranges.get(at).is_some_and(|range| saved.is_of(range));
                 if is_gone {
                     self.kept.remove(saved);
                 }

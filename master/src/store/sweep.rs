@@ -74,7 +74,8 @@ impl Writer {
             // The corrupt object may belong to any range, so all ranges need another round.
             ranges.values_mut().for_each(|(_, began)| *began = next);
             self.sweep.first_waiting.get_or_insert(at);
-        } else {
+            self.sweep.ends = [next].into();
+        } else if self.sweep.ends.remove(&next) {
             ranges.retain(|_, (_, began)| *began != next);
         }
         if swept.any || is_first {

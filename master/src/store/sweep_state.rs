@@ -1,6 +1,6 @@
 //! The ranges that wait to be swept out of the index. `sweep.rs` does the work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, Spot, TableId};
@@ -14,6 +14,8 @@ pub(super) struct Sweep {
     /// Disjoint ranges: (table, last hash) to (first hash, spot where its sweep began). A range is
     /// done when the cursor returns to that spot.
     pub(super) ranges: BTreeMap<(TableId, KeyHash), (KeyHash, Spot)>,
+    /// The spots at which a range may be done. Other buckets need no look at all ranges.
+    pub(super) ends: BTreeSet<Spot>,
     /// The cursor.
     pub(super) at: Spot,
     /// The first bucket with a corrupt object since the sweep last made progress.
@@ -34,6 +36,7 @@ impl Sweep {
         }
         let TabletGrant { table, first, last } = range;
         self.ranges.insert((table, last), (first, self.at));
+        self.ends.insert(self.at);
         self.first_waiting = None;
     }
 

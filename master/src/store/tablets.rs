@@ -142,6 +142,24 @@ impl Tablets {
         (tablet.range.table == table && hash <= tablet.range.last).then_some(tablet)
     }
 
+    /// The index of the first tablet that could overlap `range`.
+    fn place_of(&self, range: &TabletGrant) -> usize {
+        let start = (range.table, range.first);
+        (self.owned).partition_point(|owned| (owned.range.table, owned.range.last) < start)
+    }
+
+    /// The first tablet that overlaps `range`.
+    pub(super) fn overlapping(&self, range: &TabletGrant) -> Option<&OwnedTablet> {
+        let next = self.owned.get(self.place_of(range));
+        next.filter(|owned| overlap(&owned.range, range))
+    }
+
+    /// The takeover position of exactly this tablet, if it is owned.
+    pub(crate) fn takeover_of(&self, range: &TabletGrant) -> Option<LogPosition> {
+        let owned = self.overlapping(range)?;
+        (owned.range == *range).then_some(owned.takeover)
+    }
+
     /// Adds a grant that is not there yet, taken over at `position`; returns where it was taken
     /// over. A repeated grant changes nothing.
     pub(super) fn take(
@@ -152,24 +170,15 @@ impl Tablets {
         if grant.first > grant.last {
             return Err(Overlap { grant });
         }
-        // Tablets are sorted and disjoint: find the first that could overlap the grant.
-        let place = |owned: &OwnedTablet| {
-            (owned.range.table, owned.range.last) < (grant.table, grant.first)
-        };
-        let at = self.owned.partition_point(place);
-        let other = self
-            .owned
-            .get(at)
-            .map(|other| (other.range, other.takeover));
-        match other.filter(|(range, _)| overlap(range, &grant)) {
-            Some((range, takeover)) if range == grant => Ok(takeover),
+        match self.overlapping(&grant) {
+            Some(owned) if owned.range == grant => Ok(owned.takeover),
             Some(_) => Err(Overlap { grant }),
             None => {
                 let tablet = OwnedTablet {
                     range: grant,
                     takeover: position,
                 };
-                self.owned.insert(at, tablet);
+                self.owned.insert(self.place_of(&grant), tablet);
                 Ok(position)
             }
         }

@@ -20,7 +20,7 @@ impl Writer {
         served: &Tablets,
     ) -> Result<ReplayId, ReplayError> {
         for range in ranges {
-            if served.iter().any(|owned| overlap(&owned.range, range)) {
+            if served.overlapping(range).is_some() {
                 return Err(ReplayError::Served(*range));
             }
         }
