@@ -6,6 +6,9 @@ use crate::peers::PATIENCE;
 
 /// Requests of one conversation begun and not finished.
 pub const MAX_ASKS: usize = 2_048;
+/// Mutations sent since the oldest unanswered one; more wait. The coordinators keep 64 results of a
+/// client, and read 48 unanswered requests of a connection.
+pub const MAX_MUTATIONS_SENT: usize = 32;
 /// First wait before trying again; each further one is twice as long.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(1);
 /// Longest wait before trying again.

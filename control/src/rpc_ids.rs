@@ -36,6 +36,11 @@ impl RpcIds {
         (self.outstanding.len() as u64) < MAX_RPC_WINDOW
     }
 
+    /// The number of ids from the oldest outstanding one to the newest.
+    pub(crate) fn span(&self) -> usize {
+        self.outstanding.len()
+    }
+
     /// The next rpc id, if there is room for it; outstanding until [`RpcIds::finish`].
     #[inline]
     pub fn give(&mut self) -> RpcId {

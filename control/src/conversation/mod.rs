@@ -30,7 +30,7 @@ use ramkeep_wire::{Ballot, ClientLease, ClusterId, MapVersion, Micros, postcards
 use self::ask::{OpenRequest, Requester, Sent, once_of};
 pub use self::ask::{is_mutation, is_slow};
 pub use self::outcome::{Answered, Sequencing, Unanswered};
-use crate::limits::{MAX_ASKS, backoff};
+use crate::limits::{MAX_ASKS, MAX_MUTATIONS_SENT, backoff};
 use crate::mutants;
 use crate::peers::{PATIENCE, Peers};
 use crate::rpc_ids::RpcIds;
@@ -182,8 +182,8 @@ impl<O: PartialEq> Conversation<O> {
 
     /// The index of the next request to send.
     fn due(&self, now: Micros) -> Option<usize> {
-        let (sequencing, has_room) = (self.sequencing, self.sequences.has_room());
-        (self.asks.iter()).position(|ask| ask.is_due(now, sequencing, has_room))
+        let has_room = self.sequences.span() < MAX_MUTATIONS_SENT;
+        (self.asks.iter()).position(|ask| ask.is_due(now, self.sequencing, has_room))
     }
 
     /// The correlation of the next request.
