@@ -6,13 +6,16 @@ use std::fmt;
 #[derive(Debug)]
 pub(crate) struct Columns<const N: usize> {
     rows: Vec<[String; N]>,
+    /// Which columns are aligned to the right.
+    right: [bool; N],
 }
 
 impl<const N: usize> Columns<N> {
     /// A table with these headings. A heading that begins with `>` aligns its column to the right.
     pub(crate) fn new(headings: [&str; N]) -> Self {
         Self {
-            rows: vec![headings.map(str::to_owned)],
+            rows: vec![headings.map(|text| text.trim_start_matches('>').to_owned())],
+            right: headings.map(|text| text.starts_with('>')),
         }
     }
 
@@ -24,12 +27,10 @@ impl<const N: usize> Columns<N> {
 
 impl<const N: usize> fmt::Display for Columns<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let right: [bool; N] = std::array::from_fn(|column| self.rows[0][column].starts_with('>'));
-        let bare = |cell: &str| cell.trim_start_matches('>').to_owned();
         let width = |column: usize| {
             self.rows
                 .iter()
-                .map(|row| bare(&row[column]).chars().count())
+                .map(|row| row[column].chars().count())
                 .max()
                 .unwrap_or(0)
         };
@@ -37,8 +38,8 @@ impl<const N: usize> fmt::Display for Columns<N> {
         for row in &self.rows {
             let mut line = String::new();
             for (column, cell) in row.iter().enumerate() {
-                let (cell, width) = (bare(cell), widths[column]);
-                if right[column] {
+                let width = widths[column];
+                if self.right[column] {
                     line.push_str(&format!("  {cell:>width$}"));
                 } else {
                     line.push_str(&format!("  {cell:<width$}"));
@@ -53,6 +54,13 @@ impl<const N: usize> fmt::Display for Columns<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_headings_lose_their_mark() {
+        let mut columns = Columns::new([">name"]);
+        columns.row([">t".to_owned()]);
+        assert_eq!(columns.to_string(), "  name\n    >t\n");
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
