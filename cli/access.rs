@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
-use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
-use ramkeep_wire::{ListVersion, MapVersion, TableId};
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::{ListVersion, TableId};
 use serde_json::{Value, json};
 
 use crate::cert;
@@ -166,7 +166,7 @@ impl UserArgs {
 
     async fn show(&self, output: Printer) -> Result<(), Failure> {
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let (tables, access) = (tables(&coordinators).await?, access(&coordinators).await?);
+        let (tables, access) = (coordinators.tables().await?, access(&coordinators).await?);
         let is_meant = |who: &&Holder| self.name.as_deref().is_none_or(|name| name == who.name());
         let blocked: Vec<_> = access.blocked().iter().filter(is_meant).cloned().collect();
         let access = match &self.name {
@@ -221,14 +221,6 @@ fn holder_json(who: &Holder) -> Value {
 
 fn rights_json(user: Option<&str>, table: Option<&str>, rights: Rights) -> Value {
     json!({ "client": user, "table": table, "may": rights.to_string() })
-}
-
-async fn tables(coordinators: &CoordinatorClient) -> Result<Vec<MappedTable>, Failure> {
-    let known = MapVersion(0);
-    match coordinators.ask(&Request::Map { known }).await?.answer {
-        Answer::Map(Some(map)) => Ok(map.tables),
-        other => Err(Failure::unexpected(&other)),
-    }
 }
 
 async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {

@@ -3,7 +3,8 @@
 use ramkeep_client::Error;
 use ramkeep_control::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, Response};
+use ramkeep_wire::MapVersion;
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, no_answer, operation_failed};
 use crate::failure::Failure;
@@ -29,6 +30,21 @@ impl CoordinatorClient {
     /// A client for the coordinators that a command's flags name.
     pub(crate) fn of(args: &ConnectArgs) -> Result<Self, Failure> {
         Self::new(&args.addresses(), args.credentials.identity()?)
+    }
+
+    /// All tables by id, from all pages of the tablet map.
+    pub(crate) async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
+        let (mut tables, mut known, mut more) = (Vec::new(), MapVersion(0), true);
+        while more {
+            match self.ask(&Request::Map { known }).await?.answer {
+                Answer::Map(Some(page)) if page.version > known => {
+                    (known, more) = (page.version, page.more);
+                    page.apply_to(&mut tables);
+                }
+                other => return Err(Failure::unexpected(&other)),
+            }
+        }
+        Ok(tables)
     }
 
     /// Returns the leader's answer, which may be a refusal.

@@ -41,12 +41,23 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
 
 async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
-    let table = match connect.client().await?.create_table(name).await {
+    let client = connect.client().await?;
+    let before = match client.table(name).await {
+        Ok(table) => Some(table.id()),
+        Err(Error::TableNotFound) => None,
+        Err(error) => return Err(explained(connect, name, &error).await),
+    };
+    let table = match client.create_table(name).await {
         Ok(table) => table,
         Err(error) => return Err(explained(connect, name, &error).await),
     };
-    let text = format!("table {name} is there");
-    Ok(output.line(text, &json!({ "id": table.id().0, "name": name }))?)
+    let created = before != Some(table.id());
+    let text = match created {
+        true => format!("table {name} is created"),
+        false => format!("table {name} exists already"),
+    };
+    let json = json!({ "id": table.id().0, "name": name, "created": created });
+    Ok(output.line(text, &json)?)
 }
 
 /// Explains a timeout by a shortage, if there is one: table changes need masters and backups.
@@ -70,9 +81,9 @@ async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failur
 async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let tables = connect.client().await?.tables().await;
     let tables = tables.map_err(|error| connect.failure("", &error))?;
-    let mut columns = Columns::new([">id", "name", ">tablets"]);
+    let mut columns = Columns::new([">id", ">tablets", "name"]);
     for TableInfo { id, name, tablets } in &tables {
-        columns.row([id.to_string(), name.clone(), tablets.to_string()]);
+        columns.row([id.to_string(), tablets.to_string(), name.clone()]);
     }
     let json =
         |one: &TableInfo| json!({ "id": one.id.0, "name": one.name, "tablets": one.tablets });

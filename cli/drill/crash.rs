@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use ramkeep_client::{Client, PollMode};
+use ramkeep_wire::limits::MAX_TABLES;
 
 use super::background::{Background, Times, repeat};
 use super::common::{Common, Rounds};
@@ -79,7 +80,7 @@ pub(crate) struct CrashArgs {
     fill: Option<f64>,
     /// Spread the data over this many tables: half in the first table, half in every tenth of the
     /// others. The rest stay empty
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8_192))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MAX_TABLES as i64))]
     tables: u32,
     /// Run N loops during the drill that connect, write once and disconnect. JSON: churn_clients
     /// (all such clients), churn_failed (those that could not write)

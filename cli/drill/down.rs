@@ -2,39 +2,51 @@
 
 use std::collections::BTreeSet;
 
-use ramkeep_client::TableId;
+use ramkeep_client::{MappedTable, TableId};
 use ramkeep_wire::KeyHasher;
-use ramkeep_wire::coordinator::{ClusterStatus, RecoveryReport, Tablet, TabletState};
+use ramkeep_wire::coordinator::{ClusterStatus, RecoveryReport, Tablet, TabletCount, TabletState};
 
 /// Tablets that are down at one moment, and why.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Down {
+    counts: Vec<TabletCount>,
+    /// The tablets by table, after [`Down::locate`].
     tablets: Vec<Tablet>,
     /// What `status` says of their recoveries.
     recoveries: Vec<RecoveryReport>,
 }
 
 impl Down {
-    /// Finds the tablets that no live server serves. `gone` has the ids of the killed servers.
+    /// Counts the tablets that no live server serves. `gone` has the ids of the killed servers.
     pub(super) fn of(status: &ClusterStatus, gone: &BTreeSet<u64>) -> Self {
-        let tablets = status.tables.iter().flat_map(|table| &table.tablets);
+        let tablets = status.tablets.iter();
         let down = tablets
             .filter(|one| one.state != TabletState::Normal || gone.contains(&one.owner.0))
             .copied();
         Self {
-            tablets: down.collect(),
+            counts: down.collect(),
+            tablets: Vec::new(),
             recoveries: status.recoveries.clone(),
         }
     }
 
+    /// Finds the counted tablets in the map, for [`Down::has`].
+    pub(super) fn locate(&mut self, map: &[MappedTable]) {
+        let owners: BTreeSet<_> = self.counts.iter().map(|some| some.owner).collect();
+        let tablets = map.iter().flat_map(|table| &table.tablets);
+        let down =
+            tablets.filter(|one| one.state != TabletState::Normal && owners.contains(&one.owner));
+        self.tablets = down.copied().collect();
+    }
+
     /// The number of tablets that are down.
     pub(super) fn count(&self) -> usize {
-        self.tablets.len()
+        self.counts.iter().map(|some| some.count).sum()
     }
 
     /// Whether all tablets are served.
     pub(super) fn is_empty(&self) -> bool {
-        self.tablets.is_empty()
+        self.counts.is_empty()
     }
 
     /// Whether this key belongs to a tablet that is down.
@@ -46,11 +58,12 @@ impl Down {
 
     /// Counts the tablets for which the status shows no stuck recovery with a reason.
     pub(super) fn unexplained(&self) -> usize {
-        let explained = |tablet: &&Tablet| {
+        let explained = |some: &&TabletCount| {
             let mut own = self.recoveries.iter();
-            own.any(|one| one.master == tablet.owner && one.stuck && !one.phase.is_empty())
+            own.any(|one| one.master == some.owner && one.stuck && !one.phase.is_empty())
         };
-        self.tablets.len() - self.tablets.iter().filter(explained).count()
+        let explained = self.counts.iter().filter(explained);
+        self.count() - explained.map(|some| some.count).sum::<usize>()
     }
 
     /// Describes the state of each recovery.
@@ -92,6 +105,11 @@ mod tests {
             moments: RecoveryMoments::default(),
         };
         Down {
+            counts: vec![TabletCount {
+                owner: tablet.owner,
+                state: tablet.state,
+                count: 1,
+            }],
             tablets: vec![tablet],
             recoveries: vec![report],
         }

@@ -311,8 +311,7 @@ impl RecoveryWatch<'_> {
     }
 
     fn tell_served(&self, led: &LeaderStatus, down: &Down) {
-        let tables = led.status.tables.iter();
-        let tablets: usize = tables.map(|table| table.tablets.len()).sum();
+        let tablets = led.status.count_tablets(|_| true);
         let what = match (down.count(), down.reasons()) {
             (0, _) => format!("all served: {tablets} tablets"),
             (count, why) => format!("{count} of {tablets} tablets are not served: {why}"),
@@ -345,7 +344,7 @@ impl RecoveryWatch<'_> {
 
 /// Whether this fault would now interrupt a recovery.
 fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
-    let mut tablets = status.tables.iter().flat_map(|table| &table.tablets);
+    let mut tablets = status.tablets.iter();
     match fault {
         DrillFault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
         DrillFault::Server(_) | DrillFault::Leader => !status.recoveries.is_empty(),

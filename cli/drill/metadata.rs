@@ -82,7 +82,7 @@ impl Metadata {
     pub(super) async fn finish(mut self) -> Result<Ledger, Failure> {
         let mut ledger = self.background.finish().await?;
         let last = self.client.create_table("after metadata").await?.id();
-        let tables = self.client.status().await?.tables;
+        let tables = self.client.tablet_map().await?;
         ledger.close(&tables, self.first, last);
         Ok(ledger)
     }

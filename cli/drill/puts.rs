@@ -14,6 +14,8 @@ use crate::failure::Failure;
 const PUTS_PER_TABLET: usize = 4;
 /// Bytes of each value.
 const VALUE: usize = 1_000;
+/// Bytes of all values together. With very many tablets, the values are shorter.
+const ALL_VALUES: usize = 4 << 20;
 /// Timeout of a write. No recovery runs at this time.
 const DEADLINE: Duration = Duration::from_secs(3);
 /// Writes in flight at most.
@@ -34,11 +36,13 @@ impl Puts {
     /// Writes to each tablet of every table.
     pub(super) async fn everywhere(reach: &ClusterAccess) -> Result<Self, Failure> {
         let client = reach.connect().await?.with_deadline(DEADLINE);
-        let status = client.status().await?;
+        let tables = client.tablet_map().await?;
         let hasher = client.key_hasher();
+        let tablets: usize = tables.iter().map(|table| table.tablets.len()).sum();
+        let len = VALUE.min(ALL_VALUES / (tablets * PUTS_PER_TABLET).max(1));
         let mut puts = Self::default();
         let mut running = JoinSet::new();
-        for table in &status.tables {
+        for table in &tables {
             let handle = client.table(&table.name).await?;
             let served = table.tablets.iter();
             for tablet in served.filter(|one| one.state == TabletState::Normal) {
@@ -49,7 +53,7 @@ impl Puts {
                     puts.wanted += 1;
                     if puts.failed < ENOUGH {
                         let table = handle.clone();
-                        running.spawn(async move { table.write(key, [b'a'; VALUE]).await });
+                        running.spawn(async move { table.write(key, vec![b'a'; len]).await });
                     } else {
                         puts.failed += 1;
                     }

@@ -11,6 +11,7 @@ use super::counts::ms;
 use super::metadata::Metadata;
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
+use super::workload::ClusterAccess;
 use crate::failure::Failure;
 
 /// Tables made before the disk is lost.
@@ -50,7 +51,7 @@ impl RejoinArgs {
         let mut missing = 0;
         for other in &others {
             metadata.progress().await?;
-            let lost = missing_without(&mut stage.cluster, *other, &names).await?;
+            let lost = missing_without(&mut stage.cluster, &stage.reach, *other, &names).await?;
             timeline.tell(format_args!(
                 "without coordinator {other} {lost} of {TABLES} tables are missing"
             ));
@@ -117,11 +118,14 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
 /// Kills a member, counts the missing tables, and restarts the member.
 async fn missing_without(
     cluster: &mut Cluster,
+    reach: &ClusterAccess,
     member: u32,
     names: &[String],
 ) -> Result<u64, Failure> {
     cluster.coordinator(member)?.kill().await?;
-    let tables = cluster.leader().await?.status.tables;
+    cluster.leader().await?;
+    // A new client has no cached map, so it shows only what this leader has.
+    let tables = reach.connect().await?.tables().await?;
     let is_there = |name: &&String| tables.iter().any(|table| table.name == **name);
     let there = names.iter().filter(is_there).count();
     cluster.restart_dead_coordinators().await?;

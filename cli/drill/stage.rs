@@ -145,6 +145,10 @@ impl Stage {
             tokio::time::sleep(picture::AFTER).await;
         }
         self.workload.finish().await?;
+        if !self.down.is_empty() {
+            let client = self.reach.connect().await?;
+            self.down.locate(&client.tablet_map().await?);
+        }
         let shared = &self.workload.shared;
         let read = read_back(&self.reach, shared, &self.down).await?;
         self.timeline.tell(format_args!("{read} objects read back"));

@@ -2,10 +2,22 @@
 
 use ramkeep_wire::coordinator::{CleaningStats, ClusterStatus, MasterStats};
 
+use crate::units::Size;
+
 /// Bytes per object in addition to its key and value, including the index.
 pub(super) fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
     let above = (stats.live + stats.index).saturating_sub(stats.payload);
     (stats.objects > 0).then(|| above as f64 / stats.objects as f64)
+}
+
+/// The overhead for people. The index has a least size, so its share per object would mislead.
+pub(super) fn overhead(stats: &MasterStats) -> String {
+    let index = format!("the index takes {}", Size(stats.index));
+    let headers = stats.live.saturating_sub(stats.payload);
+    match headers.checked_div(stats.objects) {
+        Some(bytes) => format!("{index}, an object's header {bytes} bytes"),
+        None => index,
+    }
 }
 
 /// Bytes copied by the cleaner for each byte written.
@@ -44,6 +56,7 @@ mod tests {
             objects: 10,
             ..<_>::default()
         };
+        assert!(overhead(&one).ends_with("header 30 bytes"));
         assert_eq!(overhead_per_object(&one), Some(40.0));
         assert_eq!(
             overhead_per_object(&total([one, one].into_iter())),

@@ -11,8 +11,8 @@ use super::figures::{frames_bound, masters, overhead_per_object, total, write_co
 use super::recoveries::{losses, recovery};
 
 /// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
-pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
-    json!({
+pub(super) fn status(status: &ClusterStatus, tables: &[MappedTable], ballot: Ballot) -> Value {
+    let mut json = json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
         "ballot": ballot.round,
@@ -30,10 +30,6 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
             .map(|report| server(report, &status.damaged)).collect::<Vec<_>>(),
         "memory": memory(&total(masters(status))),
         "frames_bound": frames_bound(status),
-        "tables": status.tables.iter().map(table).collect::<Vec<_>>(),
-        "tablets": status.tables.iter()
-            .flat_map(|table| table.tablets.iter().map(|one| tablet(&table.name, one, &status.recoveries)))
-            .collect::<Vec<_>>(),
         "shortages": status.shortages.iter().map(shortage).collect::<Vec<_>>(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "losses": losses(status),
@@ -42,7 +38,15 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Value {
             "master": replica.master.0,
             "segment": replica.segment.0,
         })).collect::<Vec<_>>(),
-    })
+    });
+    // `json!` would copy these long lists.
+    json["tables"] = tables.iter().map(table).collect();
+    let tablets = tables.iter().flat_map(|table| {
+        let own = table.tablets.iter();
+        own.map(|one| tablet(&table.name, one, &status.recoveries))
+    });
+    json["tablets"] = tablets.collect();
+    json
 }
 
 fn table(table: &MappedTable) -> Value {
@@ -82,7 +86,7 @@ pub(super) fn reason(tablet: &Tablet, recoveries: &[RecoveryReport]) -> Option<S
     if !matches!(tablet.state, TabletState::Down | TabletState::Recovering) {
         return None;
     }
-    let crashed = format!("{} was decided crashed", tablet.owner);
+    let crashed = format!("server {} crashed", tablet.owner);
     let mut own = recoveries
         .iter()
         .filter(|report| report.master == tablet.owner);

@@ -28,9 +28,15 @@ pub(crate) struct StatusArgs {
     /// As text for Prometheus
     #[arg(long, conflicts_with = "server")]
     pub(crate) prometheus: bool,
+    /// List every table, tablet and crashed server, as --json does
+    #[arg(long, conflicts_with_all = ["server", "prometheus"])]
+    pub(crate) all: bool,
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
 }
+
+/// With more tablets than this, the text gives only their number.
+const MAX_TABLETS_SHOWN: usize = 32;
 
 /// The warning for a cluster that runs with `--insecure`.
 const INSECURE: &str =
@@ -56,14 +62,23 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;
-    let response = coordinators.ask(&Request::Status).await?;
-    let Answer::Status(status) = &response.answer else {
+    let mut response = coordinators.ask(&Request::Status).await?;
+    let Answer::Status(status) = &mut response.answer else {
         return Err(Failure::unexpected(&response.answer));
     };
     if args.prometheus {
         let text = prometheus::status(status, response.ballot).map_err(Failure::new)?;
         return Ok(output.line(text.trim_end(), &Value::Null)?);
     }
-    let text = text::status(status, response.ballot);
-    Ok(line(&text, json::status(status, response.ballot))?)
+    server::update_figures(status, &args.connect.credentials.identity()?).await;
+    if output.is_json() {
+        let tables = coordinators.tables().await?;
+        return Ok(line("", json::status(status, &tables, response.ballot))?);
+    }
+    let tables = match args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN {
+        true => coordinators.tables().await?,
+        false => Vec::new(),
+    };
+    let text = text::status(status, &tables, args.all, response.ballot);
+    Ok(line(&text, Value::Null)?)
 }

@@ -229,10 +229,9 @@ impl Metrics {
     }
 
     fn tablets(&mut self, status: &ClusterStatus) {
-        self.single("tables", "Tables", status.tables.len() as u64);
-        let all = || status.tables.iter().flat_map(|table| &table.tablets);
+        self.single("tables", "Tables", status.tables as u64);
         let by_state = TABLET_STATES.map(|state| {
-            let count = all().filter(|one| one.state == state).count();
+            let count = status.count_tablets(|one| one == state);
             (label("state", &tablet_state(state)), count as u64)
         });
         self.count("tablets", "Tablets by state").set(by_state);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ramkeep_wire::coordinator::{
-    ClusterStatus, DamagedReplica, MasterStats, ServerReport, TabletState,
+    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, TabletState,
 };
 use ramkeep_wire::{Ballot, ServerId};
 
-use super::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
+use super::figures::{frames_bound, masters, overhead, total, write_cost};
 use super::json::{reason, roles, server_state, tablet_state};
 use super::recoveries::{notes, recoveries};
 use crate::columns::Columns;
@@ -16,8 +16,13 @@ use crate::units::Size;
 
 const NOTHING: &str = "-";
 
-/// The status of the cluster.
-pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> String {
+/// The status of the cluster, with the tablets of `listed`. `all` also lists recovered servers.
+pub(super) fn status(
+    status: &ClusterStatus,
+    listed: &[MappedTable],
+    all: bool,
+    ballot: Ballot,
+) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = writeln!(
@@ -26,12 +31,15 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> String {
         status.cluster, status.settings.replicas, status.leader
     );
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
-    let _ = writeln!(text, "Servers\n{}", servers(status));
-    if status.tables.is_empty() {
+    let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    if !listed.is_empty() {
+        let _ = writeln!(text, "Tables\n{}", tables(listed));
+        let _ = writeln!(text, "Tablets\n{}", tablets(listed));
+    } else if status.tables == 0 {
         text.push_str("No tables\n\n");
     } else {
-        let _ = writeln!(text, "Tables\n{}", tables(status));
-        let _ = writeln!(text, "Tablets\n{}", tablets(status));
+        let (tables, counts) = (status.tables, tablet_counts(status));
+        let _ = writeln!(text, "Tables: {tables} (--all lists them)\n{counts}");
     }
     if !status.recoveries.is_empty() {
         let _ = writeln!(text, "Recoveries\n{}", recoveries(status));
@@ -81,7 +89,7 @@ fn coordinators(status: &ClusterStatus) -> Columns<5> {
     columns
 }
 
-fn servers(status: &ClusterStatus) -> Columns<10> {
+fn servers(status: &ClusterStatus, all: bool) -> String {
     let mut columns = Columns::new([
         ">id",
         "address",
@@ -94,10 +102,17 @@ fn servers(status: &ClusterStatus) -> Columns<10> {
         ">resident",
         ">frames",
     ]);
+    let mut hidden = 0;
     for report in &status.servers {
-        columns.row(server(report));
+        match report.entry.recovered && !all {
+            true => hidden += 1,
+            false => columns.row(server(report)),
+        }
     }
-    columns
+    match hidden {
+        0 => columns.to_string(),
+        _ => format!("{columns}  crashed and recovered: {hidden} (--all lists them)\n"),
+    }
 }
 
 fn server(report: &ServerReport) -> [String; 10] {
@@ -123,9 +138,19 @@ fn shown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
 }
 
-fn tables(status: &ClusterStatus) -> Columns<4> {
-    let mut columns = Columns::new([">id", "name", ">tablets", ">not served"]);
-    for table in &status.tables {
+fn tablet_counts(status: &ClusterStatus) -> Columns<3> {
+    let mut columns = Columns::new([">owner", ">tablets", "state"]);
+    for some in &status.tablets {
+        let state = tablet_state(some.state).to_owned();
+        columns.row([some.owner.to_string(), some.count.to_string(), state]);
+    }
+    columns
+}
+
+/// Names come last, so that a long name does not widen the other rows.
+fn tables(listed: &[MappedTable]) -> Columns<4> {
+    let mut columns = Columns::new([">id", ">tablets", ">not served", "name"]);
+    for table in listed {
         let unserved = table
             .tablets
             .iter()
@@ -133,20 +158,20 @@ fn tables(status: &ClusterStatus) -> Columns<4> {
             .count();
         columns.row([
             table.table.to_string(),
-            table.name.clone(),
             table.tablets.len().to_string(),
             unserved.to_string(),
+            table.name.clone(),
         ]);
     }
     columns
 }
 
-fn tablets(status: &ClusterStatus) -> Columns<5> {
-    let mut columns = Columns::new(["table", "first hash", "last hash", ">owner", "state"]);
-    for table in &status.tables {
+fn tablets(listed: &[MappedTable]) -> Columns<5> {
+    let mut columns = Columns::new([">table", "first hash", "last hash", ">owner", "state"]);
+    for table in listed {
         for tablet in &table.tablets {
             columns.row([
-                table.name.clone(),
+                table.table.to_string(),
                 format!("{:016x}", tablet.first.0),
                 format!("{:016x}", tablet.last.0),
                 tablet.owner.to_string(),
@@ -185,9 +210,7 @@ fn summary(status: &ClusterStatus) -> String {
         Size(sum.used),
         Size(sum.memory),
     );
-    if let Some(overhead) = overhead_per_object(&sum) {
-        let _ = write!(text, "; {overhead:.1} bytes above key and value per object");
-    }
+    let _ = write!(text, "; {}", overhead(&sum));
     if sum.under_replicated > 0 {
         let _ = write!(text, "; {} segments lack a copy", sum.under_replicated);
     }
@@ -200,9 +223,7 @@ fn summary(status: &ClusterStatus) -> String {
             "; {count} frames were torn when they were opened"
         )),
     }
-    let tablets = status.tables.iter().flat_map(|table| &table.tablets);
-    let unserved = tablets.filter(|tablet| tablet.state != TabletState::Normal);
-    match unserved.count() {
+    match status.count_tablets(|state| state != TabletState::Normal) {
         0 => {}
         count => drop(write!(text, "; {count} tablets are not served")),
     }
@@ -241,4 +262,18 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
         );
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::PeerId;
+
+    use super::*;
+
+    #[test]
+    fn a_ballot_shows_its_generation_apart() {
+        let peer = PeerId(2);
+        let shown = [3, (1 << 32) + 1].map(|round| Ballot { round, peer }.to_string());
+        assert_eq!(shown, ["3.2", "1.2 of generation 1"]);
+    }
 }

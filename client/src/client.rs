@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ramkeep_rpc::{Identity, PollMode};
 use ramkeep_wire::access::{AccessChange, Rights};
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request};
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Request};
 use ramkeep_wire::limits::is_table_name;
 use ramkeep_wire::{KeyHasher, TableId};
 
@@ -238,7 +238,8 @@ impl Client {
         }
     }
 
-    /// The table of that name.
+    /// The table of that name. The leader confirms the cached map in one short round trip, so the
+    /// call never returns a table that was dropped before it began. Keep the [`Table`] for reuse.
     ///
     /// # Errors
     /// [`Error::TableNotFound`], and those of any request.
@@ -247,9 +248,8 @@ impl Client {
     /// Cancel safe: the call changes nothing.
     pub async fn table(&self, name: &str) -> Result<Table, Error> {
         check_name(name)?;
-        let tables = self.tables().await?;
-        match tables.into_iter().find(|table| table.name == name) {
-            Some(table) => Ok(self.open(table.id, table.name)),
+        match self.with_fresh_map().await?.table_named(name) {
+            Some(id) => Ok(self.open(id, name.to_owned())),
             None => Err(Error::TableNotFound),
         }
     }
@@ -301,11 +301,9 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn tables(&self) -> Result<Vec<TableInfo>, Error> {
-        let lane = self.shared.next_lane();
-        let number = lane.refresh_map();
-        wait_for_map(&lane, number, self.deadline).await?;
+        let lane = self.with_fresh_map().await?;
         Ok(lane.with_tables(|tables| {
-            let info = |table: &ramkeep_wire::coordinator::MappedTable| TableInfo {
+            let info = |table: &MappedTable| TableInfo {
                 name: table.name.clone(),
                 id: table.table,
                 tablets: table.tablets.len(),
@@ -314,7 +312,26 @@ impl Client {
         }))
     }
 
-    /// The state of the cluster: its servers, tables, tablets and their owners.
+    /// All tables by id, with their tablets and owners.
+    ///
+    /// # Errors
+    /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn tablet_map(&self) -> Result<Vec<MappedTable>, Error> {
+        Ok(self.with_fresh_map().await?.with_tables(<[_]>::to_vec))
+    }
+
+    /// A lane whose map has every change that was decided before this call.
+    async fn with_fresh_map(&self) -> Result<Arc<Lane>, Error> {
+        let lane = self.shared.next_lane();
+        let number = lane.refresh_map();
+        wait_for_map(&lane, number, self.deadline).await?;
+        Ok(lane)
+    }
+
+    /// The state of the cluster: its servers, its recoveries, and counts of tables and tablets.
     ///
     /// # Errors
     /// Those of any request.

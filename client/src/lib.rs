@@ -80,7 +80,7 @@ pub use error::Error;
 pub use position::ScanPosition;
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::PollMode;
-pub use ramkeep_wire::coordinator::ClusterStatus;
+pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]
 pub use scan::Scan;

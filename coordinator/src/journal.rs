@@ -37,8 +37,8 @@ use ramkeep_wire::bytes::Reader;
 
 use crate::limits::{MAX_RECORD, MAX_SNAPSHOT};
 
-const JOURNAL_MAGIC: [u8; 8] = *b"RKJRNL5\n";
-const SNAPSHOT_MAGIC: [u8; 8] = *b"RKSNAP5\n";
+const JOURNAL_MAGIC: [u8; 8] = *b"RKJRNL6\n";
+const SNAPSHOT_MAGIC: [u8; 8] = *b"RKSNAP6\n";
 /// Bytes of a journal's header.
 pub const HEADER_LEN: usize = 44;
 /// Bytes of a record before its payload.

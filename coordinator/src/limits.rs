@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use ramkeep_wire::limits::{
     MAX_ADDRESS, MAX_ASSERTED_DEAD, MAX_GIVEN_UP, MAX_PAYLOAD, MAX_REPLICAS, MAX_SEGMENTS_PER_LOG,
-    MAX_TABLE_NAME, MAX_TABLETS_PER_ORDER, MAX_TABLETS_PER_TABLE,
+    MAX_TABLE_NAME, MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_ORDER, MAX_TABLETS_PER_TABLE,
 };
 
 /// Addresses of one server.
 pub const MAX_ADDRESSES: usize = 4;
 /// Bytes the server list may take in a message.
 pub const MAX_LIST_BYTES: usize = 256 << 10;
-/// Bytes the tables with their tablets may take in a message, the owners' addresses apart.
-pub const MAX_MAP_BYTES: usize = 768 << 10;
+/// Bytes of the tables with their tablets in one page of the tablet map.
+pub const MAX_MAP_BYTES: usize = 256 << 10;
+/// Tablets that are reserved for recoveries whose partitions did not fit and must be cut.
+pub const KEPT_TABLETS: usize = (MAX_TABLETS - MAX_TABLES) / 2;
 /// Crashed servers that hold nothing and are still listed; the oldest beyond are forgotten.
 pub const CRASHED_KEPT: usize = 256;
 /// Segments of one master with a recorded replication epoch. The floor, as it rises, frees them.
@@ -136,8 +138,8 @@ pub(crate) const SERVER_BYTES: usize = 10 + 2 + 3 + 1 + 11 + 1;
 /// Most bytes of a command beside its tablets, addresses, name or backups.
 const COMMAND_BYTES: usize = 256;
 
-// A tablet map carries all tables and the addresses of owners.
-const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + 1_024 < MAX_PAYLOAD);
+// A page of the tablet map also carries the addresses of owners and the ids of all tables.
+const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + MAX_TABLES * 5 + 1_024 < MAX_PAYLOAD);
 // The largest table fits.
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);

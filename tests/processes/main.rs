@@ -18,4 +18,5 @@ mod memory;
 mod once;
 mod rights;
 mod supervision;
+mod tables;
 mod tools;

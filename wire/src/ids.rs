@@ -104,7 +104,12 @@ pub struct Ballot {
 
 impl fmt::Display for Ballot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.round, self.peer)
+        // The upper half of a round counts the changes of the group's members.
+        let (generation, round) = (self.round >> 32, self.round & u64::from(u32::MAX));
+        match generation {
+            0 => write!(f, "{round}.{}", self.peer),
+            _ => write!(f, "{round}.{} of generation {generation}", self.peer),
+        }
     }
 }
 

@@ -95,6 +95,8 @@ pub fn is_table_name(name: &str) -> bool {
 
 /// Tables in a cluster.
 pub const MAX_TABLES: usize = 16_384;
+/// Tablets in a cluster. One is reserved for each table that may still be created.
+pub const MAX_TABLETS: usize = 3 * MAX_TABLES;
 /// Tablets one table may be cut into.
 pub const MAX_TABLETS_PER_TABLE: usize = 1_024;
 /// Tablets that one order gives to a server, and tables that one order drops. The leader sends

@@ -210,6 +210,6 @@ pub struct ServerStatus {
     pub master: Option<MasterStats>,
     /// Its backup's figures.
     pub backup: Option<BackupStats>,
-    /// Tablets it serves.
-    pub tablets: Vec<TabletGrant>,
+    /// The number of tablets that it serves.
+    pub tablets: usize,
 }

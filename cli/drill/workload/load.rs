@@ -6,7 +6,7 @@ use std::time::Duration;
 use paxos::rng::SplitMix;
 use ramkeep_client::{Client, Table, Version};
 use ramkeep_wire::KeyHasher;
-use ramkeep_wire::coordinator::{ClusterStatus, Tablet};
+use ramkeep_wire::coordinator::{MappedTable, Tablet};
 
 use super::spread::Spread;
 use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
@@ -112,15 +112,14 @@ impl Loader {
 
 /// The keys by owner.
 pub(super) fn groups(
-    status: &ClusterStatus,
+    map: &[MappedTable],
     hasher: &KeyHasher,
     spread: &Spread,
     objects: u64,
 ) -> Result<Vec<KeyGroup>, Failure> {
     let tablets = |id| {
-        let mut tables = status.tables.iter();
-        let found = tables.find(|one| one.table == id);
-        found.map_or(&[][..], |table| &table.tablets[..])
+        let found = map.binary_search_by_key(&id, |one| one.table);
+        found.map_or(&[][..], |at| &map[at].tablets[..])
     };
     let tablets: Vec<&[Tablet]> = spread.ids().iter().map(|id| tablets(*id)).collect();
     let owner = |place: usize, key: &str| {

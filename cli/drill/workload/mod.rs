@@ -57,8 +57,8 @@ impl VerifiedWorkload {
         };
         let records = loader.load().await?;
         let objects = records.len() as u64;
-        let status = client.status().await?;
-        let groups = load::groups(&status, &client.key_hasher(), &spread, objects)?;
+        let map = client.tablet_map().await?;
+        let groups = load::groups(&map, &client.key_hasher(), &spread, objects)?;
         let shared = Arc::new(WorkloadState {
             spread,
             bytes: match data.amount {

@@ -1,6 +1,8 @@
 //! Assigns objects to tables: to a single table, or to a few among many empty tables.
 
 use ramkeep_client::{Client, Table, TableId};
+use ramkeep_control::limits::MAX_MUTATIONS_SENT;
+use ramkeep_wire::limits::MAX_TABLE_NAME;
 use tokio::task::JoinSet;
 
 use super::access::{ClusterAccess, LOAD_DEADLINE, TABLE};
@@ -10,8 +12,8 @@ use crate::failure::Failure;
 const FILLED_EVERY: u32 = 10;
 /// Objects with neighbouring numbers that are in one table.
 const RUN: u64 = 32;
-/// Clients that create tables in parallel.
-const MAKERS: u32 = 8;
+/// Tasks that create tables in parallel, so that the coordinators decide in batches.
+const MAKERS: u32 = 256;
 
 /// The tables that have objects: the first has half of them or all, the others share the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,9 +28,12 @@ impl Spread {
     ) -> Result<(Self, Vec<Table>), Failure> {
         let tables = tables.max(1);
         let mut makers = JoinSet::new();
+        let mut maker = client.clone();
         for first in 0..MAKERS.min(tables) {
-            // One client each: coordinators keep a result until its client has all earlier results.
-            let maker = reach.connect().await?.with_deadline(LOAD_DEADLINE);
+            if (first as usize).is_multiple_of(MAX_MUTATIONS_SENT) {
+                maker = reach.connect().await?.with_deadline(LOAD_DEADLINE);
+            }
+            let maker = maker.clone();
             makers.spawn(async move {
                 for number in (first..tables).step_by(MAKERS as usize) {
                     maker.create_table(&name(number)).await?;
@@ -95,10 +100,11 @@ fn is_filled(number: u32) -> bool {
     number == 0 || number % FILLED_EVERY == 1
 }
 
+/// All tables but the first have names of the greatest length.
 fn name(number: u32) -> String {
     match number {
         0 => TABLE.to_owned(),
-        number => format!("{TABLE} {number}"),
+        number => format!("{number:0>MAX_TABLE_NAME$}"),
     }
 }
 

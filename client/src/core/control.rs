@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. A caller that wants a fresh map is never satisfied by a request that was sent earlier.
 //! 2. There is one request for the map at most, and one about the lease.
+//! 3. A refresh counts as answered only with the last page of the map.
 
 use ramkeep_control::{Answered, Conversation, Sequencing, Unanswered};
 use ramkeep_rpc::Identity;
@@ -24,7 +25,7 @@ pub(super) enum AnswerOwner {
 /// What an answer means for the rest of the core.
 #[derive(Debug)]
 pub(crate) enum ControlEvent {
-    /// The refresh with this number was answered. `None`: the cached map is current.
+    /// The number of the last answered refresh, and a page. `None`: the cached map is current.
     Map(u64, Option<TabletMap>),
     /// A client lease and its length, microseconds.
     Lease(ClientLease, u64),
@@ -169,11 +170,15 @@ impl ClientControl {
         match answered.owner {
             AnswerOwner::Caller(op) => ControlEvent::Done(op, result(&request, outcome)),
             AnswerOwner::Map => {
-                self.answered = self.refresh;
-                match outcome.map(|response| response.answer) {
-                    Ok(Answer::Map(map)) => ControlEvent::Map(self.refresh, map),
+                let page = match outcome.map(|response| response.answer) {
+                    Ok(Answer::Map(page)) => page,
                     other => unreachable!("a map is asked for until there is one, not {other:?}"),
+                };
+                match page.as_ref().is_some_and(|page| page.more) {
+                    true => self.refresh_again = true,
+                    false => self.answered = self.refresh,
                 }
+                ControlEvent::Map(self.answered, page)
             }
             AnswerOwner::Lease => match outcome.map(|response| response.answer) {
                 Ok(Answer::ClientLease { lease, lease_us }) => ControlEvent::Lease(lease, lease_us),

@@ -1,13 +1,14 @@
 //! The cached tablet map: from table and key hash to the server that owns the tablet.
 //!
 //! # Invariants
-//! 1. A map is replaced only by one of the same or a higher version.
+//! 1. A page is applied only if it has the same or a higher version.
 //! 2. A table's tablets are sorted and cover all hashes. Otherwise the table is not routed until
 //!    the next map.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletState};
+use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletMap, TabletState};
 use ramkeep_wire::limits::MAX_SCAN_RANGES;
 use ramkeep_wire::{HashSeed, KeyHash, KeyHasher, MapVersion, ServerId, TableId};
 
@@ -29,6 +30,7 @@ pub(crate) struct Routes {
     /// A placeholder until the first map arrives.
     hasher: KeyHasher,
     tables: Vec<MappedTable>,
+    names: BTreeMap<String, TableId>,
 }
 
 impl Routes {
@@ -49,20 +51,23 @@ impl Routes {
         is_first
     }
 
-    /// Installs a map unless it is older than the current one. Returns whether it did.
-    pub(crate) fn install(&mut self, version: MapVersion, mut tables: Vec<MappedTable>) -> bool {
-        if version < self.version {
+    /// Applies a page unless it is older than the map. Returns whether it did.
+    pub(crate) fn install(&mut self, mut page: TabletMap) -> bool {
+        if page.version < self.version {
             return false;
         }
-        tables.sort_by_key(|table| table.table);
-        for table in &mut tables {
+        if page.existing.is_some() {
+            self.names.retain(|_, table| !page.removes(*table));
+        }
+        for table in &mut page.tables {
+            self.names.insert(table.name.clone(), table.table);
             if !covers_everything(table) {
                 tracing::warn!(table = %table.name, "tablets in the map leave gaps; not routed");
                 table.tablets.clear();
             }
         }
-        self.version = version;
-        self.tables = tables;
+        self.version = page.version;
+        page.apply_to(&mut self.tables);
         true
     }
 
@@ -129,6 +134,13 @@ impl Routes {
         self.tables.get(at)
     }
 
+    /// The id of the table with this name.
+    pub(crate) fn table_named(&self, name: &str) -> Option<TableId> {
+        // After a rescue of the coordinators, an id may belong to another table.
+        let table = self.table(*self.names.get(name)?)?;
+        (table.name == name).then_some(table.table)
+    }
+
     /// All tables, by id.
     pub(crate) fn tables(&self) -> &[MappedTable] {
         &self.tables
@@ -187,6 +199,14 @@ mod tests {
         }
     }
 
+    fn page(version: u64, tables: Vec<MappedTable>) -> TabletMap {
+        TabletMap {
+            version: MapVersion(version),
+            tables,
+            ..TabletMap::default()
+        }
+    }
+
     fn owner(routes: &Routes, hash: u64) -> Option<u64> {
         match routes.route(TableId(1), KeyHash(hash)) {
             Route::Server(server) => Some(server.0),
@@ -202,7 +222,7 @@ mod tests {
             tablet(100, 199, 2),
             tablet(200, u64::MAX, 3),
         ];
-        assert!(routes.install(MapVersion(1), vec![table(tablets)]));
+        assert!(routes.install(page(1, vec![table(tablets)])));
         let seen = [0, 99, 100, 199, 200, u64::MAX].map(|hash| owner(&routes, hash));
         assert_eq!(seen, [1, 1, 2, 2, 3, 3].map(Some));
         assert_eq!(routes.route(TableId(2), KeyHash(0)), Route::NoTable);
@@ -212,15 +232,15 @@ mod tests {
     fn a_table_with_a_gap_is_not_routed() {
         let mut routes = Routes::default();
         let tablets = vec![tablet(0, 99, 1), tablet(101, u64::MAX, 2)];
-        routes.install(MapVersion(1), vec![table(tablets)]);
+        routes.install(page(1, vec![table(tablets)]));
         assert_eq!(routes.route(TableId(1), KeyHash(5)), Route::NotServed);
     }
 
     #[test]
     fn an_older_map_is_not_taken() {
         let mut routes = Routes::default();
-        routes.install(MapVersion(2), vec![table(vec![tablet(0, u64::MAX, 1)])]);
-        assert!(!routes.install(MapVersion(1), vec![]));
+        routes.install(page(2, vec![table(vec![tablet(0, u64::MAX, 1)])]));
+        assert!(!routes.install(page(1, vec![])));
         assert_eq!(owner(&routes, 7), Some(1));
     }
 }

@@ -32,7 +32,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId};
+use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId, TableId};
 
 use self::control::ClientControl;
 use self::lease::Lease;
@@ -183,6 +183,12 @@ impl Core {
     /// began to wait for a timer or a coordinator. Resets the flag.
     pub(crate) fn take_attention(&mut self) -> bool {
         std::mem::take(&mut self.attention)
+    }
+
+    /// The id of the table with this name in the latest map.
+    #[must_use]
+    pub(crate) fn table_named(&self, name: &str) -> Option<TableId> {
+        self.routes.table_named(name)
     }
 
     /// The tables of the map, as last heard.

@@ -48,16 +48,19 @@ impl Core {
     }
 
     pub(super) fn handle_map(&mut self, now: Micros, number: u64, map: Option<TabletMap>) {
-        if let Some(map) = map {
+        let mut owners = None;
+        if let Some(mut map) = map {
             if self.routes.learn_hasher(map.hash_seed) {
                 self.slots.hash_again(self.routes.hasher());
             }
-            if self.routes.install(map.version, map.tables) {
-                self.install_servers(map.owners);
-                self.retire(now);
-            }
+            let listed = std::mem::take(&mut map.owners);
+            owners = self.routes.install(map).then_some(listed);
         }
         self.control.installed(self.routes.version());
+        if let Some(owners) = owners {
+            self.install_servers(owners);
+            self.retire(now);
+        }
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             match slot.phase {

@@ -27,7 +27,7 @@ use std::task::Waker;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
-use ramkeep_wire::{ClientId, ClusterId, KeyHasher, Micros, postcards};
+use ramkeep_wire::{ClientId, ClusterId, KeyHasher, Micros, TableId, postcards};
 
 pub use self::calls::CallId;
 use self::calls::OpenCalls;
@@ -200,6 +200,12 @@ impl<L: Clone> ClientSession<L> {
     #[must_use]
     pub fn map_number(&self) -> u64 {
         self.core.map_number()
+    }
+
+    /// The id of the table with this name in the latest map.
+    #[must_use]
+    pub fn table_named(&self, name: &str) -> Option<TableId> {
+        self.core.table_named(name)
     }
 
     /// The tables of the latest map.

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::coordinator::MappedTable;
-use ramkeep_wire::{KeyHasher, Micros};
+use ramkeep_wire::{KeyHasher, Micros, TableId};
 use tokio::sync::Notify;
 
 use super::spin::{PollWindow, Spin};
@@ -115,6 +115,12 @@ impl Lane {
         let number = state.session.refresh_map();
         self.release(state);
         number
+    }
+
+    /// The id of the table with this name in the latest map.
+    #[must_use]
+    pub(crate) fn table_named(&self, name: &str) -> Option<TableId> {
+        self.lock().session.table_named(name)
     }
 
     /// Looks at the tables of the map.

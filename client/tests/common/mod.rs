@@ -211,7 +211,10 @@ impl World {
                 why: None,
             }),
             Request::Map { known } if known == self.map.version => Answer::Map(None),
-            Request::Map { .. } => Answer::Map(Some(self.map.clone())),
+            Request::Map { .. } => Answer::Map(Some(TabletMap {
+                existing: Some(self.map.tables.iter().map(|one| one.table).collect()),
+                ..self.map.clone()
+            })),
             Request::CreateTable { name, .. } => Answer::Table(self.create(name)),
             Request::DropTable { name, .. } => self.drop_table(&name),
             Request::OpenClientLease { .. } => {

@@ -321,7 +321,7 @@ fn owed(state: &State) -> BTreeMap<(ServerId, Duty), BTreeSet<TabletGrant>> {
             owed.entry((server, duty)).or_default().insert(piece);
         }
     };
-    for record in state.tables().iter() {
+    for record in state.tables().unsettled() {
         if let Some(waiting) = &record.dropping {
             let piece = whole(record.table.table);
             waiting

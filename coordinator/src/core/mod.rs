@@ -129,6 +129,8 @@ pub enum CoreOutput {
     ReplyMap {
         /// As given to [`Coordinator::handle_request`].
         token: u64,
+        /// The version that the asker has.
+        known: MapVersion,
         /// As above.
         until: Option<Micros>,
     },
@@ -515,10 +517,13 @@ impl Coordinator {
     }
 
     /// Answers with the tablet map. The answer is valid while the leader lease runs.
-    fn reply_map(&mut self, token: u64) {
+    fn reply_map(&mut self, token: u64, known: MapVersion) {
         let until = self.leased();
-        self.outputs
-            .push_back(CoreOutput::ReplyMap { token, until });
+        self.outputs.push_back(CoreOutput::ReplyMap {
+            token,
+            known,
+            until,
+        });
     }
 
     /// The deadline of an answer from the state.
@@ -527,10 +532,10 @@ impl Coordinator {
         until.filter(|_| !mutants::ANSWER_WITHOUT_LEASE.is_planted())
     }
 
-    /// The answer with the tablet map.
+    /// The answer with the page of the tablet map that follows version `known`.
     #[must_use]
-    pub fn map_response(&self) -> Response {
-        let map = self.state.tablet_map();
+    pub fn map_response(&self, known: MapVersion) -> Response {
+        let map = self.state.tablet_map(known);
         Response::new(self.ballot(), Answer::Map(Some(map)))
     }
 

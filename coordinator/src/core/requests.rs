@@ -63,7 +63,7 @@ impl Coordinator {
                 if known == self.state.map_version() {
                     self.reply(token, Answer::Map(None));
                 } else {
-                    self.reply_map(token);
+                    self.reply_map(token, known);
                 }
             }
             Request::Servers { known } => {
@@ -343,19 +343,15 @@ impl Coordinator {
             decided: self.consensus.node().decided().0,
             coordinators: self.coordinators(),
             servers: servers.collect(),
-            tables: self
-                .state
-                .tables()
-                .iter()
-                .map(|t| t.table.clone())
-                .collect(),
+            tables: self.state.tables().count(),
+            tablets: self.state.tables().counts().collect(),
             recoveries: self.recovery_reports(),
             losses: self.state.losses().iter().collect(),
             recovered: self.recoveries.finished(self.now),
             damaged: self.leader.damaged.report(),
             shortages: self.shortages(),
         };
-        // List and map fit by their limits; in a cluster that uses them up, reports are left out.
+        // The server list fits by its limit; in a cluster that uses it up, reports are left out.
         if ramkeep_wire::postcards::encode(&status).len() + 1_024 > MAX_PAYLOAD {
             status.servers.iter_mut().for_each(|s| s.heartbeat = None);
             status.recoveries.iter_mut().for_each(|r| r.missing = None);

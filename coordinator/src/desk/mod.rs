@@ -414,7 +414,7 @@ impl Desk {
                 self.peers.send(now, addresses, &message);
                 None
             }
-            CoreOutput::Reply { token, until, .. } | CoreOutput::ReplyMap { token, until }
+            CoreOutput::Reply { token, until, .. } | CoreOutput::ReplyMap { token, until, .. }
                 if !self.counts(now, until) =>
             {
                 self.reply(token, self.core.not_leader())
@@ -422,8 +422,8 @@ impl Desk {
             CoreOutput::Reply {
                 token, response, ..
             } => self.reply(token, response),
-            CoreOutput::ReplyMap { token, .. } => {
-                let map = self.maps.current(&self.core);
+            CoreOutput::ReplyMap { token, known, .. } => {
+                let map = self.maps.current(&self.core, known);
                 self.reply_encoded(token, &map)
             }
             CoreOutput::Order {

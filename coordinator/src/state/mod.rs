@@ -55,7 +55,6 @@ pub struct State {
     constants: Option<Constants>,
     ballot: Ballot,
     list_version: ListVersion,
-    map_version: MapVersion,
     servers: Servers,
     tables: Tables,
     clients: ClientLeases,
@@ -184,7 +183,7 @@ impl State {
         });
         // Version 0 is reserved for callers that have no list or map.
         self.list_version = ListVersion(1);
-        self.map_version = MapVersion(1);
+        self.tables.version = MapVersion(1);
         Ok(Applied::Done)
     }
 
@@ -202,7 +201,7 @@ impl State {
     /// Raises the list and map versions above any that lost coordinators may have published.
     pub(crate) fn skip_versions(&mut self, skipped: u64) {
         self.list_version.0 += skipped;
-        self.map_version.0 += skipped;
+        self.tables.skip_versions(skipped);
     }
 
     fn list_changed(&mut self) {
@@ -210,7 +209,7 @@ impl State {
     }
 
     fn map_changed(&mut self) {
-        self.map_version.0 += 1;
+        self.tables.version.0 += 1;
         let tables = &self.tables;
         if self.access.retain(|table| tables.by_id(table).is_some()) {
             self.list_changed();
@@ -302,7 +301,7 @@ impl State {
     /// Version of tables and tablets.
     #[must_use]
     pub fn map_version(&self) -> MapVersion {
-        self.map_version
+        self.tables.version
     }
 
     /// The servers.
@@ -362,21 +361,20 @@ impl State {
         }
     }
 
-    /// Tables and tablets as clients see them.
+    /// The next page of the tablet map for a client that has version `known`.
     #[must_use]
-    pub fn tablet_map(&self) -> TabletMap {
+    pub fn tablet_map(&self, known: MapVersion) -> TabletMap {
         let owners = self.tables.owners();
         TabletMap {
-            version: self.map_version,
             hash_seed: self
                 .constants
                 .as_ref()
                 .map_or_else(HashSeed::default, |all| all.secrets.hash_seed),
-            tables: self.tables.iter().map(|t| t.table.clone()).collect(),
             owners: owners
                 .into_iter()
                 .filter_map(|id| Some(self.servers.living(id).ok()?.as_owner(id)))
                 .collect(),
+            ..self.tables.changes_since(known)
         }
     }
 }

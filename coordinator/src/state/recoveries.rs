@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
-use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
+use ramkeep_wire::limits::{MAX_TABLETS, MAX_TABLETS_PER_TABLE};
 use ramkeep_wire::order::{LogEnd, LostTablet, TabletGrant};
 use ramkeep_wire::{HeldTry, LogPosition, ServerId, TableId, TryId};
 use serde::{Deserialize, Serialize};
@@ -136,9 +136,7 @@ impl State {
             })
             .collect();
         for (table, tablets) in cut {
-            if let Some(record) = self.tables.by_id_mut(table) {
-                record.table.tablets = tablets;
-            }
+            self.tables.set_tablets(table, tablets);
         }
         let record = self.recoveries.by_master.entry(master);
         let record = record.or_insert_with(|| RecoveryRecord {
@@ -184,7 +182,7 @@ impl State {
             cut.insert(table, new);
         }
         if added > self.tables.room() {
-            return Err(Refused::Limit("the tablet map's size".into()));
+            return Err(Refused::Limit(format!("{MAX_TABLETS} tablets")));
         }
         Ok(cut)
     }
@@ -272,7 +270,7 @@ impl State {
     pub fn wants_try(&self, by: ServerId, held: &HeldTry) -> bool {
         let is_tried = self.recoveries.is_current(by, held.id);
         let is_given = |takeover: LogPosition| {
-            let mut tablets = self.tables.tablets();
+            let mut tablets = self.tables.unsettled_tablets();
             let given = tablets.any(|tablet| {
                 (tablet.owner, tablet.takeover) == (by, takeover)
                     && tablet.state == TabletState::Assigning
@@ -289,11 +287,11 @@ impl State {
         let Some(at) = parts.iter().position(|part| part.attempt == attempt) else {
             return Err(invalid(format!("try {attempt} was given up")));
         };
-        let given_back = parts.remove(at).tablets;
+        let part = parts.remove(at);
+        let given_back: BTreeSet<_> = part.tablets.iter().map(|lost| lost.range).collect();
         self.recoveries.changes += 1;
-        self.tables.down_again(master, |range| {
-            given_back.iter().any(|lost| lost.range == range)
-        });
+        self.tables
+            .down_again(master, |range| given_back.contains(&range));
         self.map_changed();
         Ok(Applied::Done)
     }
@@ -352,19 +350,14 @@ impl Tables {
         taken: &BTreeMap<TabletGrant, LogPosition>,
     ) {
         let tables: BTreeSet<_> = taken.keys().map(|range| range.table).collect();
-        for table in tables {
-            let Some(record) = self.by_id_mut(table) else {
-                continue;
-            };
-            for tablet in &mut record.table.tablets {
-                let waits = tablet.owner == master && tablet.state == TabletState::Recovering;
-                if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
-                    tablet.owner = by;
-                    tablet.takeover = *position;
-                    tablet.state = TabletState::Assigning;
-                }
+        self.edit(tables, |tablet| {
+            let waits = tablet.owner == master && tablet.state == TabletState::Recovering;
+            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
+                tablet.owner = by;
+                tablet.takeover = *position;
+                tablet.state = TabletState::Assigning;
             }
-        }
+        });
     }
 }
 

@@ -9,18 +9,23 @@
 //!    may have taken it and acknowledged writes although it could not say so.
 //! 5. A takeover that recovery set stays as long as its owner has the tablet: what was replayed
 //!    lies after it.
+//! 6. Tablets change only in [`Tables::set_tablets`], which keeps the indexes. Each change of a
+//!    table has its own map version, so a page of changes can end after any table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
-use ramkeep_wire::coordinator::{MappedTable, Refused, Tablet, TabletState};
-use ramkeep_wire::limits::{MAX_TABLES, MAX_TABLETS_PER_TABLE, is_table_name};
+use ramkeep_wire::coordinator::{
+    MappedTable, Refused, Tablet, TabletCount, TabletMap, TabletState,
+};
+use ramkeep_wire::limits::{MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_TABLE, is_table_name};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{KeyHash, LogPosition, ServerId, TableId};
+use ramkeep_wire::{KeyHash, LogPosition, MapVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::command::{Applied, CommandOutcome, Principal};
-use crate::limits::{MAX_MAP_BYTES, TABLE_BYTES, TABLET_BYTES};
+use crate::limits::{KEPT_TABLETS, MAX_MAP_BYTES, TABLE_BYTES, TABLET_BYTES};
 
 /// A table, and the progress of its drop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +34,8 @@ pub struct TableRecord {
     pub table: MappedTable,
     /// While it is being dropped: the owners that have not confirmed.
     pub dropping: Option<BTreeSet<ServerId>>,
+    /// The map version of its last change.
+    changed: MapVersion,
 }
 
 impl TableRecord {
@@ -46,7 +53,7 @@ impl TableRecord {
     }
 
     fn map_bytes(&self) -> usize {
-        map_bytes(&self.table.name, self.table.tablets.len())
+        TABLE_BYTES + self.table.name.len() + self.table.tablets.len() * TABLET_BYTES
     }
 }
 
@@ -70,16 +77,21 @@ pub(crate) fn grant(tablet: &Tablet) -> TabletGrant {
     }
 }
 
-fn map_bytes(name: &str, tablets: usize) -> usize {
-    TABLE_BYTES + name.len() + tablets * TABLET_BYTES
-}
-
 /// All tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tables {
     last: u32,
     by_id: BTreeMap<TableId, TableRecord>,
     names: BTreeMap<String, TableId>,
+    pub(super) version: MapVersion,
+    /// The version at which a table was last removed.
+    removed: MapVersion,
+    /// Every table, by the version of its last change.
+    by_change: BTreeMap<MapVersion, TableId>,
+    /// The tables with a tablet that is not served.
+    unsettled: BTreeSet<TableId>,
+    /// The number of tablets by owner and state; never 0.
+    counts: BTreeMap<(ServerId, TabletState), usize>,
 }
 
 impl Tables {
@@ -110,59 +122,146 @@ impl Tables {
     /// Every server that owns a tablet in whatever state.
     #[must_use]
     pub fn owners(&self) -> BTreeSet<ServerId> {
-        self.tablets().map(|tablet| tablet.owner).collect()
+        self.counts().map(|some| some.owner).collect()
     }
 
-    pub(super) fn tablets(&self) -> impl Iterator<Item = &Tablet> + '_ {
-        self.iter().flat_map(|record| &record.table.tablets)
+    /// The number of tables.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.by_id.len()
     }
 
-    /// The tablets that wait for their crashed owners' logs.
+    /// The number of tablets, by owner and state.
+    pub fn counts(&self) -> impl Iterator<Item = TabletCount> + '_ {
+        let counts = self.counts.iter();
+        counts.map(|(&(owner, state), &count)| TabletCount {
+            owner,
+            state,
+            count,
+        })
+    }
+
+    /// The tables with a tablet that is not served, by id.
+    pub fn unsettled(&self) -> impl Iterator<Item = &TableRecord> + '_ {
+        self.unsettled.iter().map(|table| &self.by_id[table])
+    }
+
+    /// All tablets of the unsettled tables.
+    pub(super) fn unsettled_tablets(&self) -> impl Iterator<Item = &Tablet> + '_ {
+        self.unsettled().flat_map(|record| &record.table.tablets)
+    }
+
+    /// The tablets that wait for their crashed owners' logs, by table and hash.
     pub fn lost(&self) -> impl Iterator<Item = &Tablet> + '_ {
-        self.tablets().filter(|tablet| is_lost(tablet))
+        self.unsettled_tablets().filter(|tablet| is_lost(tablet))
     }
 
-    /// Tablets that may still be added before the map is full.
+    /// Tablets that may still be added, beside the first tablet of each new table.
     #[must_use]
     pub fn room(&self) -> usize {
-        let used: usize = self.iter().map(TableRecord::map_bytes).sum();
-        MAX_MAP_BYTES.saturating_sub(used) / TABLET_BYTES
+        let reserved = MAX_TABLES.saturating_sub(self.count());
+        MAX_TABLETS.saturating_sub(reserved + self.counts.values().sum::<usize>())
     }
 
-    pub(super) fn by_id_mut(&mut self, table: TableId) -> Option<&mut TableRecord> {
-        self.by_id.get_mut(&table)
+    /// The first page of the changes after version `known`, without hash seed and owners.
+    pub(super) fn changes_since(&self, known: MapVersion) -> TabletMap {
+        let mut page = TabletMap {
+            existing: (self.removed > known).then(|| self.by_id.keys().copied().collect()),
+            ..TabletMap::default()
+        };
+        let mut bytes = 0;
+        let later = (Bound::Excluded(known), Bound::Unbounded);
+        for (version, table) in self.by_change.range(later) {
+            let record = &self.by_id[table];
+            bytes += record.map_bytes();
+            if bytes > MAX_MAP_BYTES {
+                page.more = true;
+                return page;
+            }
+            page.tables.push(record.table.clone());
+            page.version = *version;
+        }
+        page.version = self.version;
+        page
     }
 
-    /// Marks a crashed owner's tablets as down. Returns whether any changed.
-    pub(super) fn owner_crashed(&mut self, server: ServerId) -> bool {
+    /// Skips versions that lost coordinators may have published. Clients may have changes that
+    /// these tables lack, so everything counts as changed afterwards.
+    pub(super) fn skip_versions(&mut self, skipped: u64) {
+        self.version.0 += skipped;
+        self.removed = self.version;
+        self.by_change.clear();
+        for (table, record) in &mut self.by_id {
+            self.version.0 += 1;
+            record.changed = self.version;
+            self.by_change.insert(self.version, *table);
+        }
+    }
+
+    /// Replaces the tablets of a table, if it exists. Returns whether they changed.
+    pub(super) fn set_tablets(&mut self, table: TableId, tablets: Vec<Tablet>) -> bool {
+        let record = self.by_id.get_mut(&table);
+        let Some(record) = record.filter(|record| record.table.tablets != tablets) else {
+            return false;
+        };
+        for new in &tablets {
+            *self.counts.entry((new.owner, new.state)).or_default() += 1;
+        }
+        for old in std::mem::replace(&mut record.table.tablets, tablets) {
+            let key = (old.owner, old.state);
+            match self.counts.get_mut(&key) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.counts.remove(&key),
+            }
+        }
+        match record.is_normal() {
+            true => self.unsettled.remove(&table),
+            false => self.unsettled.insert(table),
+        };
+        self.version.0 += 1;
+        self.by_change.remove(&record.changed);
+        self.by_change.insert(self.version, table);
+        record.changed = self.version;
+        true
+    }
+
+    /// Calls `edit` for each tablet of these tables. Returns whether any tablet changed.
+    pub(super) fn edit(&mut self, tables: BTreeSet<TableId>, edit: impl Fn(&mut Tablet)) -> bool {
         let mut changed = false;
-        for record in self.by_id.values_mut() {
-            for tablet in &mut record.table.tablets {
-                let serving = matches!(tablet.state, TabletState::Assigning | TabletState::Normal);
-                if tablet.owner == server && serving {
-                    tablet.state = TabletState::Down;
-                    changed = true;
-                }
+        for table in tables {
+            if let Some(record) = self.by_id.get(&table) {
+                let mut tablets = record.table.tablets.clone();
+                tablets.iter_mut().for_each(&edit);
+                changed |= self.set_tablets(table, tablets);
             }
         }
         changed
     }
 
+    /// Marks a crashed owner's tablets as down. Returns whether any changed.
+    pub(super) fn owner_crashed(&mut self, server: ServerId) -> bool {
+        self.edit(self.by_id.keys().copied().collect(), |tablet| {
+            let serving = matches!(tablet.state, TabletState::Assigning | TabletState::Normal);
+            if tablet.owner == server && serving {
+                tablet.state = TabletState::Down;
+            }
+        })
+    }
+
     /// Marks this master's recovering tablets that `these` selects as down again.
     pub(super) fn down_again(&mut self, master: ServerId, these: impl Fn(TabletGrant) -> bool) {
-        let records = self.by_id.values_mut();
-        for tablet in records.flat_map(|record| &mut record.table.tablets) {
+        self.edit(self.unsettled.clone(), |tablet| {
             let given_out = tablet.owner == master && tablet.state == TabletState::Recovering;
             if given_out && these(grant(tablet)) {
                 tablet.state = TabletState::Down;
             }
-        }
+        });
     }
 
     /// A fenced owner need not confirm drops. Returns whether that removed a table.
     pub(super) fn owner_fenced(&mut self, server: ServerId) -> bool {
         let dropping: Vec<_> = self
-            .iter()
+            .unsettled()
             .filter(|record| record.dropping.is_some())
             .map(|record| record.table.table)
             .collect();
@@ -185,8 +284,11 @@ impl Tables {
         if !waiting.is_empty() {
             return false;
         }
+        self.set_tablets(table, Vec::new());
         if let Some(gone) = self.by_id.remove(&table) {
             self.names.remove(&gone.table.name);
+            self.by_change.remove(&gone.changed);
+            self.removed = gone.changed;
         }
         true
     }
@@ -223,12 +325,6 @@ impl State {
         if owners.is_empty() {
             return Err(Refused::NoMaster);
         }
-        let used: usize = self.tables.iter().map(TableRecord::map_bytes).sum();
-        if used + map_bytes(name, owners.len()) > MAX_MAP_BYTES {
-            return Err(Refused::Limit(format!(
-                "a tablet map of {MAX_MAP_BYTES} bytes"
-            )));
-        }
         if self.tables.by_id.len() >= MAX_TABLES || self.tables.last == u32::MAX {
             return Err(Refused::Limit(format!("{MAX_TABLES} tables")));
         }
@@ -238,17 +334,20 @@ impl State {
             table: MappedTable {
                 table,
                 name: name.into(),
-                tablets: cut(table, &owners),
+                tablets: Vec::new(),
             },
             dropping: None,
+            changed: MapVersion(0),
         };
         self.tables.by_id.insert(table, record);
         self.tables.names.insert(name.into(), table);
+        self.tables.set_tablets(table, cut(table, &owners));
         self.map_changed();
         Ok(Applied::Table(table))
     }
 
-    /// The masters that are ready, those with the fewest tablets first.
+    /// The owners of a new table: the ready masters, those with the fewest tablets first. When
+    /// tablets are scarce, only the first of them.
     fn least_loaded_masters(&self) -> Vec<ServerId> {
         let mut load: BTreeMap<ServerId, usize> = self
             .servers
@@ -256,14 +355,15 @@ impl State {
             .filter(|(_, server)| server.is_ready_master())
             .map(|(id, _)| (id, 0))
             .collect();
-        for tablet in self.tables.tablets() {
-            if let Some(count) = load.get_mut(&tablet.owner) {
-                *count += 1;
+        for some in self.tables.counts() {
+            if let Some(count) = load.get_mut(&some.owner) {
+                *count += some.count;
             }
         }
         let mut order: Vec<_> = load.into_iter().map(|(id, count)| (count, id)).collect();
         order.sort_unstable();
-        order.truncate(MAX_TABLETS_PER_TABLE);
+        let spare = self.tables.room().saturating_sub(KEPT_TABLETS);
+        order.truncate(MAX_TABLETS_PER_TABLE.min(1 + spare));
         order.into_iter().map(|(_, id)| id).collect()
     }
 
@@ -273,25 +373,17 @@ impl State {
         taken: &[(TabletGrant, LogPosition)],
     ) -> CommandOutcome {
         self.servers.living(owner)?;
-        let mut changed = false;
-        for (taken, position) in taken {
-            let Some(record) = self.tables.by_id.get_mut(&taken.table) else {
-                continue;
-            };
-            let tablets = record.table.tablets.iter_mut();
-            let mut waiting = tablets.filter(|tablet| {
-                tablet.owner == owner
-                    && tablet.state == TabletState::Assigning
-                    && grant(tablet) == *taken
-            });
-            if let Some(tablet) = waiting.next() {
+        let taken: BTreeMap<_, _> = taken.iter().copied().collect();
+        let tables = taken.keys().map(|range| range.table).collect();
+        let changed = self.tables.edit(tables, |tablet| {
+            let waits = tablet.owner == owner && tablet.state == TabletState::Assigning;
+            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
                 tablet.state = TabletState::Normal;
                 if tablet.takeover == LogPosition::ZERO {
                     tablet.takeover = *position;
                 }
-                changed = true;
             }
-        }
+        });
         if changed {
             self.map_changed();
         }
@@ -308,12 +400,10 @@ impl State {
         if record.dropping.is_some() {
             return Ok(Applied::Table(table));
         }
-        let mut waiting = BTreeSet::new();
-        for tablet in &mut record.table.tablets {
-            tablet.state = TabletState::Dropping;
-            waiting.insert(tablet.owner);
-        }
+        let waiting: BTreeSet<_> = record.table.tablets.iter().map(|one| one.owner).collect();
         record.dropping = Some(waiting.clone());
+        let dropping = |tablet: &mut Tablet| tablet.state = TabletState::Dropping;
+        self.tables.edit([table].into(), dropping);
         for owner in waiting {
             if self.servers.by_id(owner).is_none_or(|server| server.fenced) {
                 self.tables.let_go(table, owner);

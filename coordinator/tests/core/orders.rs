@@ -107,22 +107,23 @@ fn a_tablet_that_its_owner_refuses_holds_up_no_other() {
 const TABLES: u64 = 300;
 
 #[test]
-fn a_death_changes_the_map_as_often_with_many_tables_as_with_one() {
+fn a_death_takes_as_few_commands_with_many_tables_as_with_one() {
     let (mut world, [m, ..], _) = cast();
     for number in 1..TABLES {
         world.make_table(&number.to_string());
     }
     assert!(world.all_served());
-    let before = world.state().map_version();
+    let decided = |world: &World| world.core(ALONE).node().stats().commands_decided;
+    let before = decided(&world);
     world.kill(m);
     world.until_recovered(&[m]);
-    let versions = world.state().map_version().0 - before.0;
-    // Down, planned, replayed, taken: as with one table.
-    assert!(versions <= 4 + 2, "{versions} maps for one death");
+    let commands = decided(&world) - before;
+    // Crashed, fenced, planned, replayed, taken: as with one table.
+    assert!(commands <= 5 + 2, "{commands} commands for one death");
 }
 
 planted::caught! {
     ramkeep_coordinator::mutants::ORDERS_ONE_BY_ONE => what_a_server_is_to_take_or_to_drop_meanwhile_is_one_order,
-    ramkeep_coordinator::mutants::ORDERS_ONE_BY_ONE => a_death_changes_the_map_as_often_with_many_tables_as_with_one,
+    ramkeep_coordinator::mutants::ORDERS_ONE_BY_ONE => a_death_takes_as_few_commands_with_many_tables_as_with_one,
     ramkeep_coordinator::mutants::REFUSED_IS_TAKEN => a_tablet_that_its_owner_refuses_holds_up_no_other,
 }

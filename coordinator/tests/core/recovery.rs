@@ -198,7 +198,9 @@ fn who_waits_for_frames_says_for_whom() {
     world.kill(b);
     world.run(2_000);
     let reports = world.reports();
-    let waits = reports.iter().filter(|r| r.phase.contains("it waits for"));
+    let waits = reports
+        .iter()
+        .filter(|r| r.phase.contains("waiting for the recovery"));
     let waits: Vec<_> = waits.collect();
     assert!(waits.len() == 1 && !waits[0].stuck, "{reports:?}");
     let lacks = |r: &&RecoveryReport| r.stuck && r.phase.contains("there are 1: start 1 more");

@@ -72,6 +72,10 @@ fn one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost() {
     let state = world.core(survivor).state();
     assert!(state.tables().by_name("kept").is_some());
     assert_eq!(state.servers().iter().count(), 3);
+    // A client may know changes that only the lost coordinators had. It gets everything again.
+    let page = state.tablet_map(ramkeep_wire::MapVersion(1_000));
+    assert_eq!(page.tables.len(), state.tables().count());
+    assert!(page.existing.is_some());
 }
 
 #[test]

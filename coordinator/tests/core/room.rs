@@ -1,5 +1,6 @@
 //! A partition that does not fit is cut again, or waits for room (SAFETY 26).
 
+use ramkeep_coordinator::limits::KEPT_TABLETS;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::ShortageKind;
 
@@ -148,15 +149,18 @@ fn what_a_drop_leaves_is_tried_whatever_its_master_had() {
 }
 
 #[test]
-fn recoveries_leave_room_in_the_map_for_tables() {
+fn recoveries_leave_the_kept_tablets_to_those_that_must_cut() {
     let (mut world, [m, ..], _) = cast();
     let room = |world: &World| world.state().tables().room();
-    let half = room(&world) / 2;
-    let mut number = 0;
-    while room(&world) > half {
-        number += 1;
-        world.make_table(&format!("{number:0>200}"));
+    // Each table takes three spare tablets.
+    let mut names = (0..KEPT_TABLETS / 3).map(|number| number.to_string());
+    while names.len() > 0 {
+        for name in names.by_ref().take(16) {
+            world.ask(create(&name, None));
+        }
+        world.run(4);
     }
+    assert_eq!(room(&world), KEPT_TABLETS);
     let before = room(&world);
     world.run(300);
     world.kill(m);

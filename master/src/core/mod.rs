@@ -24,7 +24,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_memory::Slot;
 use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState};
-use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
     Ballot, EndedRound, ListVersion, Micros, ReplicationEpoch, SegmentId, ServerId,
@@ -406,14 +405,10 @@ impl Master {
         listed(&control.list, server).map_or_else(Vec::new, |entry| entry.addresses.clone())
     }
 
-    /// The tablets that this master serves.
+    /// The number of tablets that this master serves.
     #[must_use]
-    pub fn tablets(&self) -> Vec<TabletGrant> {
-        self.store
-            .tablets()
-            .iter()
-            .map(|owned| owned.range)
-            .collect()
+    pub fn tablets(&self) -> usize {
+        self.store.tablets().iter().count()
     }
 
     /// The backups of a segment, for status and tests.

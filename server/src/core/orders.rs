@@ -111,7 +111,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 .backup
                 .as_ref()
                 .map(|backup| Backup::stats(&backup.lock())),
-            tablets: master.map_or_else(Vec::new, |master| master.tablets()),
+            tablets: master.map_or(0, |master| master.tablets()),
         }
     }
 }

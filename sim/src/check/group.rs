@@ -130,7 +130,8 @@ impl GroupWatch {
     fn says(&mut self, response: &Response) {
         let from_state = match &response.answer {
             Answer::Map(map) => {
-                let version = map.as_ref().map(|map| map.version);
+                let last_page = map.as_ref().filter(|map| !map.more);
+                let version = last_page.map(|map| map.version);
                 if version.is_some_and(|version| version < self.map) {
                     self.find(format!("an answer goes back to map {version:?}"));
                 }

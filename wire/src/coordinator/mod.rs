@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::{Access, AccessChange, Holder, Rights};
 use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
-use crate::hash::{HashSeed, KeyHash};
+use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, BootId, ClientId, ClusterId, ListVersion, LogPosition, MapVersion, PeerId,
     ReplicationEpoch, Role, SegmentId, ServerId, TableId,
@@ -13,11 +13,13 @@ use crate::ids::{
 use crate::lease::{ClientLease, Secrets};
 use crate::tries::HeldTry;
 
+mod map;
 mod status;
 
+pub use map::TabletMap;
 pub use status::{
     ClusterStatus, CoordinatorReport, GroupCounters, RecoveryMoments, RecoveryReport, ServerReport,
-    Shortage, ShortageKind, SuspicionCounts,
+    Shortage, ShortageKind, SuspicionCounts, TabletCount,
 };
 
 /// What a server does.
@@ -134,7 +136,7 @@ pub struct ServerList {
 }
 
 /// State of a tablet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TabletState {
     /// Given to its owner, who has not confirmed yet.
     Assigning,
@@ -186,19 +188,6 @@ pub struct TabletOwner {
     pub addresses: Vec<String>,
     /// The name in its certificate, if it has one.
     pub name: Option<String>,
-}
-
-/// The map by which clients route requests.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TabletMap {
-    /// Grows with every change.
-    pub version: MapVersion,
-    /// The secret of the key hashes; never changes.
-    pub hash_seed: HashSeed,
-    /// All tables, by id.
-    pub tables: Vec<MappedTable>,
-    /// Their owners.
-    pub owners: Vec<TabletOwner>,
 }
 
 /// What a master reports of its memory. Bytes.
@@ -459,7 +448,7 @@ pub enum Request {
         /// Makes retries safe.
         once: Option<Once>,
     },
-    /// The tables and tablets, unless the asker has them already.
+    /// The next page of changes to the tablet map, unless the asker has them all.
     Map {
         /// The version that the asker has.
         known: MapVersion,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AcceptedLoss, DamagedReplica, Heartbeat, Loss, MappedTable, ServerEntry, Settings};
+use super::{AcceptedLoss, DamagedReplica, Heartbeat, Loss, ServerEntry, Settings, TabletState};
 use crate::ids::{ClusterId, PeerId, ServerId};
 
 /// A server as `status` shows it.
@@ -75,8 +75,8 @@ pub struct RecoveryMoments {
 pub struct RecoveryReport {
     /// The crashed master.
     pub master: ServerId,
-    /// What it waits for or does, for people: `backups answer`, `server-3 replays: 12 of 40
-    /// segments`, or why it can't go on: `segment-5 is missing ...`.
+    /// What the recovery waits for or does, for people: `server-3 replays: 12 of 40 segments`,
+    /// or why it can't go on: `segment-5 is missing ...`.
     pub phase: String,
     /// Whether the recovery cannot go on.
     pub stuck: bool,
@@ -128,8 +128,10 @@ pub struct ClusterStatus {
     pub coordinators: Vec<CoordinatorReport>,
     /// The servers.
     pub servers: Vec<ServerReport>,
-    /// The tables with their tablets.
-    pub tables: Vec<MappedTable>,
+    /// The number of tables. The tablet map has their names and tablets.
+    pub tables: usize,
+    /// The number of tablets, by owner and state.
+    pub tablets: Vec<TabletCount>,
     /// Recoveries under way.
     pub recoveries: Vec<RecoveryReport>,
     /// The losses that operators have accepted, the oldest first.
@@ -140,6 +142,25 @@ pub struct ClusterStatus {
     pub damaged: Vec<DamagedReplica>,
     /// Resources that are short now, or would be if a server died.
     pub shortages: Vec<Shortage>,
+}
+
+impl ClusterStatus {
+    /// The number of tablets in the states that `wanted` selects.
+    pub fn count_tablets(&self, wanted: impl Fn(TabletState) -> bool) -> usize {
+        let selected = self.tablets.iter().filter(|some| wanted(some.state));
+        selected.map(|some| some.count).sum()
+    }
+}
+
+/// How many tablets of one owner are in one state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TabletCount {
+    /// The owner.
+    pub owner: ServerId,
+    /// The state.
+    pub state: TabletState,
+    /// At least 1.
+    pub count: usize,
 }
 
 /// The resource that is short.

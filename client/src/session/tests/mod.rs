@@ -377,6 +377,7 @@ fn map(version: u64, low: ServerId, high: ServerId) -> TabletMap {
                 name: None,
             })
             .to_vec(),
+        ..TabletMap::default()
     }
 }
 

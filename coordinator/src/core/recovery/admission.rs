@@ -20,7 +20,7 @@ use super::questions::RecoveryRound;
 use super::room::size;
 use super::view::RecoveryView;
 use crate::command::Command;
-use crate::limits::{ASK_SOON, JOIN_WAIT, MAX_MAP_BYTES, REFUSAL_COUNTS, TABLET_BYTES};
+use crate::limits::{ASK_SOON, JOIN_WAIT, KEPT_TABLETS, REFUSAL_COUNTS};
 use crate::mutants;
 use crate::state::Partition;
 
@@ -28,9 +28,6 @@ use crate::state::Partition;
 const SLACK: u32 = 4;
 /// The margin doubles with each refusal, up to this many times.
 const MAX_REFUSALS: u32 = 3;
-/// Tablets in the map that are reserved for new tables. A recovery uses them only after a partition
-/// did not fit.
-const KEPT: usize = MAX_MAP_BYTES / TABLET_BYTES / 2;
 
 impl RecoveryProgress {
     /// The remaining needs of this recovery's plan.
@@ -45,11 +42,17 @@ impl RecoveryProgress {
             return Takes::Unknown;
         }
         let mut all = Allotted::default();
+        // A share with very many tablets has several partitions, and counts once.
+        let shares = self.allotted.as_ref().map(|plan| plan.shares.len());
+        let is_split = shares.is_some_and(|shares| shares < record.partitions.len());
         for part in record
             .partitions
             .iter()
             .filter(|part| self.is_replaying(part, view))
         {
+            if is_split && all.shares.iter().any(|share| share.by == part.by) {
+                continue;
+            }
             let Some(share) = self.share(part, record.partitions.len(), view) else {
                 return Takes::Unknown;
             };
@@ -110,7 +113,7 @@ impl RecoveryProgress {
         let (view, budget) = (round.view, &mut round.budget);
         let Some(found) = self.found else { return };
         if !view.is_joined() && view.now < self.since + JOIN_WAIT {
-            return self.wait(view, "masters are about to join".into());
+            return self.wait(view, "waiting for servers that are joining".into());
         }
         let stats = report.and_then(|report| report.master);
         if self.refused + REFUSAL_COUNTS <= view.now {
@@ -147,8 +150,8 @@ impl RecoveryProgress {
             if budget.unknown || free < budget.frames + frames {
                 let taken = budget.frames;
                 let why = format!(
-                    "it waits for {first:?}: {free} frames are free, {taken} are being filled, \
-                     {frames} are needed"
+                    "waiting for the recovery of {first:?}, which needs {taken} of the {free} free \
+                     frames; this recovery needs {frames}"
                 );
                 return self.wait(view, why);
             }
@@ -188,7 +191,7 @@ impl RecoveryProgress {
             (tablet.table, record.map_or(0, |r| r.table.tablets.len()))
         };
         let sizes = down.iter().map(size).collect();
-        let kept = if self.refusals == 0 { KEPT } else { 0 };
+        let kept = if self.refusals == 0 { KEPT_TABLETS } else { 0 };
         let room = tables.room().saturating_sub(kept);
         for parts in partitions::plan(&down, masters, &sizes, room) {
             self.proposed += 1;

@@ -77,10 +77,13 @@ impl Recoveries {
     /// Starts and ends recoveries to match the replicated state.
     pub(super) fn follow(&mut self, now: Micros, state: &State) {
         let mut counts: BTreeMap<ServerId, (usize, usize)> = BTreeMap::new();
-        for tablet in state.tables().lost() {
-            let (down, lost) = counts.entry(tablet.owner).or_default();
-            *down += usize::from(tablet.state == TabletState::Down);
-            *lost += 1;
+        for some in state.tables().counts() {
+            let is_down = some.state == TabletState::Down;
+            if is_down || some.state == TabletState::Recovering {
+                let (down, lost) = counts.entry(some.owner).or_default();
+                *down += if is_down { some.count } else { 0 };
+                *lost += some.count;
+            }
         }
         let over = |master: &ServerId, _: &mut RecoveryProgress| !counts.contains_key(master);
         for (master, mut progress) in self.active.extract_if(.., over) {

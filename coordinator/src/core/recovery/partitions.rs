@@ -5,7 +5,7 @@
 //! 2. Each command, and each table after the cuts, stays within its limits.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
@@ -108,7 +108,8 @@ fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
 }
 
 /// Cuts the tablets that are down into a share for each of `masters`, in one or more commands.
-/// `sizes` has the tablet count of each table. The map can take `room` more tablets.
+/// `down` is sorted by table. `sizes` has the tablet count of each table. The map can take `room`
+/// more tablets.
 pub(super) fn plan(
     down: &[Tablet],
     masters: &[Share],
@@ -122,9 +123,9 @@ pub(super) fn plan(
     let mut room = room;
     // The total hash width of the uncut tablets that each master got.
     let mut given = vec![0_u128; masters.len()];
-    let tables: BTreeSet<TableId> = down.iter().map(|tablet| tablet.table).collect();
-    for table in tables {
-        let own: Vec<&Tablet> = down.iter().filter(|tablet| tablet.table == table).collect();
+    for own in down.chunk_by(|one, next| one.table == next.table) {
+        let table = own[0].table;
+        let own: Vec<&Tablet> = own.iter().collect();
         let more = masters.len() - 1;
         let size = sizes.get(&table).copied().unwrap_or(own.len());
         if size + more <= MAX_TABLETS_PER_TABLE && more <= room {

@@ -563,7 +563,7 @@ fn a_map_is_made_once_for_all_who_ask() {
     lab.obey(server);
     let second = map(&mut lab);
     assert!(second.version > first.version && second.tables.len() == 1);
-    assert_eq!(second, lab.leads().core().state().tablet_map());
+    assert_eq!(second, lab.leads().core().state().tablet_map(MapVersion(0)));
     assert_eq!(lab.leads().maps.made, 2);
 }
 

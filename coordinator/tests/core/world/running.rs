@@ -35,18 +35,14 @@ impl World {
         match output {
             CoreOutput::Persist(DiskJob {
                 seq,
-                snapshot: None,
+                snapshot,
                 records,
             }) => {
-                machine.persists += 1;
-                machine.held.push_back((seq, Write::Records(records)));
-            }
-            CoreOutput::Persist(DiskJob {
-                seq,
-                snapshot: Some(snapshot),
-                records,
-            }) => {
-                let write = Write::Snapshot(snapshot, records);
+                machine.persists += usize::from(snapshot.is_none());
+                let write = match snapshot {
+                    Some(snapshot) => Write::Snapshot(snapshot, records),
+                    None => Write::Records(records),
+                };
                 machine.held.push_back((seq, write));
             }
             CoreOutput::Send { addresses, message } => {
@@ -66,10 +62,15 @@ impl World {
                 assert!(self.answered.insert(token), "answered twice");
                 machine.answers.insert(token, (response, until));
             }
-            CoreOutput::ReplyMap { token, until } => {
+            CoreOutput::ReplyMap {
+                token,
+                known,
+                until,
+            } => {
                 assert!(!alone || until.is_none_or(|until| until > now), "alone");
                 assert!(self.answered.insert(token), "answered twice");
-                machine.answers.insert(token, (core.map_response(), until));
+                let response = core.map_response(known);
+                machine.answers.insert(token, (response, until));
             }
             CoreOutput::Order { server, order, .. } => {
                 assert_eq!(order.ballot, core.ballot());

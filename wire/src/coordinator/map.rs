@@ -1,0 +1,54 @@
+//! The tablet map, by which clients route requests. It travels as pages of changes.
+//!
+//! # Invariants
+//! 1. A copy that has applied every page up to one without `more` equals the leader's map at that
+//!    page's version, whatever changed between the pages.
+
+use serde::{Deserialize, Serialize};
+
+use super::{MappedTable, TabletOwner};
+use crate::hash::HashSeed;
+use crate::ids::{MapVersion, TableId};
+
+/// One page of the changes to the tablet map since the version that the asker has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TabletMap {
+    /// The version that the asker has after this page. Grows with every change.
+    pub version: MapVersion,
+    /// The secret of the key hashes; never changes.
+    pub hash_seed: HashSeed,
+    /// The tables that are new or changed, the oldest change first.
+    pub tables: Vec<MappedTable>,
+    /// The living owners of all tablets.
+    pub owners: Vec<TabletOwner>,
+    /// The ids of all tables in order, if a table was dropped since the asker's version.
+    pub existing: Option<Vec<TableId>>,
+    /// More changes follow. Until they arrive, a table that the asker lacks may exist.
+    pub more: bool,
+}
+
+impl TabletMap {
+    /// Whether this page says that the table does not exist.
+    #[must_use]
+    pub fn removes(&self, table: TableId) -> bool {
+        let existing = self.existing.as_ref();
+        existing.is_some_and(|ids| ids.binary_search(&table).is_err())
+    }
+
+    /// Applies this page to a copy of the tables, which is and stays sorted by id.
+    pub fn apply_to(self, copy: &mut Vec<MappedTable>) {
+        if self.existing.is_some() {
+            copy.retain(|table| !self.removes(table.table));
+        }
+        let known = copy.len();
+        for table in self.tables {
+            match copy[..known].binary_search_by_key(&table.table, |one| one.table) {
+                Ok(at) => copy[at] = table,
+                Err(_) => copy.push(table),
+            }
+        }
+        if !copy[known.saturating_sub(1)..].is_sorted_by_key(|one| one.table) {
+            copy.sort_by_key(|one| one.table);
+        }
+    }
+}
