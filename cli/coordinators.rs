@@ -5,7 +5,8 @@ use std::time::Duration;
 use ramkeep_client::Error;
 use ramkeep_control::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, Response};
+use ramkeep_wire::MapVersion;
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, no_answer, operation_failed};
 use crate::failure::{Failure, FailureKind};
@@ -36,6 +37,21 @@ impl CoordinatorClient {
             deadline: args.deadline,
             ..Self::new(&args.addresses(), args.credentials.identity()?)?
         })
+    }
+
+    /// All tables by id, from all pages of the tablet map.
+    pub(crate) async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
+        let (mut tables, mut known, mut more) = (Vec::new(), MapVersion(0), true);
+        while more {
+            match self.ask(&Request::Map { known }).await?.answer {
+                Answer::Map(Some(page)) if page.version > known => {
+                    (known, more) = (page.version, page.more);
+                    page.apply_to(&mut tables);
+                }
+                other => return Err(Failure::unexpected(&other)),
+            }
+        }
+        Ok(tables)
     }
 
     /// Returns the leader's answer, which may be a refusal.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_wire::access::{AccessChange, Rights};
-use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
 use crate::client::{Builder, Client, TableInfo};
@@ -75,6 +75,7 @@ impl BlockingClient {
     blocking! { Client:
         fn drop_table(name: &str) -> Result<(), Error>;
         fn tables() -> Result<Vec<TableInfo>, Error>;
+        fn tablet_map() -> Result<Vec<MappedTable>, Error>;
         fn change_access(change: AccessChange) -> Result<Rights, Error>;
         fn status() -> Result<ClusterStatus, Error>;
     }

@@ -22,4 +22,5 @@ mod once;
 mod rights;
 mod starting;
 mod supervision;
+mod tables;
 mod tools;
