@@ -303,7 +303,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
         ("--peers", peers.clone()),
     ];
     let _moved = start(&with(&flags[2], &changed));
-    let remedy = format!("(coordinator 1) again with 3={to}");
+    let remedy = format!("restart coordinator 1 with 3={to}");
     await_that("it says from where it calls", || {
         let status = running.run(&["status", "--json", "--deadline", "3s"]);
         if status.code() == 0 {
