@@ -27,6 +27,11 @@ struct LeaseHolder {
 }
 
 impl ClientLeases {
+    /// Skips ids that lost coordinators may have issued. Their leases count as ended.
+    pub(super) fn skip_ids(&mut self, skipped: u64) {
+        self.last += skipped;
+    }
+
     /// Gives a lease, the same for the same nonce.
     pub(super) fn open(
         &mut self,

@@ -199,10 +199,11 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Raises the list and map versions above any that lost coordinators may have published.
+    /// Raises versions, table ids and client ids above any that lost coordinators published.
     pub(crate) fn skip_versions(&mut self, skipped: u64) {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);
+        self.clients.skip_ids(skipped);
     }
 
     fn list_changed(&mut self) {

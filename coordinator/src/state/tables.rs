@@ -186,8 +186,11 @@ impl Tables {
     }
 
     /// Skips versions that lost coordinators may have published. Clients may have changes that
-    /// these tables lack, so everything counts as changed afterwards.
+    /// these tables lack, so everything counts as changed afterwards. Table ids are skipped too:
+    /// masters and clients may still have a table whose creation was lost.
     pub(super) fn skip_versions(&mut self, skipped: u64) {
+        const SKIPPED_TABLES: u32 = 1 << 20;
+        self.last = self.last.saturating_add(SKIPPED_TABLES);
         self.version.0 += skipped;
         self.removed = self.version;
         self.by_change.clear();

@@ -146,6 +146,17 @@ fn servers_and_clients_believe_one_that_is_rescued() {
     assert!(versions.iter().all(|version| *version > 1 << 32));
 }
 
+/// Masters and clients may hold ids that only the lost coordinators knew.
+#[test]
+fn a_rescue_reuses_no_id_of_a_table_or_client() {
+    let (mut world, survivor, _) = rescued();
+    assert!(world.lease(9).client.0 > 1 << 32);
+    world.ask(create("new", None));
+    world.run(100);
+    let new = world.core(survivor).state().tables().by_name("new");
+    assert!(new.unwrap().table.table.0 > 1 << 20);
+}
+
 planted::caught! {
     ramkeep_coordinator::mutants::RESCUE_FORGETS => one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost,
     ramkeep_coordinator::mutants::RESCUE_KEEPS_GENERATION => those_who_were_lost_can_form_no_quorum_against_it,
