@@ -123,6 +123,7 @@ impl Identity {
     }
 
     /// A counter that changes whenever the result of [`Identity::admit`] may change.
+    #[cfg(feature = "sockets")]
     pub(crate) fn blockings(&self) -> u64 {
         self.0.blockings.load(Ordering::Acquire)
     }

@@ -55,9 +55,10 @@ impl Writer {
             Some(status) => MutationAnswer::refused(status),
             None => self.run(call, guard, owned, item, wall),
         };
-        if answer.status == Status::OutOfMemory && self.deadlines.is_due(wall.now()) {
-            // Overdue objects are about to give their memory back.
-            self.deadlines.is_urgent = true;
+        // Overdue objects give their room back soon. A table over its quota does not wait for
+        // that, because those objects may be of other tables.
+        let lacks_room = matches!(answer.status, Status::OutOfMemory | Status::QuotaExceeded);
+        if lacks_room && self.deadlines.urge(wall.now()) && answer.status == Status::OutOfMemory {
             answer = MutationAnswer::refused(Status::RetryLater);
         }
         if let Some(call) = call

@@ -3,10 +3,17 @@
 //! # Invariants
 //! 1. No object of an owned tablet has a deadline before `earliest`.
 
+use std::time::Duration;
+
 use planted::Mutant;
 use ramkeep_wire::data::Attributes;
 use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
 use ramkeep_wire::{Spot, WallTime};
+
+/// No round is urgent for this long after an urgent round has freed next to nothing.
+const URGENCY_REST: Duration = Duration::from_secs(1);
+/// A round is worth waiting for if it frees one of this many live bytes.
+const WORTHWHILE_PART: u64 = 1_000;
 
 /// Reads the wall clock. The store calls it only where a deadline matters.
 #[derive(Clone, Copy)]
@@ -50,6 +57,10 @@ pub(super) struct Deadlines {
     at: Option<Spot>,
     /// A writer waits for the memory of overdue objects.
     pub(super) is_urgent: bool,
+    /// Bytes that expired since the urgent round began.
+    pub(super) freed: u64,
+    /// See [`URGENCY_REST`].
+    rests_until: WallTime,
 }
 
 impl Deadlines {
@@ -60,6 +71,8 @@ impl Deadlines {
         unowned: WallTime::NEVER,
         at: None,
         is_urgent: false,
+        freed: 0,
+        rests_until: WallTime(0),
     };
 
     /// Notes the deadline of an object in the index.
@@ -95,10 +108,26 @@ impl Deadlines {
         self.at.unwrap_or_default()
     }
 
-    /// Moves the cursor; `None` ends the round.
-    pub(super) fn advance(&mut self, next: Option<Spot>) {
+    /// Asks for a whole round without pauses. Returns whether such a round is under way.
+    pub(super) fn urge(&mut self, now: WallTime) -> bool {
+        // A clock that jumps back does not lengthen the rest.
+        let rests = now < self.rests_until && self.rests_until <= now + URGENCY_REST;
+        if !self.is_due(now) || rests {
+            return false;
+        }
+        if !self.is_urgent {
+            (self.is_urgent, self.at, self.freed) = (true, None, 0);
+        }
+        true
+    }
+
+    /// Moves the cursor; `None` ends the round. The master has `live` bytes of objects.
+    pub(super) fn advance(&mut self, next: Option<Spot>, now: WallTime, live: u64) {
         self.at = next;
         if next.is_none() {
+            if self.is_urgent && self.freed <= live / WORTHWHILE_PART {
+                self.rests_until = now + URGENCY_REST;
+            }
             (self.earliest, self.is_urgent) = (self.left, false);
         }
     }

@@ -25,6 +25,9 @@ use crate::mutants;
 const EXPIRY_BUCKETS: usize = 64;
 /// A step that removes this many objects is worth another one at once.
 const MANY_OVERDUE: u64 = EXPIRY_BUCKETS as u64 / 2;
+/// Bytes that one batch may copy to change deadlines. Without this limit a few bytes of requests
+/// could hold the writer's lock for longer than a lease.
+const MAX_REWRITTEN: usize = 1 << 20;
 
 /// How a step of a round went.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +58,8 @@ impl Store {
                 is_stuck |= writer.visit(&guard, entries, &tablets, one, now).is_err();
             }
             let next = spots.end().next();
-            writer.deadlines.advance(next);
+            let live = writer.account.live;
+            writer.deadlines.advance(next, now, live);
             if is_stuck || next.is_none() {
                 break;
             }
@@ -79,7 +83,9 @@ impl Writer {
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
                 self.verify(guard, old.reference)?;
-                self.kill(None, owned, &old).map(|_| None)
+                let _ = self.kill(None, owned, &old)?;
+                self.deadlines.freed += old.len as u64;
+                Ok(None)
             }
             current => Ok(current),
         }
@@ -123,6 +129,10 @@ impl Writer {
         let Some(old) = current else {
             return MutationAnswer::new(Status::Absent, Version(0), self.log.durability().miss());
         };
+        if self.rewritten >= MAX_REWRITTEN {
+            return MutationAnswer::refused(Status::RetryLater);
+        }
+        self.rewritten += old.len;
         if let Err(RefusedOp(status)) = self.verify(guard, old.reference) {
             return MutationAnswer::refused(status);
         }
@@ -168,8 +178,8 @@ impl Writer {
     }
 
     /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
-    /// nor get a new checksum.
-    fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
+    /// nor get a new checksum. An entry that can't be repaired is used as it is.
+    pub(super) fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
         if !self.is_sound(guard, at) && self.log.set_rotten(self.log.segment_of(at)) {
             return Err(RefusedOp(Status::RetryLater));
         }

@@ -344,7 +344,7 @@ impl OperationBatch<'_> {
     #[inline]
     fn lock(&mut self) {
         if self.writer.is_none() {
-            self.writer = Some(self.store.writer());
+            self.writer.insert(self.store.writer()).rewritten = 0;
             self.tablets = self.store.tablets();
             self.peer.refresh(self.store);
         }

@@ -158,6 +158,7 @@ impl Store {
                 hasher,
                 sweep: Sweep::default(),
                 deadlines: Deadlines::NONE,
+                rewritten: 0,
                 replays: Replays::default(),
                 quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),

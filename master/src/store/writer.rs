@@ -42,6 +42,8 @@ pub struct Writer {
     pub(super) quotas: Quotas,
     pub(super) sweep: Sweep,
     pub(super) deadlines: Deadlines,
+    /// Bytes that the current batch has copied to change deadlines.
+    pub(super) rewritten: usize,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
 }
@@ -61,7 +63,7 @@ pub(super) struct CurrentObject {
     pub(super) reference: Reference,
     pub(super) version: Version,
     /// See [`Object::lasting_len`].
-    len: usize,
+    pub(super) len: usize,
     value_len: usize,
     pub(super) expiry: Option<WallTime>,
     /// See [`Object::replaces`].
@@ -193,6 +195,9 @@ impl Writer {
         let Some(counter) = counter else {
             return MutationAnswer::new(Status::NotACounter, version, self.seen(current.as_ref()));
         };
+        if let Some(Err(RefusedOp(status))) = current.map(|old| self.verify(guard, old.reference)) {
+            return MutationAnswer::refused(status);
+        }
         let Some(sum) = counter.checked_add(operand) else {
             return MutationAnswer::new(Status::Overflow, version, self.seen(current.as_ref()));
         };

@@ -164,3 +164,41 @@ fn writers_wait_for_a_master_that_is_full_of_overdue_objects() {
     }
     assert_eq!(write(&mut client, full), Status::OutOfMemory);
 }
+
+#[test]
+fn one_renewed_deadline_does_not_hide_that_memory_is_full() {
+    let (store, mut client) = (store(false, 64 << 10, 4), Connection::default());
+    write_for(&store, &mut client, b"k", b"v");
+    let write = |client: &mut Connection, number: u64| {
+        client.gives.ttl = None;
+        call(
+            &store,
+            client,
+            ask(Op::Write, &number.to_le_bytes(), &[0; 1_000]),
+        )
+        .status
+    };
+    let full = (0..1_000).find(|number| write(&mut client, *number) == Status::OutOfMemory);
+    for (now, expected) in [(100, Status::RetryLater), (200, Status::OutOfMemory)] {
+        client.wall = WallTime(now - 1);
+        assert_eq!(write_for(&store, &mut client, b"k", b"v"), Status::Ok);
+        client.wall = WallTime(now);
+        assert_eq!(write(&mut client, full.unwrap()), expected);
+        assert_eq!(remove_overdue(&store, client.wall), 0);
+    }
+}
+
+#[test]
+fn a_batch_copies_a_bounded_number_of_bytes_to_change_deadlines() {
+    let (store, mut client) = (store(false, 2 << 20, 8), Connection::default());
+    write_for(&store, &mut client, b"k", &vec![0; 600_000]);
+    for _ in 0..2 {
+        client.send(&store, &[(); 3].map(|()| ask(Op::Expire, b"k", b"")));
+        let statuses: Vec<_> = client
+            .replies()
+            .values()
+            .map(|reply| reply.status)
+            .collect();
+        assert_eq!(statuses, [Status::Ok, Status::Ok, Status::RetryLater]);
+    }
+}
