@@ -178,7 +178,7 @@ impl ExpiringKeys {
         match (&self.objects[at], found) {
             (None, None) => {}
             (Some(known), Some(value)) if value == known.value && asked < *known.deadline.end() => {
-                counts.living_reads += 1
+                counts.living_reads += 1;
             }
             (_, Some(_)) => counts.expired_seen += 1,
             (Some(known), None) => {
