@@ -76,3 +76,9 @@ fn where_frames_are_short_new_objects_may_be_refused() {
 fn a_write_that_ran_before_its_table_was_dropped_may_have_been_seen() {
     assert_eq!(play(1_659, Lines::No).findings, Vec::<String>::new());
 }
+
+/// Writers on a full master wait for a search for overdue objects. They time out if it pauses.
+#[test]
+fn a_full_master_ends_its_search_for_overdue_objects_in_time() {
+    assert_eq!(play(449, Lines::No).findings, Vec::<String>::new());
+}

@@ -317,7 +317,9 @@ impl ServerNode {
             && context.now >= self.expires_at
         {
             let next = plane.remove_overdue(context.now, context.wall());
-            self.expires_at = next + self.cleaning.pace * EXPIRY_LAG;
+            // Like the shell, a search that hurries does not pause.
+            let lag = if next > context.now { EXPIRY_LAG } else { 1 };
+            self.expires_at = next + self.cleaning.pace * lag;
         }
         self.clean(context.now);
         loop {
