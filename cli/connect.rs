@@ -105,7 +105,8 @@ pub(crate) async fn find_leader<T, E: Display, F: Future<Output = Result<T, E>>>
 pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
     match error {
         Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
-            "there is no table {name}; make it with `ramkeep table create {name}`"
+            "there is no table {name}; `ramkeep table list` shows those that exist, and \
+             `ramkeep table create {name}` makes it"
         )),
         Error::Unavailable { reason } => FailureKind::Unavailable.saying(format_args!(
             "table {name} can't be used now ({reason}); `ramkeep status` shows more"

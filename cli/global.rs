@@ -23,6 +23,9 @@ pub(crate) struct Global {
     /// Let the system dump the memory of processes that fail, with data and keys in it
     #[arg(long, global = true)]
     pub(crate) core_dumps: bool,
+    /// Print errors as text despite --json, which only the parent process reads
+    #[arg(long, global = true, hide = true)]
+    pub(crate) text_errors: bool,
 }
 
 impl Global {

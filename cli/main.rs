@@ -57,7 +57,8 @@ fn main() -> ExitCode {
     let (cli, layers) = match layers.and_then(|layers| Ok((layers.parse::<Cli>()?, layers))) {
         Ok(parsed) => parsed,
         Err(failure) => {
-            let json = std::env::args_os().any(|flag| flag == "--json");
+            let json = std::env::args_os().any(|flag| flag == "--json")
+                || std::env::var_os("RAMKEEP_JSON").is_some_and(|on| on == "true" || on == "1");
             return failure.report(Printer::new(json));
         }
     };
@@ -66,7 +67,7 @@ fn main() -> ExitCode {
     if !cli.global.core_dumps {
         process::leave_no_core();
     }
-    let output = Printer::new(cli.global.json);
+    let output = Printer::new(cli.global.json && !cli.global.text_errors);
     match run(cli, &layers) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => layers.explain(failure).report(output),

@@ -54,7 +54,9 @@ impl QuotaArgs {
             None => access(&coordinators).await?.quota(table),
         };
         let text = match bytes.map(Size) {
-            Some(size) => format!("table {name} may hold {size} of keys and values"),
+            Some(size) => {
+                format!("table {name} may hold {size} of keys and values, split among its servers")
+            }
             None => format!("table {name} has no quota"),
         };
         Ok(output.line(text, &json!({ "name": name, "quota_bytes": bytes }))?)

@@ -64,6 +64,7 @@ pub(crate) fn plan_cluster(
     hosts: &[Host],
 ) -> Result<ClusterPlan, Failure> {
     check(args)?;
+    check_none_is_left_out(args)?;
     let coordinator_ports = coordinator_ports(args)?;
     let server_ports = server_ports(args)?;
     let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
@@ -121,6 +122,28 @@ pub(crate) fn plan_cluster(
     })
 }
 
+/// Refuses to start fewer processes than `--data` has directories for. The cluster would wait for
+/// the missing ones.
+fn check_none_is_left_out(args: &UpArgs) -> Result<(), Failure> {
+    let Some(data) = &args.data else {
+        return Ok(());
+    };
+    for (role, asked) in [
+        ("coordinator", args.coordinators),
+        ("server", args.servers),
+        ("backup", args.backups),
+    ] {
+        let exists = |n: &u32| data.join(format!("{role}-{n}")).is_dir();
+        if let Some(had) = (asked + 1..=MAX_PROCESSES).rfind(exists) {
+            return Err(Failure::usage(format_args!(
+                "the cluster in {} has {had} {role}s, not {asked}: give --{role}s {had}",
+                data.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// A process with its directory, and with the flags that coordinators and servers share.
 fn planned(
     args: &UpArgs,
@@ -142,6 +165,7 @@ fn planned(
     let credentials = credentials(args, role, name, place)?;
     one.flag("--data", one.directory.clone())
         .flag("--segment-size", segment_size(args).to_string())
+        .switch("--text-errors", !global.json)
         .switch("--verbose", global.verbose)
         .optional("--trace", global.trace.as_ref())
         .switch("--core-dumps", global.core_dumps)

@@ -67,11 +67,15 @@ pub(super) fn status(
     text
 }
 
+/// A coordinator that the leader has not heard for this long is shown as silent.
+const SILENT_US: u64 = 2_000_000;
+
 fn coordinators(status: &ClusterStatus) -> Columns<5> {
     let mut columns = Columns::new([">id", "address", "", ">decided", ">heard"]);
     for coordinator in &status.coordinators {
         let role = match coordinator.member {
             true if coordinator.peer == status.leader => "leads",
+            _ if coordinator.silent_us.is_none_or(|us| us > SILENT_US) => "silent",
             true => "follows",
             false => "learns",
         };
