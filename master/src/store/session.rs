@@ -306,7 +306,7 @@ impl OperationBatch<'_> {
     }
 
     /// Answers a read. Returns false instead if the object is overdue.
-    #[inline]
+    #[inline(always)]
     fn show(&mut self, reply: &Header, id: u32, owned: Owned<'_>, wall: WallClock<'_>) -> bool {
         let read = self.store.read(&self.guard, owned);
         let item = match read.object.map(|object| (object, wall.attributes(&object))) {

@@ -178,7 +178,7 @@ impl<'a> Items<'a> {
     }
 
     /// The next item, `Ok(None)` after the last.
-    #[inline]
+    #[inline(always)]
     pub fn next_item(&mut self) -> Result<Option<Item<'a>>, DataError> {
         if self.remaining == 0 {
             return if self.reader.is_empty() {
@@ -235,7 +235,7 @@ impl<'a> Item<'a> {
     ///
     /// # Errors
     /// If the bytes are not a valid item.
-    #[inline]
+    #[inline(always)]
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, DataError> {
         let header = reader.array::<ITEM_HEADER_LEN>()?;
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;

@@ -111,7 +111,7 @@ impl<'a> ResponseItem<'a> {
     }
 
     /// Appends the result to a response being built.
-    #[inline]
+    #[inline(always)]
     pub fn write(&self, out: &mut Vec<u8>) {
         let mut header = [0; RESPONSE_ITEM_LEN];
         header[..4].copy_from_slice(&self.id.to_le_bytes());
@@ -125,7 +125,7 @@ impl<'a> ResponseItem<'a> {
     }
 
     /// Reads the next result from a response payload, `Ok(None)` at its end.
-    #[inline]
+    #[inline(always)]
     pub fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, DataError> {
         if reader.is_empty() {
             return Ok(None);
