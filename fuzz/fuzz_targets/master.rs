@@ -16,7 +16,7 @@ use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
     ClientId, ClusterId, KeyHash, KeyHasher, LeaseSecret, Party, RpcId, Secrets, SegmentId,
-    ServerId, TableId, Version,
+    ServerId, Spot, TableId, Version,
 };
 
 const SEGMENT: u32 = 64 << 10;
