@@ -87,7 +87,8 @@ impl ExampleShell {
                 let said = done.stderr();
                 println!("{example}: {} {}", done.code(), said.trim_end());
                 let told = said.lines().last().unwrap_or_default().parse::<Value>();
-                told.is_ok_and(|told| told["error"] == error.trim_matches('`'))
+                let mut names = error.split(" or ").map(|name| name.trim_matches('`'));
+                told.is_ok_and(|told| names.any(|name| told["error"] == name))
                     && done.code() == code.parse::<i32>().unwrap()
                     && said.contains(text)
                     && said.contains("ramkeep up") == text.contains("ramkeep up")
