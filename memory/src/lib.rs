@@ -1,11 +1,12 @@
 //! The mapped memory under Ramkeep's segments, index and frames: the only crate with unsafe code.
 //!
-//! Three kinds of memory, each behind an API that safe code cannot misuse:
+//! Four kinds of memory, each behind an API that safe code cannot misuse:
 //! - [`SegmentMemory`]: equal slots that are appended to by one owner and read by anyone who holds
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.
 //! - [`AtomicArray`]: a reservation of atomic words that costs memory only where it is touched.
 //! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never
 //!   overlap.
+//! - [`Rings`]: a stream of bytes each way between two processes that do not trust each other.
 //!
 //! # Invariants
 //! 1. A byte that a `&[u8]` can see is not written while that slice lives.
@@ -13,11 +14,13 @@
 //! 3. Every block of unsafe code names the fact that makes it sound and who upholds it.
 
 mod array;
+mod doorbell;
 #[cfg_attr(loom, path = "epoch_model.rs")]
 mod epoch;
 mod guard;
 mod heap;
 mod mapping;
+mod rings;
 mod segment;
 mod shared;
 mod sigbus;
@@ -28,5 +31,6 @@ pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 pub use epoch::reuse_under_readers;
 pub use guard::Guard;
 pub use heap::give_back_large_buffers;
+pub use rings::{Awaited, BrokenRing, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Region, RegionTaken, SharedFile, SharedFileError};

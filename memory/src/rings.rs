@@ -1,0 +1,279 @@
+//! Two rings of bytes, one for each direction, in a memory file that two processes map.
+//!
+//! The file has two halves, and the creator sends in the first. docs/format.md draws them.
+//!
+//! # Invariants
+//! 1. The peer may write anything anywhere at any time. So this side keeps its own positions in
+//!    private memory, reads each of the peer's positions once per copy, and checks it.
+//! 2. No reference to a ring's bytes exists. They are copied out before anything parses them.
+//! 3. The file is sealed against shrinking, so touching the mapping never faults.
+//! 4. A sender that finds its ring empty starts again at the ring's first byte. So small messages
+//!    touch one page only.
+
+#![allow(unsafe_code)]
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::ptr::copy_nonoverlapping;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
+use rustix::fs::{self, MemfdFlags, SealFlags};
+
+use crate::doorbell::Doorbell;
+
+/// Bytes of the file for each direction: a header and a ring.
+const HALF: usize = 256 << 10;
+/// Bytes that a ring holds.
+pub const RING_BYTES: usize = HALF - size_of::<RingHeader>();
+/// Bytes of one send, so that the peer copies out while this side copies in.
+const MAX_PIECE: usize = 64 << 10;
+/// Bytes at the start of a half that [`Rings::trim`] keeps.
+const KEPT: usize = 8 << 10;
+
+/// What one side tells the other. Positions count the bytes of a direction since its start.
+#[repr(C)]
+struct RingHeader {
+    sent: Padded<SentPositions>,
+    /// How far this side has read the other ring.
+    read: Padded<AtomicU64>,
+    /// One for each [`Awaited`].
+    doorbells: Padded<[Doorbell; 2]>,
+}
+
+#[repr(C)]
+struct SentPositions {
+    written: AtomicU64,
+    /// A position that lies at the ring's first byte. Changes only while the ring is empty.
+    origin: AtomicU64,
+}
+
+#[repr(C, align(64))]
+struct Padded<T>(T);
+
+/// What a side can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    /// Bytes to receive.
+    Bytes,
+    /// Room to send.
+    Room,
+}
+
+/// The peer has written a position that cannot be true.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the peer has written an impossible position into shared memory")]
+pub struct BrokenRing;
+
+/// One side's view of the two rings. One thread at a time may send or trim, and one may receive.
+/// More would garble the stream, as a hostile peer can, and do no other harm.
+#[derive(Debug)]
+pub struct Rings {
+    map: MmapRaw,
+    /// Whether this side sends in the second half.
+    is_second: bool,
+    written: AtomicU64,
+    origin: AtomicU64,
+    read: AtomicU64,
+    /// How far the outgoing ring was used since the last trim.
+    touched: AtomicUsize,
+}
+
+impl Rings {
+    /// Creates the rings, and returns the file for the peer's [`Rings::open`].
+    ///
+    /// # Errors
+    /// When the system gives no file or no mapping.
+    pub fn create() -> io::Result<(Self, OwnedFd)> {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let file = fs::memfd_create("ramkeep-rings", flags)?;
+        fs::ftruncate(&file, 2 * HALF as u64)?;
+        fs::fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
+        Ok((Self::map(&file, false)?, file))
+    }
+
+    /// Maps the rings that the peer has created.
+    ///
+    /// # Errors
+    /// When the file is not a sealed memory file of the right size, or cannot be mapped.
+    pub fn open(file: &OwnedFd) -> io::Result<Self> {
+        // The size counts only once it is sealed. Huge pages fault when their pool is empty.
+        let is_safe = fs::fcntl_get_seals(file)?.contains(SealFlags::SHRINK)
+            && usize::try_from(fs::fstat(file)?.st_size) == Ok(2 * HALF)
+            && i128::from(fs::fstatfs(file)?.f_type) == i128::from(libc::TMPFS_MAGIC);
+        if !is_safe {
+            return Err(io::Error::other("the file is not one of sealed rings"));
+        }
+        Self::map(file, true)
+    }
+
+    fn map(file: &OwnedFd, is_second: bool) -> io::Result<Self> {
+        Ok(Self {
+            map: MmapOptions::new().len(2 * HALF).map_raw(file)?,
+            is_second,
+            written: AtomicU64::new(0),
+            origin: AtomicU64::new(0),
+            read: AtomicU64::new(0),
+            touched: AtomicUsize::new(0),
+        })
+    }
+
+    /// The header of a half, and the start of its [`RING_BYTES`] bytes.
+    #[inline]
+    fn half(&self, is_second: bool) -> (&RingHeader, *mut u8) {
+        // SAFETY: the mapping has two halves (`map`), is aligned to a page, lives as long as
+        // `self`, and cannot shrink (invariant 3). A header consists of atomics, for which any
+        // bits are valid.
+        unsafe {
+            let half = self.map.as_mut_ptr().add(usize::from(is_second) * HALF);
+            (&*half.cast(), half.add(size_of::<RingHeader>()))
+        }
+    }
+
+    #[inline]
+    fn ours(&self) -> &RingHeader {
+        self.half(self.is_second).0
+    }
+
+    #[inline]
+    fn theirs(&self) -> &RingHeader {
+        self.half(!self.is_second).0
+    }
+
+    /// Bytes that this side has sent so far.
+    #[must_use]
+    #[inline]
+    pub fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// Bytes in the outgoing ring.
+    #[inline]
+    fn outgoing(&self) -> Result<usize, BrokenRing> {
+        distance(self.theirs().read.0.load(Ordering::Acquire), self.written())
+    }
+
+    /// Bytes in the incoming ring.
+    #[inline]
+    fn incoming(&self) -> Result<usize, BrokenRing> {
+        let written = self.theirs().sent.0.written.load(Ordering::Acquire);
+        distance(self.read.load(Ordering::Relaxed), written)
+    }
+
+    /// Copies the first of `bytes` into the outgoing ring, and returns how many: 0 if it is full.
+    /// Afterwards ask [`Rings::must_wake`].
+    ///
+    /// # Errors
+    /// When the peer claims to have read what was not sent.
+    #[inline]
+    pub fn send(&self, bytes: &[u8]) -> Result<usize, BrokenRing> {
+        let (header, ring) = self.half(self.is_second);
+        let (written, used) = (self.written(), self.outgoing()?);
+        if used == 0 {
+            self.origin.store(written, Ordering::Relaxed);
+        }
+        let origin = self.origin.load(Ordering::Relaxed);
+        let at = offset(origin, written);
+        let count = bytes.len().min(MAX_PIECE).min(RING_BYTES - used.max(at));
+        // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `bytes.len()`. No
+        // reference points into the ring (invariant 2).
+        unsafe { copy_nonoverlapping(bytes.as_ptr(), ring.add(at), count) };
+        let written = written.wrapping_add(count as u64);
+        header.sent.0.origin.store(origin, Ordering::Relaxed);
+        header.sent.0.written.store(written, Ordering::Release);
+        self.written.store(written, Ordering::Relaxed);
+        let touched = self.touched.load(Ordering::Relaxed).max(at + count);
+        self.touched.store(touched, Ordering::Relaxed);
+        Ok(count)
+    }
+
+    /// Copies bytes out of the incoming ring, and returns how many: 0 if it is empty. Afterwards
+    /// ask [`Rings::must_wake`].
+    ///
+    /// # Errors
+    /// When the peer claims to have sent more than the ring holds.
+    #[inline]
+    pub fn receive(&self, into: &mut [u8]) -> Result<usize, BrokenRing> {
+        let there = self.incoming()?;
+        if there == 0 {
+            return Ok(0);
+        }
+        let (header, ring) = self.half(!self.is_second);
+        let read = self.read.load(Ordering::Relaxed);
+        let at = offset(header.sent.0.origin.load(Ordering::Relaxed), read);
+        let count = into.len().min(there).min(RING_BYTES - at);
+        // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `into.len()`. An honest
+        // peer leaves these bytes alone until `read` passes them. A hostile process may change
+        // them meanwhile. The copy then holds any bytes, and the release below keeps the compiler
+        // from reading the ring again in place of the copy.
+        unsafe { copy_nonoverlapping(ring.add(at), into.as_mut_ptr(), count) };
+        let read = read.wrapping_add(count as u64);
+        self.read.store(read, Ordering::Relaxed);
+        self.ours().read.0.store(read, Ordering::Release);
+        Ok(count)
+    }
+
+    /// Whether the next receive or send will move bytes or fail.
+    #[must_use]
+    #[inline]
+    pub fn has(&self, what: Awaited) -> bool {
+        match what {
+            Awaited::Bytes => self.incoming() != Ok(0),
+            Awaited::Room => self.outgoing() != Ok(RING_BYTES),
+        }
+    }
+
+    /// Asks the peer to wake this side when there is `what`. Afterwards ask [`Rings::has`] again.
+    pub fn arm(&self, what: Awaited) {
+        self.ours().doorbells.0[what as usize].arm();
+    }
+
+    /// Whether the request of [`Rings::arm`] still stands.
+    #[must_use]
+    #[inline]
+    pub fn is_armed(&self, what: Awaited) -> bool {
+        self.ours().doorbells.0[what as usize].is_armed()
+    }
+
+    /// Whether the peer waits for `what` and must be woken. True once for each of its requests.
+    #[must_use]
+    #[inline]
+    pub fn must_wake(&self, what: Awaited) -> bool {
+        self.theirs().doorbells.0[what as usize].take()
+    }
+
+    /// Whether [`Rings::trim`] has memory to give back.
+    #[must_use]
+    #[inline]
+    pub fn has_grown(&self) -> bool {
+        size_of::<RingHeader>() + self.touched.load(Ordering::Relaxed) > KEPT
+    }
+
+    /// Gives most of the outgoing ring's memory back to the system, if the ring is empty.
+    pub fn trim(&self) {
+        if self.outgoing() != Ok(0) {
+            return;
+        }
+        self.touched.store(0, Ordering::Relaxed);
+        let kept = KEPT.next_multiple_of(rustix::param::page_size()).min(HALF);
+        let from = usize::from(self.is_second) * HALF + kept;
+        // SAFETY: these whole pages lie in the ring, into which no reference points (invariant 2).
+        // If the system refuses, they merely stay.
+        let _ = unsafe {
+            (self.map).unchecked_advise_range(UncheckedAdvice::Remove, from, HALF - kept)
+        };
+    }
+}
+
+/// The bytes between two positions of one ring.
+#[inline]
+fn distance(from: u64, to: u64) -> Result<usize, BrokenRing> {
+    let bytes = usize::try_from(to.wrapping_sub(from)).ok();
+    bytes.filter(|bytes| *bytes <= RING_BYTES).ok_or(BrokenRing)
+}
+
+/// Where `position` lies in its ring: below [`RING_BYTES`] for any arguments.
+#[inline]
+fn offset(origin: u64, position: u64) -> usize {
+    (position.wrapping_sub(origin) % RING_BYTES as u64) as usize
+}
