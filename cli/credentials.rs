@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use ramkeep_client::Builder;
-use ramkeep_rpc::Identity;
 use ramkeep_rpc::tls::CredentialsError;
+use ramkeep_rpc::{Identity, Transport};
 
 use crate::failure::{Failure, FailureKind};
 
@@ -26,6 +26,9 @@ pub(crate) struct CredentialArgs {
     /// Only for trusted networks. Set it on all processes and clients, or on none
     #[arg(long)]
     pub(crate) insecure: bool,
+    /// The fastest way to processes of this user on this machine: tcp, unix, shm
+    #[arg(long, default_value_t)]
+    pub(crate) transport: Transport,
 }
 
 impl CredentialArgs {
@@ -45,6 +48,7 @@ impl CredentialArgs {
         builder
             .encrypt_everywhere(self.encrypt)
             .insecure(self.insecure)
+            .transport(self.transport)
     }
 
     /// Reads the identity of this process from the key or certificate.
@@ -55,6 +59,7 @@ impl CredentialArgs {
             self.encrypt,
             self.insecure,
         )
+        .map(|identity| identity.with_transport(self.transport))
         .map_err(|error| match error {
             CredentialsError::Insecure => Failure::usage(error),
             _ => FailureKind::Credentials

@@ -287,7 +287,9 @@ fn listen(
     let is_held = |why: &_| matches!(why, BindError::Io { error, .. } if machine::is_taken(error));
     let serve = |at| machine::once_released(|| pool.serve(&at, identity, router.clone()), is_held);
     let listening = args.listen.iter().map(addresses::to_bind).map(serve);
-    listening.map(|one| one.map_err(Failure::from)).collect()
+    listening
+        .map(|one| Ok(pool.offer_transports(one?)))
+        .collect()
 }
 
 async fn stop(listening: Vec<Serving>) {

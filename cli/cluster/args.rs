@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
-use ramkeep_rpc::PollMode;
+use ramkeep_rpc::{PollMode, Transport};
 
 use crate::units::{self, Size};
 
@@ -51,6 +51,9 @@ pub(crate) struct UpArgs {
     /// Accept every connection, also from other users of this machine
     #[arg(long)]
     pub(crate) insecure: bool,
+    /// The fastest way to processes of this user on this machine: tcp, unix, shm
+    #[arg(long, default_value_t)]
+    pub(crate) transport: Transport,
     /// How servers wait for requests: adaptive, always, never
     #[arg(long, default_value_t = PollMode::Adaptive)]
     pub(crate) poll: PollMode,

@@ -8,7 +8,6 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
 
 use humantime::format_duration;
 use paxos::limits::GROUP_SIZES;
@@ -32,10 +31,6 @@ use crate::units::Size;
 const SERVER_PORTS_ABOVE: u16 = 10;
 /// Processes of each kind that `up` starts at most.
 const MAX_PROCESSES: u32 = 64;
-/// A server's socket in its directory.
-const SOCKET: &str = "socket";
-/// Longest path of a socket that every system takes.
-const MAX_SOCKET_PATH: usize = 100;
 /// Frames beyond an even spread of the copies.
 const SPARE_FRAMES: u64 = 32;
 
@@ -102,7 +97,8 @@ pub(crate) fn plan_cluster(
     for ((role, n), (host, port)) in masters.chain(backups).zip(hosts.zip(server_ports)) {
         let name = format!("{}-{n}", role.name());
         let mut one = common(Role::Server, name, host.namespace.clone())?;
-        one.flag("--listen", listen(&host, port, &one.directory))
+        one.flag("--listen", format!("{}:{port}", host.ip))
+            .flag("--transport", args.transport.to_string())
             .flag("--memory", args.memory.0.to_string())
             .flag("--frames", frames_each(args).to_string())
             .flag("--workers", args.workers.to_string())
@@ -202,6 +198,7 @@ fn credentials(
         certificate,
         encrypt: args.encrypt,
         insecure: args.insecure,
+        transport: args.transport,
     })
 }
 
@@ -356,21 +353,6 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
 fn bytes_of_frames(args: &UpArgs) -> u64 {
     let copies = args.memory.0 * u64::from(args.replicas) * u64::from(args.servers);
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
-}
-
-/// The value of `--listen`: the TCP address and, if its path is usable, a faster Unix socket in the
-/// server's directory.
-fn listen(host: &Host, port: u16, data: &Path) -> String {
-    let socket = data.join(SOCKET);
-    let address = format!("{}:{port}", host.ip);
-    match socket.to_str() {
-        // A Unix socket would bypass the network namespace.
-        _ if host.namespace.is_some() => address,
-        Some(path) if path.len() <= MAX_SOCKET_PATH && !path.contains(',') => {
-            format!("{address},unix:{path}")
-        }
-        _ => address,
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_rpc::{Address, Identity, PollMode};
+use ramkeep_rpc::{Address, Identity, PollMode, Transport};
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Request};
 use ramkeep_wire::limits::is_table_name;
@@ -61,6 +61,7 @@ pub struct Builder {
     insecure: bool,
     deadline: Duration,
     poll_mode: PollMode,
+    transport: Transport,
     connections: usize,
 }
 
@@ -74,6 +75,7 @@ impl Default for Builder {
             insecure: false,
             deadline: DEFAULT_DEADLINE,
             poll_mode: PollMode::default(),
+            transport: Transport::default(),
             connections: 1,
         }
     }
@@ -130,6 +132,12 @@ impl Builder {
         self
     }
 
+    /// The fastest transport to servers of the same user on this machine. Shared memory unless set.
+    pub fn transport(mut self, transport: Transport) -> Self {
+        self.transport = transport;
+        self
+    }
+
     /// The number of connections to each server; 1 unless set. Clones of the client and of its
     /// tables use them round-robin. Many tasks can share one; more help when many threads use one
     /// client.
@@ -155,7 +163,8 @@ impl Builder {
             self.encrypt_everywhere,
             self.insecure,
         )
-        .map_err(|error| Error::KeyFile(error.to_string()))?;
+        .map_err(|error| Error::KeyFile(error.to_string()))?
+        .with_transport(self.transport);
         let mut lanes = Vec::with_capacity(self.connections);
         for _ in 0..self.connections {
             let mut nonce = [0; 16];

@@ -83,7 +83,7 @@ pub use client::{Builder, Client, TableInfo};
 pub use error::Error;
 pub use position::ScanPosition;
 #[cfg(feature = "shell")]
-pub use ramkeep_rpc::PollMode;
+pub use ramkeep_rpc::{PollMode, Transport};
 pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]

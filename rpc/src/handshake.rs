@@ -15,7 +15,6 @@ use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{Party, postcards};
-use tokio::io::Interest;
 
 use crate::clock;
 use crate::hello::{HANDSHAKE_DEADLINE, Handshake, HelloError, Opened, refusal_envelope};
@@ -100,23 +99,32 @@ impl HandshakeError {
 /// The accepting side. A refusal has been sent when this returns one.
 pub(crate) async fn accept(socket: &Socket, identity: &Identity) -> Result<Opened, HandshakeError> {
     within_deadline(async {
-        let proved = prove_accepted(socket, identity).await?;
-        let handshake = Handshake::accept(identity, proved, fresh_nonce()?);
-        exchange(socket, identity, handshake, Vec::new(), false).await
+        let (mut first, mut out) = ([0], Vec::new());
+        if socket.stream().read(&mut first).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        let proved = prove_accepted(socket, identity, first).await?;
+        let mut handshake = Handshake::accept(identity, proved, fresh_nonce()?);
+        if socket.channel().is_none() {
+            // One byte completes no message, but it may be refused.
+            let heard = handshake.handle(&first, &mut out);
+            heard.inspect_err(|_| drop(socket.send(&out)))?;
+        }
+        exchange(socket, identity, handshake, out, false).await
     })
     .await
 }
 
 /// Authenticates the peer of an accepted connection. The first byte shows whether it uses TLS.
-async fn prove_accepted(socket: &Socket, identity: &Identity) -> Result<Proved, HandshakeError> {
-    let mut first = [0];
-    while socket.try_read(|socket| socket.stream().peek(&mut first))? == Transferred::Blocked {
-        socket.readable().await?;
-    }
+async fn prove_accepted(
+    socket: &Socket,
+    identity: &Identity,
+    first: [u8; 1],
+) -> Result<Proved, HandshakeError> {
     let credentials = identity.credentials();
     let refusal = match (first[0], credentials) {
         (tls::FIRST_BYTE, Some(credentials)) => {
-            match tls::handshake(socket, credentials.accept()).await? {
+            match tls::handshake(socket, credentials.accept(), &first).await? {
                 Some(proved) => return Ok(proved),
                 None => without_role(),
             }
@@ -172,7 +180,7 @@ async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved,
     let credentials = identity
         .credentials()
         .ok_or(HandshakeError::NoCredentials)?;
-    match tls::handshake(socket, credentials.connect()).await {
+    match tls::handshake(socket, credentials.connect(), &[]).await {
         Ok(Some(proved)) => Ok(proved),
         Ok(None) => Err(HelloError::Refuse(without_role()).into()),
         Err(error) => Err(plaintext_refusal(socket).unwrap_or(error.into())),
@@ -218,7 +226,7 @@ async fn exchange(
         }
         let mut chunk = [0; MAX_HELLO];
         socket.readable().await?;
-        match socket.try_read(|socket| socket.receive(&mut chunk))? {
+        match socket.receive(&mut chunk)? {
             Transferred::Bytes(0) => {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
@@ -258,9 +266,9 @@ fn is_same_user(
 async fn send_all(socket: &Socket, out: &mut Vec<u8>) -> io::Result<()> {
     let mut sent = 0;
     while sent < out.len() {
-        socket.writable().await?;
-        if let Transferred::Bytes(count) = socket.try_write(|s| s.send(&out[sent..]))? {
-            sent += count;
+        match socket.send(&out[sent..])? {
+            Transferred::Bytes(count) => sent += count,
+            Transferred::Blocked => socket.writable().await?,
         }
     }
     out.clear();
@@ -286,16 +294,10 @@ pub(crate) async fn linger(socket: &Socket) {
     let drain = async {
         let mut chunk = vec![0; 4 << 10];
         let mut thrown = 0;
-        while thrown < MAX_LINGER_BYTES {
-            match stream.try_io(Interest::READABLE, || stream.receive(&mut chunk)) {
-                Ok(Transferred::Bytes(0)) | Err(_) => return,
-                Ok(Transferred::Bytes(count)) => thrown += count,
-                Ok(Transferred::Blocked) => {
-                    if stream.readable().await.is_err() {
-                        return;
-                    }
-                }
-            }
+        while thrown < MAX_LINGER_BYTES
+            && let Ok(count @ 1..) = stream.read(&mut chunk).await
+        {
+            thrown += count;
         }
     };
     // Whether the peer closed or the time ran out, this side is done.

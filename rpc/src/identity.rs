@@ -19,6 +19,8 @@ use crate::proved::Proved;
 
 #[cfg(feature = "sockets")]
 use crate::tls::{Credentials, CredentialsError, shared_key};
+#[cfg(feature = "sockets")]
+use crate::transport::Transport;
 
 /// Party, cluster and shared key of a process. Clones share one state.
 #[derive(Clone, Debug)]
@@ -39,6 +41,8 @@ struct IdentityState {
     /// For TLS with processes of other users and machines.
     #[cfg(feature = "sockets")]
     credentials: OnceLock<Option<Credentials>>,
+    #[cfg(feature = "sockets")]
+    transport: Mutex<Transport>,
 }
 
 impl Identity {
@@ -198,6 +202,17 @@ impl Identity {
         let set = self.0.credentials.set(Some(credentials));
         assert!(set.is_ok(), "credentials come before connections");
         self
+    }
+
+    /// Sets the fastest transport that this process uses and offers.
+    #[must_use]
+    pub fn with_transport(self, transport: Transport) -> Self {
+        *self.0.transport.lock() = transport;
+        self
+    }
+
+    pub(crate) fn transport(&self) -> Transport {
+        *self.0.transport.lock()
     }
 
     /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.

@@ -1,4 +1,4 @@
-//! Authenticated envelopes over TCP and Unix sockets, polled.
+//! Authenticated envelopes over TCP, Unix sockets and shared memory, polled.
 //!
 //! The rules are pure: [`hello`] opens a connection, [`Expect`] and [`Batch`] check received
 //! envelopes, [`Service`] and [`Session`] answer. They need no socket, and the simulator runs them.
@@ -26,6 +26,8 @@ pub mod identity;
 mod link;
 pub mod mutants;
 #[cfg(feature = "sockets")]
+mod poller;
+#[cfg(feature = "sockets")]
 pub mod polling;
 #[cfg(feature = "sockets")]
 pub mod private;
@@ -39,6 +41,8 @@ mod send;
 mod server;
 pub mod service;
 #[cfg(feature = "sockets")]
+mod shm;
+#[cfg(feature = "sockets")]
 mod socket;
 #[cfg(feature = "sockets")]
 mod spare;
@@ -48,6 +52,8 @@ mod stream;
 mod throttle;
 #[cfg(feature = "sockets")]
 pub mod tls;
+#[cfg(feature = "sockets")]
+mod transport;
 mod wake;
 pub mod wires;
 #[cfg(feature = "sockets")]
@@ -71,6 +77,8 @@ pub use receive::{Batch, Expect};
 #[cfg(feature = "sockets")]
 pub use server::{BindError, Serving, WorkerPool};
 pub use service::{Peer, Router, Service, Session};
+#[cfg(feature = "sockets")]
+pub use transport::{Transport, TransportError};
 pub use wake::Wake;
 #[cfg(feature = "sockets")]
 pub use wiring::{WireHandler, Wiring};

@@ -1,21 +1,22 @@
-//! When to poll a socket and when to sleep on it.
+//! When to poll and when to sleep.
 //!
-//! Waking a thread is the largest cost of a small request, so a task polls before it sleeps. The
-//! polling time adapts: it doubles when bytes arrive within [`MAX_SPIN_MICROS`], and halves
-//! otherwise. An idle process sleeps.
+//! Waking a thread is the largest cost of a small request. But polling through a long gap costs
+//! more. So a thread polls only while the recent gaps in its traffic were short.
 
+use std::cell::Cell;
 use std::fmt;
 use std::str::FromStr;
+use std::time::{Duration, Instant};
 
 use ramkeep_wire::Micros;
 
 /// How a process waits for its sockets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PollMode {
-    /// Polls while there is traffic and for a bounded time after it, then sleeps.
+    /// Polls while traffic is dense, and sleeps otherwise.
     #[default]
     Adaptive,
-    /// Polls as long as a connection is open.
+    /// Never sleeps.
     Always,
     /// Sleeps whenever there is nothing to do.
     Never,
@@ -49,62 +50,97 @@ impl fmt::Display for PollMode {
     }
 }
 
-/// Shortest time that is polled after traffic, in microseconds.
-pub const MIN_SPIN_MICROS: u32 = 50;
-/// Longest, in microseconds.
-pub const MAX_SPIN_MICROS: u32 = 1_000;
-/// Empty polls between two readings of the clock.
-pub const SPINS_PER_CLOCK: u32 = 8;
+/// A thread polls while its mean gap is below this many microseconds. Two peers that both sleep
+/// must get below it, so it is above the time of two wakes.
+const DENSE_GAP_MICROS: u64 = 60;
+/// One wait polls for at most this many dense gaps.
+const MAX_POLLED_GAPS: u64 = 3;
+/// One gap counts as at most this many dense gaps, so that a single pause does not end polling.
+const MAX_COUNTED_GAPS: u64 = 8;
+/// The mean follows about this many gaps.
+const GAPS_REMEMBERED: u64 = 16;
+/// Gaps below this many microseconds lie between the steps of one request. They start no polling.
+const STEP_MICROS: u64 = 3;
 
-const _: () = assert!(MIN_SPIN_MICROS < MAX_SPIN_MICROS);
-
-/// How long a wait for one connection's bytes polls.
+/// Decides how long a wait polls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     mode: PollMode,
-    window: u32,
+    /// The moving mean of the gaps, times [`GAPS_REMEMBERED`].
+    gaps: u64,
+    dense_gap: u64,
     since: Micros,
-    spins: u32,
 }
 
 impl Pace {
     pub(crate) fn new(mode: PollMode, now: Micros) -> Self {
         Self {
             mode,
-            window: MIN_SPIN_MICROS,
+            gaps: DENSE_GAP_MICROS * GAPS_REMEMBERED,
+            dense_gap: DENSE_GAP_MICROS,
             since: now,
-            spins: 0,
         }
     }
 
     /// A wait begins.
     pub(crate) fn start(&mut self, now: Micros) {
         self.since = now;
-        self.spins = 0;
+    }
+
+    /// Sleeping now costs `micros` more than a wake, so longer gaps are worth polling through.
+    pub(crate) fn add_cost(&mut self, micros: u64) {
+        self.dense_gap = DENSE_GAP_MICROS + micros;
     }
 
     /// Bytes came, and a new wait begins.
     pub(crate) fn traffic(&mut self, now: Micros) {
         let gap = now.0.saturating_sub(self.since.0);
-        self.window = if gap <= u64::from(MAX_SPIN_MICROS) {
-            (self.window * 2).min(MAX_SPIN_MICROS)
-        } else {
-            (self.window / 2).max(MIN_SPIN_MICROS)
-        };
+        if gap >= STEP_MICROS || self.is_dense() {
+            self.gaps -= self.gaps / GAPS_REMEMBERED;
+            self.gaps += gap.min(MAX_COUNTED_GAPS * DENSE_GAP_MICROS);
+        }
         self.start(now);
     }
 
-    /// Whether to poll again after an empty poll, rather than sleep. Calls `clock` rarely.
-    pub(crate) fn keeps_on(&mut self, clock: impl FnOnce() -> Micros) -> bool {
+    fn is_dense(&self) -> bool {
+        self.gaps < self.dense_gap * GAPS_REMEMBERED
+    }
+
+    /// Whether to poll again after an empty look, rather than sleep.
+    pub(crate) fn keeps_on(&self, now: Micros) -> bool {
         match self.mode {
             PollMode::Never => false,
             PollMode::Always => true,
             PollMode::Adaptive => {
-                self.spins += 1;
-                !self.spins.is_multiple_of(SPINS_PER_CLOCK)
-                    || clock().0.saturating_sub(self.since.0) < u64::from(self.window)
+                self.is_dense() && now.0 < self.since.0 + MAX_POLLED_GAPS * self.dense_gap
             }
         }
+    }
+}
+
+/// A yield that takes longer has let another thread run.
+const QUICK_YIELD: Duration = Duration::from_nanos(1_500);
+/// After this many quick yields in a row, a thread assumes that it has its core to itself.
+const QUICK_YIELDS_ALONE: u32 = 16;
+/// Such a thread yields once in this many pauses, to notice company.
+const PAUSES_PER_YIELD: u32 = 32;
+
+/// The pause between two empty looks. Yields the core while other threads want it, because the
+/// awaited peer may be one of them.
+#[inline]
+pub fn pause() {
+    thread_local! {
+        /// Pauses since another thread last ran in one.
+        static QUIET: Cell<u32> = const { Cell::new(0) };
+    }
+    let quiet = QUIET.replace(QUIET.get().wrapping_add(1));
+    if quiet >= QUICK_YIELDS_ALONE && !quiet.is_multiple_of(PAUSES_PER_YIELD) {
+        return std::hint::spin_loop();
+    }
+    let before = Instant::now();
+    std::thread::yield_now();
+    if before.elapsed() > QUICK_YIELD {
+        QUIET.set(0);
     }
 }
 
@@ -112,39 +148,33 @@ impl Pace {
 mod tests {
     use super::*;
 
-    fn spins_until_sleep(pace: &mut Pace, from: u64) -> u64 {
-        let mut now = from;
-        while pace.keeps_on(|| Micros(now)) {
-            now += 1;
+    /// Microseconds of polling after traffic with these gaps, up to 1,000.
+    fn polled_after(mode: PollMode, gaps: &[u64]) -> usize {
+        let (mut pace, mut now) = (Pace::new(mode, Micros(0)), 0);
+        for gap in gaps {
+            now += gap;
+            pace.traffic(Micros(now));
         }
-        now - from
+        (now..now + 1_000)
+            .take_while(|at| pace.keeps_on(Micros(*at)))
+            .count()
     }
 
     #[test]
-    fn polling_goes_on_longer_while_traffic_keeps_coming() {
-        let mut pace = Pace::new(PollMode::Adaptive, Micros(0));
-        let idle = spins_until_sleep(&mut pace, 0);
-        assert!(idle >= u64::from(MIN_SPIN_MICROS));
-        for now in 1..20 {
-            pace.traffic(Micros(now * 100));
-        }
-        let busy = spins_until_sleep(&mut pace, 1_900);
-        assert!(busy >= u64::from(MAX_SPIN_MICROS) && busy < u64::from(MAX_SPIN_MICROS) + 50);
-        for now in 1..20 {
-            pace.traffic(Micros(now * 10_000));
-        }
-        let slow = spins_until_sleep(&mut pace, 190_000);
-        assert!(slow < u64::from(MIN_SPIN_MICROS) + 50);
+    fn a_thread_polls_only_while_traffic_is_dense() {
+        let polled = |gaps: &[&[u64]]| polled_after(PollMode::Adaptive, &gaps.concat());
+        assert_eq!(polled(&[&[1_000; 99], &[40; 99]]), 180);
+        assert_eq!(polled(&[&[5; 99], &[1_000_000]]), 180, "one pause");
+        assert_eq!(polled(&[&[5; 99], &[1_000; 3]]), 0);
+        assert_eq!(polled(&[&[100; 99]]), 0);
+        let durable_write = [1_000, 0, 1, 30, 0, 5, 1, 0, 0, 0];
+        assert_eq!(polled(&[&durable_write.repeat(99)]), 0);
     }
 
     #[test]
-    fn modes_other_than_adaptive_do_not_look_at_the_clock() {
-        let unasked = || unreachable!("the clock was asked");
-        assert!(!Pace::new(PollMode::Never, Micros(0)).keeps_on(unasked));
-        let mut always = Pace::new(PollMode::Always, Micros(0));
-        for _ in 0..100 {
-            assert!(always.keeps_on(unasked));
-        }
+    fn modes_other_than_adaptive_ignore_the_traffic() {
+        assert_eq!(polled_after(PollMode::Never, &[5; 99]), 0);
+        assert_eq!(polled_after(PollMode::Always, &[9_999; 99]), 1_000);
     }
 
     #[test]

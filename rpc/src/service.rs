@@ -50,11 +50,11 @@ pub trait Session: Send {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal>;
 
-    /// Releases replies that were held (durable now, journal synced, ...). Called while `holds`,
-    /// and after each wake. Says whether something was written.
+    /// Releases replies that were held (durable now, journal synced, ...). Called after each wake,
+    /// and after progress while `holds`. Says whether something was written.
     fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool;
 
-    /// Whether replies are held: the connection goes on polling, or sleeps until woken.
+    /// Whether replies are held. The session must then arrange for a wake.
     fn holds(&self) -> bool;
 
     /// Bytes of held replies. A session that holds only few need not count them.

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::thread::LocalKey;
 
-/// Bytes of spare buffers that a thread keeps for each direction.
+/// Bytes of spare buffers that a thread keeps of each kind.
 const MAX_SPARE_BYTES: usize = 4 << 20;
 
 thread_local! {
@@ -14,6 +14,10 @@ thread_local! {
     pub(crate) static RECEIVING: RefCell<Spares> = RefCell::default();
     /// Buffers for sending, all of length zero.
     pub(crate) static SENDING: RefCell<Spares> = RefCell::default();
+    /// Buffers for TLS records that arrive. They keep their length.
+    pub(crate) static DECRYPTING: RefCell<Spares> = RefCell::default();
+    /// Buffers for TLS records that leave, all of length zero.
+    pub(crate) static ENCRYPTING: RefCell<Spares> = RefCell::default();
 }
 
 /// A stack of buffers. The top one is the most likely to be in the cache.

@@ -1,24 +1,33 @@
-//! A connected stream, TCP or Unix, read and written directly and never blocking.
+//! A connected stream that never blocks: TCP, a Unix socket, or shared memory.
 //!
-//! Polling goes straight to the system call; tokio's readiness is only for sleeping. Polling leaves
-//! that readiness raised. So before a task sleeps, it reads once more under [`Stream::try_io`],
-//! which clears a stale readiness.
+//! Reads and writes go straight to the system call; tokio's readiness is only for waiting.
+//!
+//! # Invariants
+//! 1. A wait clears the readiness before the caller reads or writes. So no later event is missed.
+//! 2. A read that does not fill its buffer has emptied the socket. So one arrival costs one read.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream as StdUnix;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use rustix::buffer::spare_capacity;
+use ramkeep_memory::Awaited;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, sockopt};
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
 
+use crate::poller::Poller;
+use crate::polling::PollMode;
 use crate::same_user;
+use crate::shm::ShmStream;
+use crate::transport::Transport;
 
 /// Bytes that a Unix socket takes before its peer reads, as far as the system allows.
 const SOCKET_BUFFER: usize = 1 << 20;
@@ -55,10 +64,17 @@ impl From<IpAddr> for Source {
 }
 
 /// A connected stream, watched by the tokio runtime that it was made on.
-#[derive(Debug)]
-pub(crate) enum Stream {
+pub(crate) struct Stream {
+    medium: Medium,
+    /// The socket may hold bytes for which no event will come.
+    left: AtomicBool,
+    poller: Option<Arc<Poller>>,
+}
+
+enum Medium {
     Tcp(TcpStream),
     Unix(UnixStream),
+    Shm(ShmStream),
 }
 
 /// A connected stream on its way to the runtime that will watch it. It comes from tokio's
@@ -67,13 +83,15 @@ pub(crate) enum Stream {
 pub(crate) enum Unwatched {
     Tcp(StdTcp),
     Unix(StdUnix),
+    /// The peer waits for shared memory.
+    Shm(StdUnix),
 }
 
 impl AsFd for Unwatched {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(stream) => stream.as_fd(),
-            Self::Unix(stream) => stream.as_fd(),
+            Self::Unix(stream) | Self::Shm(stream) => stream.as_fd(),
         }
     }
 }
@@ -84,6 +102,10 @@ impl Unwatched {
         match self {
             Self::Tcp(stream) => Stream::tcp(TcpStream::from_std(stream)?),
             Self::Unix(stream) => Stream::unix(UnixStream::from_std(stream)?),
+            Self::Shm(stream) => Ok(Stream::shm(
+                ShmStream::offer(stream.into())?,
+                PollMode::Never,
+            )),
         }
     }
 
@@ -116,133 +138,160 @@ impl Stream {
         sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
         sockopt::set_tcp_keepintvl(fd, KEEPALIVE_EVERY)?;
         sockopt::set_tcp_keepcnt(fd, KEEPALIVE_TRIES)?;
-        Ok(Self::Tcp(stream))
+        Ok(Self::new(Medium::Tcp(stream), Poller::for_sockets()))
     }
 
     /// Takes over a connected Unix stream and enlarges its send buffer. The default is smaller than
     /// one replication message, so each send would block halfway.
     pub(crate) fn unix(stream: UnixStream) -> io::Result<Self> {
         sockopt::set_socket_send_buffer_size(stream.as_fd(), SOCKET_BUFFER)?;
-        Ok(Self::Unix(stream))
+        Ok(Self::new(Medium::Unix(stream), Poller::for_sockets()))
     }
 
-    /// Whether the peer is on this machine.
-    pub(crate) fn peer_is_local(&self) -> io::Result<bool> {
-        Ok(match self {
-            Self::Tcp(stream) => stream.peer_addr()?.ip().to_canonical().is_loopback(),
-            Self::Unix(_) => true,
-        })
+    /// Takes over rings. `mode` counts only on a runtime that has no poller yet.
+    pub(crate) fn shm(rings: ShmStream, mode: PollMode) -> Self {
+        Self::new(Medium::Shm(rings), Poller::for_rings(mode))
+    }
+
+    fn new(medium: Medium, poller: Option<Arc<Poller>>) -> Self {
+        let left = AtomicBool::new(false);
+        Self {
+            medium,
+            left,
+            poller,
+        }
+    }
+
+    pub(crate) fn transport(&self) -> Transport {
+        match self.medium {
+            Medium::Tcp(_) => Transport::Tcp,
+            Medium::Unix(_) => Transport::Unix,
+            Medium::Shm(_) => Transport::Shm,
+        }
     }
 
     /// Whether the peer runs on this machine as the same user, or as root if `or_root`. Root often
     /// forwards remote connections, so a process with credentials does not set `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
-        let owner = match self {
-            Self::Tcp(stream) => same_user::owner(stream.peer_addr()?, stream.local_addr()?)?,
-            Self::Unix(stream) => Some(sockopt::socket_peercred(stream.as_fd())?.uid.as_raw()),
+        let owner = match &self.medium {
+            Medium::Tcp(stream) => same_user::owner(stream.peer_addr()?, stream.local_addr()?)?,
+            _ => Some(sockopt::socket_peercred(self.fd())?.uid.as_raw()),
         };
         Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
     }
 
     /// The peer's address, for messages.
     pub(crate) fn describe_peer(&self) -> String {
-        match self {
-            Self::Tcp(stream) => match stream.peer_addr() {
+        match &self.medium {
+            Medium::Tcp(stream) => match stream.peer_addr() {
                 Ok(address) => address.to_string(),
                 Err(_) => "a closed connection".to_owned(),
             },
-            Self::Unix(_) => "a Unix socket".to_owned(),
+            Medium::Unix(_) => "a Unix socket".to_owned(),
+            Medium::Shm(_) => "shared memory".to_owned(),
         }
     }
 
     #[inline]
     fn fd(&self) -> BorrowedFd<'_> {
-        match self {
-            Self::Tcp(stream) => stream.as_fd(),
-            Self::Unix(stream) => stream.as_fd(),
+        match &self.medium {
+            Medium::Tcp(stream) => stream.as_fd(),
+            Medium::Unix(stream) => stream.as_fd(),
+            Medium::Shm(rings) => rings.socket(),
         }
+    }
+
+    /// Whether the socket may hold bytes for which no event will come.
+    #[inline]
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.load(Ordering::Acquire)
+    }
+
+    /// Whether a read would block, as far as that is known without a system call.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(&self.medium, Medium::Shm(rings) if !rings.has(Awaited::Bytes))
     }
 
     /// Reads what is there.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
-        nonblocking(|| {
+        if let Medium::Shm(rings) = &self.medium {
+            return nonblocking(|| rings.receive(into));
+        }
+        self.left.store(false, Ordering::Release);
+        let moved = nonblocking(|| {
             rustix::net::recv(self.fd(), &mut *into, RecvFlags::DONTWAIT).map(|(_, len)| len)
-        })
+        })?;
+        if moved == Transferred::Bytes(into.len()) {
+            self.left.store(true, Ordering::Release);
+        }
+        Ok(moved)
     }
 
-    /// Appends what is there to `into`, up to its capacity.
-    pub(crate) fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<Transferred> {
-        nonblocking(|| {
-            rustix::net::recv(self.fd(), spare_capacity(into), RecvFlags::DONTWAIT)
-                .map(|(_, len)| len)
-        })
-    }
-
-    /// Writes what the socket takes.
+    /// Writes what the stream takes.
     #[inline]
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        nonblocking(|| rustix::net::send(self.fd(), bytes, flags))
+        nonblocking(|| match &self.medium {
+            Medium::Shm(rings) => rings.send(bytes),
+            _ => rustix::net::send(self.fd(), bytes, flags),
+        })
     }
 
-    /// Looks at the next byte without taking it: `byte` has it if there is one.
-    pub(crate) fn peek(&self, byte: &mut [u8; 1]) -> io::Result<Transferred> {
-        let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        nonblocking(|| rustix::net::recv(self.fd(), &mut *byte, flags).map(|(_, len)| len))
-    }
-
-    /// Sleeps until a read may not block. Any number of tasks may.
-    pub(crate) async fn readable(&self) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) => stream.readable().await,
-            Self::Unix(stream) => stream.readable().await,
+    /// Waits for bytes and reads them. 0: the stream has ended.
+    pub(crate) async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            tokio::task::coop::cooperative(poll_fn(|cx| self.poll_readable(cx))).await?;
+            if let Transferred::Bytes(count) = self.receive(into)? {
+                return Ok(count);
+            }
         }
     }
 
-    /// Sleeps until a write may not block.
-    pub(crate) async fn writable(&self) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) => stream.writable().await,
-            Self::Unix(stream) => stream.writable().await,
-        }
-    }
-
-    /// As [`Self::readable`], for the one task that owns the socket.
+    /// Ready when a read may not block. Only the task that polled last is woken.
+    #[inline]
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Tcp(stream) => stream.poll_read_ready(cx),
-            Self::Unix(stream) => stream.poll_read_ready(cx),
+        if !self.has_left() {
+            ready!(self.poll(cx, Awaited::Bytes))?;
+            let is_socket = self.transport() != Transport::Shm;
+            self.left.store(is_socket, Ordering::Release);
         }
+        Poll::Ready(Ok(()))
     }
 
-    /// As [`Self::writable`], for the one task that owns the socket.
+    /// After a blocked write: ready when a write may not block.
     pub(crate) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Tcp(stream) => stream.poll_write_ready(cx),
-            Self::Unix(stream) => stream.poll_write_ready(cx),
-        }
+        self.poll(cx, Awaited::Room)
     }
 
-    /// Runs `operation` if the socket may be ready. `Blocked` clears the readiness; a later event
-    /// raises it again.
-    pub(crate) fn try_io(
-        &self,
-        interest: Interest,
-        operation: impl FnOnce() -> io::Result<Transferred>,
-    ) -> io::Result<Transferred> {
-        let or_would_block = || match operation()? {
-            Transferred::Blocked => Err(io::ErrorKind::WouldBlock.into()),
-            moved => Ok(moved),
+    #[inline]
+    fn poll(&self, cx: &mut Context<'_>, what: Awaited) -> Poll<io::Result<()>> {
+        let poller = self.poller.as_deref();
+        ready!(match (&self.medium, what) {
+            (Medium::Tcp(stream), Awaited::Bytes) => stream.poll_read_ready(cx),
+            (Medium::Tcp(stream), Awaited::Room) => stream.poll_write_ready(cx),
+            (Medium::Unix(stream), Awaited::Bytes) => stream.poll_read_ready(cx),
+            (Medium::Unix(stream), Awaited::Room) => stream.poll_write_ready(cx),
+            (Medium::Shm(rings), _) => rings.poll(cx, what, poller).map(Ok),
+        })?;
+        let interest = match what {
+            Awaited::Bytes => Interest::READABLE,
+            Awaited::Room => Interest::WRITABLE,
         };
-        let outcome = match self {
-            Self::Tcp(stream) => stream.try_io(interest, or_would_block),
-            Self::Unix(stream) => stream.try_io(interest, or_would_block),
+        // Tokio clears the readiness when it sees `WouldBlock`.
+        let clear = || Err(io::ErrorKind::WouldBlock.into());
+        let _ = match &self.medium {
+            Medium::Tcp(stream) => stream.try_io(interest, clear),
+            Medium::Unix(stream) => stream.try_io(interest, clear),
+            Medium::Shm(_) => Ok(()),
         };
-        match outcome {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Transferred::Blocked),
-            other => other,
+        match (poller, &self.medium) {
+            (Some(poller), Medium::Shm(_)) => poller.note_work(),
+            (Some(poller), _) => poller.note_socket(),
+            (None, _) => {}
         }
+        Poll::Ready(Ok(()))
     }
 
     /// Sends nothing more, or ends both directions.

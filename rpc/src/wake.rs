@@ -34,21 +34,34 @@ impl Wake {
         }
     }
 
-    /// Clears a pending wake, and returns whether there was one.
+    /// Whether a wake is pending.
     #[must_use]
-    pub fn take(&self) -> bool {
-        self.0.raised.load(Ordering::Relaxed) && self.0.raised.swap(false, Ordering::AcqRel)
+    #[inline]
+    pub fn is_raised(&self) -> bool {
+        self.0.raised.load(Ordering::Relaxed)
     }
 
-    /// Ready once woken. The waker is stored before the flag is read, so that a wake between the
-    /// two is seen by one side or the other.
+    /// Clears a pending wake, and returns whether there was one.
+    #[must_use]
+    #[inline]
+    pub fn take(&self) -> bool {
+        self.is_raised() && self.0.raised.swap(false, Ordering::AcqRel)
+    }
+
+    /// Ready once woken, and clears the wake.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
-        *self.0.sleeper.lock() = Some(cx.waker().clone());
-        if self.0.raised.swap(false, Ordering::AcqRel) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        self.poll_raised(cx).map(|()| _ = self.take())
+    }
+
+    /// Ready while a wake is pending. The flag is read under the lock, so a later wake finds the
+    /// waker.
+    pub(crate) fn poll_raised(&self, cx: &Context<'_>) -> Poll<()> {
+        match &mut *self.0.sleeper.lock() {
+            _ if self.is_raised() => return Poll::Ready(()),
+            Some(waker) => waker.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
         }
+        Poll::Pending
     }
 }
 

@@ -168,18 +168,14 @@ impl Wiring {
 /// Passes envelopes to the handler until the link is closed.
 async fn receive(wire: WireId, link: &Link, handler: &impl WireHandler) {
     loop {
-        let mut any = false;
+        link.ready().await;
         let mut hand_over = |envelope: Envelope<'_>| handler.received(wire, &envelope);
-        while link.try_receive(&mut hand_over) > 0 {
-            any = true;
-        }
-        if any {
+        if link.try_receive(&mut hand_over) > 0 {
             handler.received_all();
         }
         if link.is_closed() {
             return;
         }
-        link.ready().await;
     }
 }
 

@@ -6,7 +6,7 @@ mod common;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{PATIENCE, Server, Way};
+use common::{PATIENCE, Server, TRANSPORTS, Way};
 use ramkeep_rpc::{
     Batch, CallError, Caller, Link, Peer, PollMode, Router, SendError, Session, Wake,
 };
@@ -15,11 +15,18 @@ use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 
-/// In plain and encrypted.
+/// In plain and encrypted, over each transport.
 fn ways() -> impl Iterator<Item = Way> {
     let modes = [PollMode::Adaptive, PollMode::Always, PollMode::Never];
-    let encrypted = |mode| [false, true].map(|encrypted| Way { mode, encrypted });
-    modes.into_iter().flat_map(encrypted)
+    let encrypted = |mode| [false, true].map(|encrypted| (mode, encrypted));
+    let carried = |(mode, encrypted)| {
+        TRANSPORTS.map(|transport| Way {
+            mode,
+            encrypted,
+            transport,
+        })
+    };
+    modes.into_iter().flat_map(encrypted).flat_map(carried)
 }
 
 async fn calls(caller: Caller, task: u32, calls: u32) {
@@ -57,7 +64,7 @@ async fn tasks_of_several_threads_share_a_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_links_than_a_worker_polls_are_all_served() {
+async fn many_links_of_one_worker_are_all_served() {
     for way in ways() {
         let server = Server::start(way);
         let mut tasks = Vec::new();
@@ -121,7 +128,7 @@ async fn waits_given_up_leave_the_others_waiting_well() {
         for task in 1..9_u8 {
             let caller = caller.clone();
             served.push(tokio::spawn(async move {
-                for number in 0..200_u8 {
+                for number in 0..70_u8 {
                     // Some waits are given up before they could end, with the lead or without.
                     let short = Duration::from_micros(u64::from(number % 7) * 20);
                     let given_up = caller.call(Kind::StatusRequest, &[0, task], short).await;

@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Party, Role};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
 
+use super::dial::dial;
 use super::sharing::Link;
 use crate::address::Address;
 use crate::handshake::{self, HandshakeError};
+use crate::hello::HANDSHAKE_DEADLINE;
 use crate::identity::Identity;
 use crate::polling::PollMode;
 use crate::socket::Socket;
-use crate::stream::Stream;
 use crate::tls::Credentials;
+use crate::transport::Transport;
 
 /// The timeout for connecting, without the handshake. It is shorter than the kernel's first
 /// retransmission, so a new attempt is quicker than waiting.
@@ -100,13 +102,25 @@ async fn connect_once(
         error,
     };
     let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
-    let dialed = tokio::time::timeout(CONNECT_DEADLINE, dial(address, identity)).await;
-    let Some(stream) = dialed.unwrap_or_else(late).map_err(failed)? else {
-        return Err(handshake(HandshakeError::NoCredentials));
+    // Only servers offer more than TCP.
+    let mut fastest = to
+        .as_coordinator()
+        .map_or(identity.transport(), |_| Transport::Tcp);
+    let (socket, is_loopback) = loop {
+        let dialed = timeout(CONNECT_DEADLINE, dial(address, identity, fastest)).await;
+        let Some((dialed, is_loopback)) = dialed.unwrap_or_else(late).map_err(failed)? else {
+            return Err(handshake(HandshakeError::NoCredentials));
+        };
+        match timeout(HANDSHAKE_DEADLINE, dialed.into_stream(mode)).await {
+            Ok(Ok(stream)) => break (Socket::from(stream), is_loopback),
+            // Only shared memory can fail here, so the next round is the last.
+            Ok(Err(error)) => tracing::debug!(%address, %error, "no shared memory"),
+            Err(_) => return Err(handshake(HandshakeError::Timeout)),
+        }
+        fastest = Transport::Unix;
     };
-    let socket = Socket::from(stream);
     let may_be_plain = may_be_plain
-        && socket.stream().peer_is_local().unwrap_or(false)
+        && is_loopback
         && !identity
             .credentials()
             .is_some_and(Credentials::are_used_everywhere);
@@ -120,26 +134,4 @@ async fn connect_once(
         error.log(address);
     }
     Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
-}
-
-/// Connects to the first IP address that answers, or else reports the last one's failure.
-/// `None`: that address is another machine's, and this process has no credentials.
-async fn dial(address: &Address, identity: &Identity) -> io::Result<Option<Stream>> {
-    let resolved = match address {
-        Address::Tcp { host, port } => tokio::net::lookup_host((host.as_str(), *port)).await?,
-        Address::Unix(path) => return Stream::unix(UnixStream::connect(path).await?).map(Some),
-    };
-    let mut last = Err(io::ErrorKind::NotFound.into());
-    for address in resolved {
-        let local = address.ip().to_canonical().is_loopback();
-        if !local && !identity.talks_to_others() {
-            last = Ok(None);
-            continue;
-        }
-        match TcpStream::connect(address).await {
-            Ok(stream) => return Stream::tcp(stream).map(Some),
-            Err(error) => last = Err(error),
-        }
-    }
-    last
 }

@@ -1,6 +1,7 @@
 //! The connecting side: making links, sharing them, and waiting for what they bring.
 
 mod connect;
+mod dial;
 mod sharing;
 mod wait;
 

@@ -5,13 +5,15 @@
 //!    may send.
 //! 2. Everything appended is sent in order, by the sender or, once the socket is full, by one
 //!    flushing task; nobody needs to wait for it.
-//! 3. A task sleeps for bytes only if it saw the socket empty after clearing its readiness.
+//! 3. A task that receives leaves no bytes behind for which the waiting task would not be woken.
 //! 4. A link that is closed stays closed, with the first reason.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
@@ -29,6 +31,7 @@ use crate::polling::{Pace, PollMode};
 use crate::receive::{Batch, Expect};
 use crate::send::SendQueue;
 use crate::socket::{Socket, Transferred};
+use crate::transport::Transport;
 
 /// Why nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -122,6 +125,12 @@ impl Link {
         self.inner().cluster
     }
 
+    /// What carries the link's bytes.
+    #[must_use]
+    pub fn transport(&self) -> Transport {
+        self.inner().socket.stream().transport()
+    }
+
     /// A header from this process to the peer.
     #[must_use]
     pub fn header(&self, kind: Kind, correlation: u64) -> Header {
@@ -168,11 +177,8 @@ impl Link {
             return Err(SendError::Full);
         }
         let appended = append(queue.buffer());
-        if inner.flushing.load(Ordering::Relaxed) {
-            return Ok(appended);
-        }
         match queue.flush(&inner.socket) {
-            Ok(_) if queue.unsent() == 0 => {}
+            Ok(_) if queue.unsent() == 0 || inner.flushing.load(Ordering::Relaxed) => {}
             Ok(_) => {
                 inner.flushing.store(true, Ordering::Relaxed);
                 inner.runtime.spawn(inner.clone().flush_all());
@@ -190,7 +196,16 @@ impl Link {
     /// `dispatch` may send on this link. It must wake the task that waits for the envelope.
     pub fn try_receive(&self, dispatch: &mut dyn FnMut(Envelope<'_>)) -> usize {
         let inner = self.inner();
-        if inner.closed.get().is_some() {
+        if inner.flushing.load(Ordering::Relaxed) {
+            // The caller may be polling on the thread that the flushing task needs. That task
+            // meets any error again.
+            let _ = inner
+                .send
+                .try_lock()
+                .map(|mut queue| queue.flush(&inner.socket));
+        }
+        let is_empty = inner.socket.stream().is_empty() && !inner.socket.has_left();
+        if is_empty || inner.closed.get().is_some() {
             return 0;
         }
         let Some(mut received) = inner.receive.try_lock() else {
@@ -211,27 +226,28 @@ impl Link {
                 Ok(_) => {}
                 Err(error) => inner.close(Closed::Broken(error.to_string())),
             }
-            // Bytes that TLS has buffered wake no sleeping task, so read them now.
+            // Invariant 3.
             if !inner.socket.has_left() || inner.closed.get().is_some() {
                 return count;
             }
         }
     }
 
-    /// Sleeps until there is something to receive, or the link is closed.
+    /// Waits for [`Link::poll_ready`]. Cancel safe.
     pub async fn ready(&self) {
+        tokio::task::coop::cooperative(poll_fn(|cx| self.poll_ready(cx))).await;
+    }
+
+    /// Ready when there may be something to receive, or the link is closed. Only the task that
+    /// polled last is woken.
+    pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         let inner = self.inner();
-        while inner.closed.get().is_none() {
-            let looked = match inner.socket.readable().await {
-                Ok(()) => inner.socket.try_read(Socket::peek),
-                Err(error) => Err(error),
-            };
-            match looked {
-                Ok(Transferred::Bytes(_)) => return,
-                Ok(Transferred::Blocked) => {}
-                Err(error) => inner.close(Closed::Broken(error.to_string())),
-            }
+        if inner.closed.get().is_none()
+            && let Err(error) = ready!(inner.socket.poll_readable(cx))
+        {
+            inner.close(Closed::Broken(error.to_string()));
         }
+        Poll::Ready(())
     }
 }
 
@@ -281,30 +297,24 @@ impl SharedLink {
     /// Sends the rest of the queue as the socket takes it.
     async fn flush_all(self: Arc<Self>) {
         while self.closed.get().is_none() && self.broken.get().is_none() {
-            let flushed = match self.socket.writable().await {
-                Ok(()) => self.socket.try_write(|s| self.flush_some(s)),
-                Err(error) => Err(error),
-            };
-            match flushed {
-                Ok(Transferred::Bytes(0)) => return,
+            match self
+                .socket
+                .writable()
+                .await
+                .and_then(|()| self.flush_some())
+            {
+                Ok(0) => return,
                 Ok(_) => {}
-                Err(error) => {
-                    self.break_off(&error);
-                }
+                Err(error) => drop(self.break_off(&error)),
             }
         }
     }
 
     /// Bytes still unsent after a write; zero hands the queue back to the senders.
-    fn flush_some(&self, socket: &Socket) -> io::Result<Transferred> {
+    fn flush_some(&self) -> io::Result<usize> {
         let mut queue = self.send.lock();
-        let moved = queue.flush(socket)?;
-        let unsent = queue.unsent();
-        if unsent == 0 {
-            self.flushing.store(false, Ordering::Relaxed);
-        } else if moved == 0 {
-            return Ok(Transferred::Blocked);
-        }
-        Ok(Transferred::Bytes(unsent))
+        queue.flush(&self.socket)?;
+        self.flushing.store(queue.unsent() > 0, Ordering::Relaxed);
+        Ok(queue.unsent())
     }
 }

@@ -18,7 +18,7 @@ use ramkeep_wire::envelope::Envelope;
 use super::sharing::Link;
 use crate::clock;
 use crate::closed::Closed;
-use crate::polling::Pace;
+use crate::polling::{Pace, pause};
 
 /// Polls of the socket between two yields to the runtime.
 const SPINS_PER_YIELD: u32 = 16;
@@ -176,10 +176,10 @@ impl<'a> Lead<'a> {
             if let Some(reason) = self.link.inner().closed.get() {
                 return WaitStep::Done(ready_or(check(cx), reason.clone().into()));
             }
-            if !self.pace.keeps_on(clock::now) {
+            if !self.pace.keeps_on(clock::now()) {
                 return WaitStep::Sleep;
             }
-            std::thread::yield_now();
+            pause();
         }
         WaitStep::Yield
     }

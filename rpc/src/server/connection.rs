@@ -5,8 +5,8 @@
 //! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
 //!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. A connection waits for its own
 //!    peer only.
-//! 3. A connection sleeps only if it saw the socket empty after clearing its readiness. So it
-//!    misses no bytes and no wake.
+//! 3. A connection runs only when it has bytes, room, a wake or unfinished work. Between two of
+//!    its turns, the other connections of the worker have theirs.
 //! 4. A peer that sends nothing more still gets its replies, within [`HALF_CLOSED_GRACE`].
 //! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
 //! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
@@ -16,24 +16,24 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Role};
 
 use super::shared::{ConnectionPermit, ListenerState, Unread};
-use super::worker::{SpinSlot, Worker};
 use crate::buffer::ReceiveBuffer;
 use crate::clock;
 use crate::closed::Parting;
 use crate::dispatch::{Dispatch, Outbox};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Opened, refusal_envelope};
-use crate::polling::Pace;
+use crate::poller::Poller;
 use crate::send::SendQueue;
 use crate::service::Peer;
 use crate::socket::{Socket, Transferred, Unwatched};
+use crate::throttle::LogThrottle;
 
 /// The polling interval of a connection that is about to end.
 const ENDING_TICK: Duration = Duration::from_millis(1);
@@ -43,21 +43,19 @@ const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct Connection {
     socket: Socket,
     shared: Arc<ListenerState>,
-    worker: Arc<Worker>,
+    poller: Arc<Poller>,
     place: ConnectionPermit,
     received: ReceiveBuffer,
     /// Bytes were received that no session has seen.
     unseen: bool,
-    /// A wake ended the sleep, so the sessions must be polled.
-    woken: bool,
+    /// The socket may have bytes.
+    readable: bool,
     out: SendQueue,
     /// None for servers and coordinators.
     unread: Option<Unread>,
     dispatch: Dispatch,
     /// The value of `Identity::blockings` when the peer was last checked.
     admitted: u64,
-    pace: Pace,
-    slot: Option<SpinSlot>,
 }
 
 /// Why a connection ends.
@@ -95,13 +93,17 @@ impl Connection {
         socket: Unwatched,
         number: u64,
         shared: Arc<ListenerState>,
-        worker: Arc<Worker>,
+        poller: Arc<Poller>,
         place: ConnectionPermit,
     ) {
         let socket = match socket.watch() {
             Ok(stream) => Socket::from(stream),
             Err(error) => {
-                tracing::warn!(%error, "cannot watch a connection");
+                static FAILED: LogThrottle = LogThrottle::new();
+                let has_left = error.kind() == io::ErrorKind::BrokenPipe;
+                if !has_left && let Some(times) = FAILED.count(clock::now()) {
+                    tracing::warn!(%error, times, "cannot set up a connection");
+                }
                 return;
             }
         };
@@ -118,7 +120,7 @@ impl Connection {
                 address,
                 number,
             };
-            let connection = Self::new(socket, shared, worker, place, peer, &opened.rest);
+            let connection = Self::new(socket, shared, poller, place, peer, &opened.rest);
             Box::pin(connection.run()).await;
         }
     }
@@ -152,7 +154,7 @@ impl Connection {
     fn new(
         socket: Socket,
         shared: Arc<ListenerState>,
-        worker: Arc<Worker>,
+        poller: Arc<Poller>,
         place: ConnectionPermit,
         peer: Peer,
         first: &[u8],
@@ -168,17 +170,17 @@ impl Connection {
             place,
             unseen: !first.is_empty(),
             received: ReceiveBuffer::new(first),
-            woken: false,
+            readable: false,
             out: SendQueue::default(),
-            pace: Pace::new(worker.mode, clock::now()),
-            slot: None,
             shared,
-            worker,
+            poller,
         }
     }
 
     async fn run(mut self) {
         let end = loop {
+            // Taken first: a stop or an eviction after the checks below leaves a new wake.
+            let woken = self.place.wake.take();
             if self.shared.stopping.load(Ordering::Acquire) {
                 self.finish_held(self.shared.stop_by()).await;
                 break CloseReason::Refuse(Refusal::Stopping);
@@ -190,7 +192,7 @@ impl Connection {
                     unread => CloseReason::Stalled(unread),
                 };
             }
-            match self.turn() {
+            match self.turn(woken) {
                 Err(CloseReason::Silent) => {
                     self.finish_held(clock::now() + HALF_CLOSED_GRACE).await;
                     break CloseReason::Silent;
@@ -198,19 +200,8 @@ impl Connection {
                 Err(end) => break end,
                 // Do not yield while the buffer is over the budget.
                 Ok(_) if self.place.is_evicted() => {}
-                Ok(Some(now)) => {
-                    self.place.use_at(now);
-                    self.pace.traffic(now);
-                    if self.dispatch.holds() {
-                        self.worker.holding_turn(now).await;
-                    } else {
-                        self.worker.busy_turn(now).await;
-                    }
-                }
-                Ok(None) if self.keeps_polling() => self.worker.idle_turn().await,
-                Ok(None) => {
-                    self.slot = None;
-                    if let Err(error) = poll_fn(|cx| self.poll_ready(cx)).await {
+                Ok(moved) => {
+                    if let Err(error) = self.next_turn(moved).await {
                         break error.into();
                     }
                 }
@@ -219,14 +210,26 @@ impl Connection {
         self.end(end).await;
     }
 
-    fn keeps_polling(&mut self) -> bool {
-        if !self.pace.keeps_on(clock::now) {
-            return false;
+    /// Waits for the next turn. `moved` is the result of the last one.
+    async fn next_turn(&mut self, moved: Option<Micros>) -> io::Result<()> {
+        if let Some(now) = moved {
+            self.place.use_at(now);
         }
-        if self.slot.is_none() {
-            self.slot = self.worker.try_spin();
+        let goes_on = moved.is_some() && (self.dispatch.left() || self.dispatch.holds());
+        let mut has_waited = false;
+        poll_fn(|cx| {
+            if self.has_work(cx)? || goes_on {
+                return Poll::Ready(io::Result::Ok(()));
+            }
+            has_waited = true;
+            Poll::Pending
+        })
+        .await?;
+        self.poller.note_work();
+        if !has_waited {
+            self.poller.give_way(clock::now()).await;
         }
-        self.slot.is_some()
+        Ok(())
     }
 
     /// Its peer may have been blocked since it connected.
@@ -244,20 +247,24 @@ impl Connection {
 
     /// Sends, receives and handles once, without waiting. Returns the time if there was progress.
     #[inline]
-    fn turn(&mut self) -> Result<Option<Micros>, CloseReason> {
+    fn turn(&mut self, woken: bool) -> Result<Option<Micros>, CloseReason> {
         self.admit()?;
         let mut moved = None;
         if self.out.unsent() > 0 && self.out.flush(&self.socket)? > 0 {
             moved = Some(clock::now());
         }
-        if std::mem::take(&mut self.woken) || self.place.wake.take() || self.dispatch.holds() {
+        if woken || self.dispatch.holds() {
             let now = clock::now();
             if self.dispatch.poll(now, &mut self.out) {
                 self.out.flush(&self.socket)?;
                 moved = Some(now);
             }
         }
-        if self.may_read() && !self.unseen && !self.dispatch.left() {
+        if std::mem::take(&mut self.readable)
+            && self.may_read()
+            && !self.unseen
+            && !self.dispatch.left()
+        {
             match self.received.fill(&self.socket)? {
                 Transferred::Bytes(0) => return Err(CloseReason::Silent),
                 Transferred::Bytes(_) => self.unseen = true,
@@ -310,50 +317,14 @@ impl Connection {
         Ok(dispatched.outcome?)
     }
 
-    /// Ready when there is something to do: bytes, room for bytes, or a wake.
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.place.wake.poll(cx).is_ready() {
-            self.woken = true;
-            return Poll::Ready(Ok(()));
-        }
-        if self.may_read()
-            && !self.dispatch.left()
-            && let Poll::Ready(outcome) = self.poll_fill(cx)
-        {
-            return Poll::Ready(outcome);
-        }
-        if self.out.unsent() > 0 {
-            return self.poll_flush(cx);
-        }
-        Poll::Pending
-    }
-
-    /// Reads once the socket is readable.
-    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
-            ready!(self.socket.poll_readable(cx))?;
-            // An ended stream is found by the next turn, which reads again.
-            if let Transferred::Bytes(count) = self.socket.try_read(|s| self.received.fill(s))? {
-                self.unseen = count > 0;
-                return Poll::Ready(Ok(()));
-            }
-        }
-    }
-
-    /// Writes once the socket is writable.
-    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
-            ready!(self.socket.poll_writable(cx))?;
-            let flushed = self.socket.try_write(|s| match self.out.flush(s)? {
-                0 => Ok(Transferred::Blocked),
-                count => Ok(Transferred::Bytes(count)),
-            });
-            if flushed? != Transferred::Blocked {
-                // A peer that reads slowly is not idle.
-                self.place.use_at(clock::now());
-                return Poll::Ready(Ok(()));
-            }
-        }
+    /// Whether there are bytes, room for bytes, or a wake. If not, the task is woken when there are.
+    #[inline]
+    fn has_work(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        let reads = self.may_read() && !self.dispatch.left();
+        self.readable = reads && self.socket.poll_readable(cx)?.is_ready();
+        Ok(self.readable
+            || self.place.wake.poll_raised(cx).is_ready()
+            || (self.out.unsent() > 0 && self.socket.stream().poll_writable(cx)?.is_ready()))
     }
 
     /// Lets held replies go out, until `by` or the deadline of a stop.

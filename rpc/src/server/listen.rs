@@ -4,6 +4,7 @@
 //! 1. Without a key or a certificate a process listens on this machine only.
 //! 2. Open connections are bounded ([`super::places`]); a further one is refused as `Busy`.
 //! 3. Connections never use up the process's file descriptors.
+//! 4. Only processes of this user get shared memory. The handshake follows as on any stream.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -28,10 +29,12 @@ use crate::address::Address;
 use crate::clock;
 use crate::hello::refusal_envelope;
 use crate::identity::Identity;
+use crate::same_user;
 use crate::service::Router;
 use crate::socket::Unwatched;
 use crate::stream::Source;
 use crate::throttle::LogThrottle;
+use crate::transport::Transport;
 
 /// The listen backlog; the kernel may cap it. When it overflows, the peer's kernel retries after a
 /// second, which is longer than the peer waits.
@@ -71,6 +74,8 @@ pub enum BindError {
 enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
+    /// An abstract socket beside a TCP address.
+    Beside(UnixListener, Transport),
 }
 
 impl Listener {
@@ -84,6 +89,18 @@ impl Listener {
                 let (stream, _) = listener.accept().await?;
                 let user = Source::User(stream.peer_cred()?.uid());
                 Ok((Unwatched::Unix(stream.into_std()?), user))
+            }
+            Self::Beside(listener, transport) => {
+                let (stream, _) = listener.accept().await?;
+                let user = stream.peer_cred()?.uid();
+                if !same_user::is_mine(user, false) {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                let socket = match transport {
+                    Transport::Shm => Unwatched::Shm(stream.into_std()?),
+                    _ => Unwatched::Unix(stream.into_std()?),
+                };
+                Ok((socket, Source::User(user)))
             }
         }
     }
@@ -156,7 +173,7 @@ fn bind_unix(path: &Path) -> io::Result<UnixListener> {
 pub struct Serving {
     address: Address,
     shared: Arc<ListenerState>,
-    accepting: tokio::task::JoinHandle<()>,
+    accepting: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl WorkerPool {
@@ -176,23 +193,51 @@ impl WorkerPool {
         if identity.is_insecure() {
             tracing::warn!(address = %bound, "INSECURE: whoever reaches this process may read, change and remove everything");
         }
-        let shared = ListenerState::new(identity, router);
-        let unlink = match &bound {
-            Address::Unix(path) => Some(path.clone()),
+        let mut serving = Serving {
+            address: bound,
+            shared: ListenerState::new(identity, router),
+            accepting: Vec::new(),
+        };
+        self.accept(&mut serving, listener);
+        Ok(serving)
+    }
+
+    /// Offers the faster transports that the identity allows beside a TCP address. If one cannot be
+    /// offered, this logs why, and peers use a slower one.
+    #[must_use]
+    pub fn offer_transports(&self, mut serving: Serving) -> Serving {
+        let _entered = self.runtime().enter();
+        let Some(address) = serving.address.as_ip() else {
+            return serving;
+        };
+        for transport in serving.shared.identity.transport().local_ones() {
+            match transport
+                .beside(address)
+                .and_then(|name| UnixListener::bind_addr(&name))
+            {
+                Ok(listener) => self.accept(&mut serving, Listener::Beside(listener, transport)),
+                Err(error) => {
+                    tracing::warn!(%address, %transport, %error, "cannot offer this transport: local peers use a slower one")
+                }
+            }
+        }
+        serving
+    }
+
+    fn accept(&self, serving: &mut Serving, listener: Listener) {
+        let unlink = match &serving.address {
+            Address::Unix(path) => Some(Unlink(path.clone())),
             Address::Tcp { .. } => None,
         };
-        let accepting = self.runtime().spawn(accept_all(Accept {
-            listener,
-            shared: shared.clone(),
-            workers: self.workers.clone(),
-            turn: self.next.clone(),
-            _unlink: unlink.map(Unlink),
-        }));
-        Ok(Serving {
-            address: bound,
-            shared,
-            accepting,
-        })
+        serving
+            .accepting
+            .push(self.runtime().spawn(accept_all(Accept {
+                listener,
+                shared: serving.shared.clone(),
+                workers: self.workers.clone(),
+                turn: self.next.clone(),
+                _unlink: unlink,
+            })));
     }
 }
 
@@ -252,7 +297,7 @@ impl Accept {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let worker = &self.workers[turn % self.workers.len()];
         let shared = self.shared.clone();
-        let on = worker.shared.clone();
+        let on = worker.poller.clone();
         worker
             .runtime
             .spawn(Connection::serve(socket, turn as u64, shared, on, place));
@@ -280,9 +325,12 @@ impl Serving {
     /// Accepts no more, lets held replies go out, tells peers that the process is stopping, and
     /// closes. What isn't done within `grace` is cut off.
     pub async fn stop(self, grace: Duration) {
-        self.accepting.abort();
-        // Wait until the port is free again. An aborted task has no result.
-        let _ = self.accepting.await;
+        // The port comes last, so that a successor that gets it finds the other names free.
+        for accepting in self.accepting.into_iter().rev() {
+            accepting.abort();
+            // Wait until the address is free again. An aborted task has no result.
+            let _ = accepting.await;
+        }
         self.shared.stop(clock::now() + grace).await;
     }
 }

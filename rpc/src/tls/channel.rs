@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rustls::{Connection, pki_types::CertificateDer};
 
+use crate::spare::{self, DECRYPTING, ENCRYPTING};
 use crate::stream::{Stream, Transferred};
 
 /// Bytes that are encrypted in one go, and sent by as few system calls as can be.
@@ -35,8 +36,10 @@ pub(crate) struct Channel {
 /// Bytes that came and are not decrypted yet.
 #[derive(Debug, Default)]
 struct Incoming {
+    /// A borrowed buffer. Only `..end` came from this connection.
     bytes: Vec<u8>,
     taken: usize,
+    end: usize,
     /// An error to report after the good bytes before it are read.
     failed: Option<io::Error>,
 }
@@ -72,6 +75,7 @@ impl Channel {
         let moved = incoming.fill(stream)?;
         let mut connection = self.connection.lock();
         while connection.is_handshaking() && incoming.advance(&mut connection)? {}
+        incoming.rest();
         // Data may have followed the handshake.
         (self.left).store(!connection.is_handshaking(), Ordering::Release);
         Ok(moved)
@@ -90,19 +94,10 @@ impl Channel {
         self.left.load(Ordering::Acquire)
     }
 
-    /// Takes the raw bytes of the last read: the peer may have answered in plaintext.
+    /// The raw bytes of the last read: the peer may have answered in plaintext.
     pub(crate) fn untaken(&self) -> Vec<u8> {
-        std::mem::take(&mut self.incoming.lock().bytes)
-    }
-
-    /// Frees the receive buffer if it is empty.
-    pub(crate) fn rest(&self) {
-        if let Some(mut incoming) = self.incoming.try_lock()
-            && incoming.taken == incoming.bytes.len()
-            && incoming.failed.is_none()
-        {
-            *incoming = Incoming::default();
-        }
+        let incoming = self.incoming.lock();
+        incoming.bytes[..incoming.end].to_vec()
     }
 
     /// Reads what the peer has sent, decrypted.
@@ -114,6 +109,7 @@ impl Channel {
             let is_full = matches!(decrypted, Ok(Transferred::Bytes(count)) if count == into.len());
             let has_left = is_full || incoming.failed.is_some();
             self.left.store(has_left, Ordering::Release);
+            incoming.rest();
             if !matches!(decrypted, Ok(Transferred::Blocked)) {
                 return decrypted;
             }
@@ -140,6 +136,9 @@ impl Channel {
             if !piece.is_empty() {
                 outgoing.of = connection.writer().write(piece)?;
             }
+            if outgoing.bytes.is_empty() {
+                outgoing.bytes = spare::take(&ENCRYPTING).unwrap_or_default();
+            }
             // This includes handshake records and alerts.
             while connection.wants_write() {
                 connection.write_tls(&mut outgoing.bytes)?;
@@ -151,6 +150,8 @@ impl Channel {
                 Transferred::Blocked => return Ok(Transferred::Blocked),
             }
         }
+        outgoing.bytes.clear();
+        spare::give_back(&ENCRYPTING, &mut outgoing.bytes);
         let Outgoing { of, .. } = std::mem::take(&mut *outgoing);
         Ok(Transferred::Bytes(of))
     }
@@ -189,7 +190,7 @@ impl Incoming {
 
     /// Feeds more received bytes to rustls. False: none are left.
     fn advance(&mut self, connection: &mut Connection) -> io::Result<bool> {
-        let mut rest = &self.bytes[self.taken..];
+        let mut rest = &self.bytes[self.taken..self.end];
         if rest.is_empty() {
             return Ok(false);
         }
@@ -200,9 +201,21 @@ impl Incoming {
 
     /// Receives once. All earlier bytes must have been fed to rustls.
     fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
-        self.taken = 0;
-        self.bytes.clear();
-        self.bytes.reserve(RECEIVED_AT_ONCE);
-        stream.receive_into(&mut self.bytes)
+        self.bytes = spare::take(&DECRYPTING).unwrap_or_else(|| vec![0; RECEIVED_AT_ONCE]);
+        (self.taken, self.end) = (0, 0);
+        let moved = stream.receive(&mut self.bytes)?;
+        if let Transferred::Bytes(count) = moved {
+            self.end = count;
+        }
+        self.rest();
+        Ok(moved)
+    }
+
+    /// Gives the buffer back if rustls has all its bytes.
+    fn rest(&mut self) {
+        if self.taken == self.end {
+            (self.taken, self.end) = (0, 0);
+            spare::give_back(&DECRYPTING, &mut self.bytes);
+        }
     }
 }

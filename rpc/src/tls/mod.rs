@@ -22,17 +22,22 @@ use crate::socket::{Socket, Transferred};
 pub(crate) const FIRST_BYTE: u8 = 22;
 
 /// Runs either side of the TLS handshake; afterwards `socket` encrypts everything. Returns the
-/// peer's identity, or `None` if its certificate names no role.
+/// peer's identity, or `None` if its certificate names no role. `heard` was read already.
 pub(crate) async fn handshake(
     socket: &Socket,
     connection: Result<rustls::Connection, Error>,
+    mut heard: &[u8],
 ) -> io::Result<Option<Proved>> {
-    let channel = socket.encrypt(Channel::new(connection.map_err(io::Error::other)?));
+    let mut connection = connection.map_err(io::Error::other)?;
+    while !heard.is_empty() {
+        connection.read_tls(&mut heard)?;
+    }
+    let channel = socket.encrypt(Channel::new(connection));
     while channel.is_handshaking() {
         flush(socket).await?;
         if channel.is_handshaking() {
             socket.readable().await?;
-            let heard = socket.try_read(|socket| channel.listen(socket.stream()));
+            let heard = channel.listen(socket.stream());
             if heard.is_err() {
                 // Send the alert, in case the peer still reads.
                 let _ = socket.send(&[]);
@@ -49,7 +54,7 @@ pub(crate) async fn handshake(
 
 /// Sends pending handshake records.
 async fn flush(socket: &Socket) -> io::Result<()> {
-    while socket.try_write(|socket| socket.send(&[]))? == Transferred::Blocked {
+    while socket.send(&[])? == Transferred::Blocked {
         socket.writable().await?;
     }
     Ok(())

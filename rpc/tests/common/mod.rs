@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ramkeep_rpc::tls::Credentials;
 use ramkeep_rpc::{
-    Address, Batch, Identity, Link, Peer, PollMode, Router, Service, Serving, Session, Wake,
-    WorkerPool,
+    Address, Batch, Identity, Link, Peer, PollMode, Router, Service, Serving, Session, Transport,
+    Wake, WorkerPool,
 };
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey};
@@ -18,6 +18,8 @@ use ramkeep_wire::{ClusterId, Micros, Party, ServerId, postcards};
 
 /// Longer than anything here takes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+pub(crate) const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Unix, Transport::Shm];
 
 pub(crate) fn key(seed: u8) -> SharedKey {
     SharedKey([seed; 32])
@@ -47,6 +49,7 @@ pub(crate) fn loopback() -> Address {
 pub(crate) struct Way {
     pub(crate) mode: PollMode,
     pub(crate) encrypted: bool,
+    pub(crate) transport: Transport,
 }
 
 impl From<PollMode> for Way {
@@ -54,6 +57,7 @@ impl From<PollMode> for Way {
         Self {
             mode,
             encrypted: false,
+            transport: Transport::default(),
         }
     }
 }
@@ -117,7 +121,9 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start(way: impl Into<Way>) -> Self {
-        let Way { mode, encrypted } = way.into();
+        let Way {
+            mode, encrypted, ..
+        } = way.into();
         Self::start_as(mode, &server_identity(encrypted.then(|| key(1))))
     }
 
@@ -127,7 +133,9 @@ impl Server {
     }
 
     pub(crate) fn routed(way: impl Into<Way>, router: Router) -> Self {
-        let Way { mode, encrypted } = way.into();
+        let Way {
+            mode, encrypted, ..
+        } = way.into();
         let identity = server_identity(encrypted.then(|| key(1)));
         Self::serving(mode, &identity, router, Arc::default())
     }
@@ -140,6 +148,7 @@ impl Server {
     ) -> Self {
         let pool = WorkerPool::start(1, mode).unwrap();
         let serving = pool.serve(&loopback(), identity, router).unwrap();
+        let serving = pool.offer_transports(serving);
         Self {
             address: serving.address().clone(),
             pool,
@@ -152,15 +161,24 @@ impl Server {
     /// Made by the key of [`Self::start`] if it is encrypted, as one of this user's processes
     /// otherwise.
     pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
-        let Way { mode, encrypted } = way.into();
+        let Way {
+            mode,
+            encrypted,
+            transport,
+        } = way.into();
         let identity = if encrypted {
             encrypting(&key(1))
         } else {
             member(self.key.clone())
         };
-        Link::connect(&self.address, &identity, Party::NONE, mode)
-            .await
-            .unwrap()
+        Link::connect(
+            &self.address,
+            &identity.with_transport(transport),
+            Party::NONE,
+            mode,
+        )
+        .await
+        .unwrap()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A batch runs under one hold of the writer lock. Its changes are sent to the backups before
-//!    the batch ends.
+//!    the batch ends, or [`DataPlane::unsent`] is raised.
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
 //! 3. A connection that holds replies is registered to be woken, or asks for another turn.
 
@@ -64,7 +64,7 @@ impl<C: LinkCarrier> DataLine<C> {
             owes += run.owes;
         }
         if self.data.take_scan_removals() || mutated {
-            self.plane.pump(ended);
+            self.plane.send_writes(ended);
         }
         // Help the cleaner while the backups store the writes.
         if owes > 0 && self.plane.master().help(owes) == Cleaned::Sealed {

@@ -34,6 +34,7 @@ pub struct DataPlane<C> {
     wakes: AtomicU64,
     /// Whether a held reply waits for the master lease.
     lease_wanted: AtomicBool,
+    unsent: Wake,
     /// Woken whenever more is durable.
     follower: OnceLock<Waker>,
 }
@@ -49,6 +50,7 @@ impl<C: LinkCarrier> DataPlane<C> {
             holders: AtomicUsize::new(0),
             wakes: AtomicU64::new(0),
             lease_wanted: AtomicBool::new(false),
+            unsent: Wake::new(),
             follower: OnceLock::new(),
         }
     }
@@ -96,6 +98,23 @@ impl<C: LinkCarrier> DataPlane<C> {
             follower.wake_by_ref();
         }
         moved
+    }
+
+    /// Raised when writes wait for others to join them. The caller lets the connections that are
+    /// ready run, then takes the wake and calls [`DataPlane::pump`].
+    #[must_use]
+    pub fn unsent(&self) -> &Wake {
+        &self.unsent
+    }
+
+    /// Sends new writes at once if no reply is held. Otherwise more writes are likely to follow,
+    /// and one message carries them all (group commit).
+    pub(super) fn send_writes(&self, now: Micros) {
+        if self.holders.load(Ordering::Relaxed) == 0 {
+            self.pump(now);
+        } else {
+            self.unsent.wake();
+        }
     }
 
     /// Removes some overdue objects and sends their tombstones. Returns when to call again.

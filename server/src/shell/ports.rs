@@ -1,7 +1,6 @@
 //! The services on a server's port: data requests, and what the core answers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use ramkeep_master::store::WallClock;
 use ramkeep_rpc::{Batch, Link, Peer, Proved, Router, Service, Session, Wake, clock};
@@ -40,7 +39,6 @@ impl Service for DataService {
             peer: peer.proved.clone(),
             line: None,
             wake,
-            nudged: Arc::default(),
         })
     }
 }
@@ -51,8 +49,6 @@ struct DataPort {
     /// Opened by the first request that finds a master.
     line: Option<DataLine<Link>>,
     wake: Wake,
-    /// Whether a task that calls `wake` is already scheduled.
-    nudged: Arc<AtomicBool>,
 }
 
 impl Session for DataPort {
@@ -71,11 +67,10 @@ impl Session for DataPort {
         Ok(())
     }
 
-    fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool {
-        let (Some(line), Some(plane)) = (&mut self.line, self.shell.plane()) else {
+    fn poll(&mut self, _: Micros, out: &mut Vec<u8>) -> bool {
+        let Some(line) = &mut self.line else {
             return false;
         };
-        self.shell.drive(plane, now);
         let released = line.release(out, &clock::now, WallClock(&clock::wall));
         self.nudge();
         released
@@ -93,16 +88,9 @@ impl Session for DataPort {
 impl DataPort {
     /// If the connection has more work, wakes it after the worker's other tasks have run.
     fn nudge(&self) {
-        let wants_a_turn = self.line.as_ref().is_some_and(DataLine::wants_a_turn);
-        if !wants_a_turn || self.nudged.swap(true, Ordering::AcqRel) {
-            return;
+        if self.line.as_ref().is_some_and(DataLine::wants_a_turn) {
+            self.wake.wake();
         }
-        let (wake, nudged) = (self.wake.clone(), self.nudged.clone());
-        tokio::spawn(async move {
-            tokio::task::yield_now().await;
-            nudged.store(false, Ordering::Release);
-            wake.wake();
-        });
     }
 }
 

@@ -61,7 +61,8 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
                 store.populate_ahead();
             }
             Driven::WaitsForBackups => {
-                wait_for_backups(shell, plane);
+                plane.pump(clock::now());
+                std::thread::park_timeout(DURABLE_WAIT);
                 spent.add(|spent| &mut spent.durable);
             }
             Driven::WaitsForSegments => {
@@ -86,14 +87,6 @@ fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition, spent: &mut R
         *sent = appended;
         plane.pump(clock::now());
         spent.add(|spent| &mut spent.sending);
-    }
-}
-
-/// Handles the backups' acknowledgements, and sleeps briefly if nothing became durable.
-fn wait_for_backups(shell: &ServerShell, plane: &DataPlane<Link>) {
-    if !shell.drive(plane, clock::now()) {
-        plane.pump(clock::now());
-        std::thread::park_timeout(DURABLE_WAIT);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The process around the core: passes events to the core, and performs its outputs.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -18,6 +19,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
+use tokio::task::coop::cooperative;
 
 use super::threads::Threads;
 use super::{cleaning, memory};
@@ -244,6 +246,7 @@ impl ServerShell {
 
     fn begin(&self, plane: &Arc<DataPlane<Link>>) {
         plane.wake_on_durable(Waker::from(self.threads.clone()));
+        tokio::spawn(send_writes(plane.clone()));
         memory::populate_ahead(plane, self.prefault);
         cleaning::clean(plane, self.threads.clone());
         // The core emits `Adopt` only once.
@@ -254,18 +257,14 @@ impl ServerShell {
     pub(super) fn wake_timer(&self) {
         self.timer.notify_one();
     }
+}
 
-    /// Polls for acknowledgements, and pumps if there were any. Returns whether more is durable.
-    pub(super) fn drive(&self, plane: &DataPlane<Link>, now: Micros) -> bool {
-        let (links, master) = (plane.links(), plane.master());
-        let mut any = false;
-        for link in links.all().iter() {
-            let mut take = |envelope: Envelope<'_>| {
-                any |= links.handle_received(now, master, link, &envelope);
-            };
-            link.carrier.try_receive(&mut take);
-        }
-        any && plane.pump(now)
+/// Sends the writes of many connections together. A woken task runs after those that were ready
+/// before it.
+async fn send_writes(plane: Arc<DataPlane<Link>>) {
+    loop {
+        cooperative(poll_fn(|cx| plane.unsent().poll(cx))).await;
+        plane.pump(clock::now());
     }
 }
 

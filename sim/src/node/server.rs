@@ -38,6 +38,8 @@ const STEPS: [usize; 4] = [1, 3, 3, 20];
 const PACES: [u64; 5] = [30, 300, 300, 2_000, 8_000];
 /// The search for overdue objects is late by this many paces, so that clients meet some of them.
 const EXPIRY_LAG: u32 = 100;
+/// How long writes wait for others to join them, as during a busy round of a worker.
+const GROUP_COMMIT: Duration = Duration::from_micros(200);
 /// A replica is read back every so many milliseconds.
 const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
 
@@ -81,6 +83,8 @@ pub struct ServerNode {
     cleaning: Cleaning,
     /// When the search for overdue objects goes on.
     expires_at: Micros,
+    /// When the writes that wait for others are sent.
+    sends_at: Option<Micros>,
     carried: Carried,
     stopped: bool,
     /// Set if the backup lies.
@@ -128,6 +132,7 @@ impl ServerNode {
             replays,
             cleaning,
             expires_at: now,
+            sends_at: None,
             carried: Carried::default(),
             stopped: false,
             liar: None,
@@ -182,6 +187,7 @@ impl ServerNode {
             connections,
             replays,
             self.cleaning.next,
+            self.sends_at,
         ];
         all.into_iter().flatten().min().filter(|_| !self.stopped)
     }
@@ -322,6 +328,7 @@ impl ServerNode {
             self.expires_at = next + self.cleaning.pace * lag;
         }
         self.clean(context.now);
+        self.send_writes(context.now);
         loop {
             self.perform_all(context);
             let Some(carried) = self.carried.pop() else {
@@ -334,6 +341,18 @@ impl ServerNode {
             self.connections.perform(context, carried);
         }
         self.release(context);
+    }
+
+    fn send_writes(&mut self, now: Micros) {
+        let Some(plane) = self.core.plane() else {
+            return;
+        };
+        if plane.unsent().take() {
+            self.sends_at.get_or_insert(now + GROUP_COMMIT);
+        }
+        if self.sends_at.take_if(|at| *at <= now).is_some() {
+            plane.pump(now);
+        }
     }
 
     fn perform_all(&mut self, context: &mut Context<'_>) {

@@ -1,0 +1,124 @@
+//! Which transport two processes use, and what a hostile peer can do with shared memory.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod common;
+
+use std::fs::File;
+use std::io::{IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+
+use common::{PATIENCE, Server, TRANSPORTS, key, member, server_identity};
+use ramkeep_rpc::{Address, Caller, Identity, Link, PollMode, Transport};
+use ramkeep_wire::Party;
+use ramkeep_wire::envelope::Kind;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::process::{Uid, geteuid};
+
+/// The transport of a new link, after an echo over it that is larger than a ring.
+async fn used(address: &Address, identity: &Identity) -> Transport {
+    let link = Link::connect(address, identity, Party::NONE, PollMode::Adaptive);
+    let caller = Caller::new(link.await.unwrap());
+    let payload = b"ramkeep".repeat(100_000);
+    assert!(caller.call(Kind::StatusRequest, &payload, PATIENCE).await == Ok(payload));
+    caller.link().transport()
+}
+
+fn offering(transport: Transport) -> Server {
+    Server::start_as(
+        PollMode::Adaptive,
+        &server_identity(None).with_transport(transport),
+    )
+}
+
+fn shm_name(server: &Server) -> SocketAddr {
+    SocketAddr::from_abstract_name(format!("ramkeep/shm/{}", server.address)).unwrap()
+}
+
+/// Asks for shared memory as a client does.
+fn ask_for_rings(server: &Server) -> Option<(UnixStream, File)> {
+    let socket = UnixStream::connect_addr(&shm_name(server)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(
+        &socket,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        RecvFlags::empty(),
+    )
+    .unwrap();
+    let RecvAncillaryMessage::ScmRights(mut files) = control.drain().next()? else {
+        return None;
+    };
+    Some((socket, files.next()?.into()))
+}
+
+fn as_another_user<T: Send>(act: impl FnOnce() -> T + Send) -> T {
+    let change = || rustix::thread::set_thread_uid(Uid::from_raw(4_242)).map(|()| act());
+    std::thread::scope(|scope| scope.spawn(change).join().unwrap().unwrap())
+}
+
+#[tokio::test]
+async fn the_fastest_transport_that_both_sides_allow_is_used() {
+    for offered in TRANSPORTS {
+        let server = offering(offered);
+        for wanted in TRANSPORTS {
+            let identity = member(None).with_transport(wanted);
+            assert_eq!(used(&server.address, &identity).await, offered.min(wanted));
+        }
+    }
+}
+
+#[tokio::test]
+async fn shared_memory_needs_the_key_as_tcp_does() {
+    let server = Server::start_as(PollMode::Never, &server_identity(Some(key(1))));
+    assert_eq!(
+        used(&server.address, &member(Some(key(1)))).await,
+        Transport::Shm
+    );
+    let wrong = member(Some(key(2)));
+    let refused = Link::connect(&server.address, &wrong, Party::NONE, PollMode::Never).await;
+    assert!(refused.unwrap_err().is_final());
+}
+
+#[tokio::test]
+async fn a_peer_that_lies_in_shared_memory_is_disconnected_and_others_are_served() {
+    let server = offering(Transport::Shm);
+    // The first claims bytes that are no envelope. The others claim more than the ring holds.
+    for written in [100, 1 << 20, u64::MAX] {
+        let (mut socket, file) = ask_for_rings(&server).unwrap();
+        file.write_all_at(&written.to_ne_bytes(), 256 << 10)
+            .unwrap();
+        // The server may have closed already.
+        let _ = socket.write(&[0]);
+        let end = socket.read(&mut [0]).map_err(|error| error.kind());
+        assert!(matches!(
+            end,
+            Ok(0) | Err(std::io::ErrorKind::ConnectionReset)
+        ));
+    }
+    assert_eq!(used(&server.address, &member(None)).await, Transport::Shm);
+}
+
+#[tokio::test]
+async fn a_server_that_cannot_give_shared_memory_is_reached_by_a_socket() {
+    let server = offering(Transport::Unix);
+    let failing = UnixListener::bind_addr(&shm_name(&server)).unwrap();
+    std::thread::spawn(move || drop(failing.accept()));
+    assert_eq!(used(&server.address, &member(None)).await, Transport::Unix);
+}
+
+#[tokio::test]
+async fn another_user_neither_gets_nor_gives_shared_memory() {
+    if !geteuid().is_root() {
+        return eprintln!("skipped: only root can act as another user");
+    }
+    let server = offering(Transport::Shm);
+    assert!(as_another_user(|| ask_for_rings(&server)).is_none());
+    let server = offering(Transport::Tcp);
+    let _squatter = as_another_user(|| UnixListener::bind_addr(&shm_name(&server)).unwrap());
+    assert_eq!(used(&server.address, &member(None)).await, Transport::Tcp);
+}
