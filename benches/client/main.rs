@@ -13,6 +13,7 @@ use std::time::Instant;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, end};
+use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Client, PollMode, Table};
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN, RESPONSE_ITEM_LEN};
 use ramkeep_wire::envelope::HEADER_LEN;
@@ -45,12 +46,34 @@ fn compare() -> BenchResult<()> {
     println!("on a current-thread runtime");
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(measure(&coordinator, echo_at, rounds, turns))?;
-    println!("on a multi-thread runtime");
+    println!("in the main future of a multi-thread runtime");
     let runtime = Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(measure(&coordinator, echo_at, rounds, 1))
+    runtime.block_on(measure(&coordinator, echo_at, rounds, 1))?;
+    println!("in a task of a multi-thread runtime");
+    let address = coordinator.clone();
+    let task = runtime.spawn(async move { measure(&address, echo_at, rounds, 1).await });
+    runtime.block_on(task)??;
+    drop(runtime);
+    println!("with the blocking client");
+    measure_blocking(&coordinator, echo_at, rounds)
+}
+
+fn measure_blocking(coordinator: &str, echo_at: SocketAddr, rounds: usize) -> BenchResult<()> {
+    let table = BlockingClient::connect([coordinator])?.table("t")?;
+    let (mut echoes, mut reads) = (Vec::new(), Vec::new());
+    for _ in 0..rounds / CHUNK {
+        echoes.extend(echo(echo_at)?.split_off(WARM_UP));
+        for round in 0..CHUNK {
+            let start = Instant::now();
+            assert!(table.read(KEY)?.is_some());
+            reads.extend((round >= WARM_UP).then(|| start.elapsed().as_nanos() as u64));
+        }
+    }
+    print_ratio(echoes, reads);
+    Ok(())
 }
 
 async fn measure(
@@ -72,9 +95,7 @@ async fn measure(
             echoes.extend(echo(echo_at)?.split_off(WARM_UP));
             reads.extend(read(&table, CHUNK).await?.split_off(WARM_UP));
         }
-        let echo = print("bare echo", echoes);
-        let read = print("read", reads);
-        println!("ratio {:.2}", read / echo);
+        print_ratio(echoes, reads);
         for depth in [8, 64] {
             let rate = tasks(&table, depth, rounds * 8).await?;
             println!("{depth} tasks: {rate:.0} reads/s");
@@ -85,6 +106,11 @@ async fn measure(
         }
     }
     Ok(())
+}
+
+fn print_ratio(echoes: Vec<u64>, reads: Vec<u64>) {
+    let echo = print("bare echo", echoes);
+    println!("ratio {:.2}", print("read", reads) / echo);
 }
 
 /// Prints percentiles of times in nanoseconds, and returns the median.
