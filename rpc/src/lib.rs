@@ -55,6 +55,8 @@ pub mod tls;
 #[cfg(feature = "sockets")]
 mod transport;
 mod wake;
+#[cfg(feature = "sockets")]
+mod watched;
 pub mod wires;
 #[cfg(feature = "sockets")]
 mod wiring;

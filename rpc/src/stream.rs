@@ -28,6 +28,7 @@ use crate::polling::PollMode;
 use crate::same_user;
 use crate::shm::ShmStream;
 use crate::transport::Transport;
+use crate::watched::WatchedTcp;
 
 /// Bytes that a Unix socket takes before its peer reads, as far as the system allows.
 const SOCKET_BUFFER: usize = 1 << 20;
@@ -72,7 +73,7 @@ pub(crate) struct Stream {
 }
 
 enum Medium {
-    Tcp(TcpStream),
+    Tcp(WatchedTcp),
     Unix(UnixStream),
     Shm(ShmStream),
 }
@@ -138,6 +139,7 @@ impl Stream {
         sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
         sockopt::set_tcp_keepintvl(fd, KEEPALIVE_EVERY)?;
         sockopt::set_tcp_keepcnt(fd, KEEPALIVE_TRIES)?;
+        let stream = WatchedTcp::new(stream)?;
         Ok(Self::new(Medium::Tcp(stream), Poller::for_sockets()))
     }
 
@@ -292,6 +294,13 @@ impl Stream {
             (None, _) => {}
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// See [`WatchedTcp::unwatch`].
+    pub(crate) fn unwatch(&self) {
+        if let Medium::Tcp(stream) = &self.medium {
+            stream.unwatch();
+        }
     }
 
     /// Sends nothing more, or ends both directions.

@@ -156,6 +156,17 @@ impl Link {
         self.inner().close(Closed::Here);
     }
 
+    /// Arrivals over TCP wake no thread until the next [`Link::poll_ready`]. For a link that is
+    /// polled, and on which no task sleeps.
+    pub fn unwatch(&self) {
+        let inner = self.inner();
+        // A flushing task sleeps on the socket. The lock keeps one from starting.
+        let _queue = inner.send.lock();
+        if !inner.flushing.load(Ordering::Relaxed) {
+            inner.socket.stream().unwatch();
+        }
+    }
+
     /// Bytes appended that the socket hasn't taken yet.
     #[must_use]
     pub fn unsent(&self) -> usize {
