@@ -2,7 +2,7 @@
 //! many bytes over a socket whose ends both poll; then with many tasks, and many keys at a time.
 //!
 //! `cargo build --release && cargo run --release -p ramkeep-benches --bin client -- [rounds]
-//! [turns]`
+//! [turns] [tcp|unix|shm]`
 #![forbid(unsafe_code)]
 
 use std::io::{ErrorKind, Read, Write};
@@ -14,7 +14,7 @@ use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, end};
 use ramkeep_client::blocking::BlockingClient;
-use ramkeep_client::{Client, PollMode, Table};
+use ramkeep_client::{Builder as Settings, Client, Table, Transport};
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN, RESPONSE_ITEM_LEN};
 use ramkeep_wire::envelope::HEADER_LEN;
 use tokio::runtime::Builder;
@@ -37,32 +37,36 @@ fn compare() -> BenchResult<()> {
     let mut arguments = std::env::args().skip(1).map(|text| text.parse::<usize>());
     let rounds = arguments.next().transpose()?.unwrap_or(50_000);
     let turns = arguments.next().transpose()?.unwrap_or(3);
+    let transport = std::env::args().nth(3).map(|text| text.parse());
+    let transport = transport.transpose()?.unwrap_or(Transport::Tcp);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
     let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));
-    let coordinator = cluster.coordinators[0].clone();
+    let settings = Client::builder()
+        .coordinators(&cluster.coordinators)
+        .transport(transport);
     println!("on a current-thread runtime");
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(measure(&coordinator, echo_at, rounds, turns))?;
+    runtime.block_on(measure(&settings, echo_at, rounds, turns))?;
     println!("in the main future of a multi-thread runtime");
     let runtime = Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(measure(&coordinator, echo_at, rounds, 1))?;
+    runtime.block_on(measure(&settings, echo_at, rounds, 1))?;
     println!("in a task of a multi-thread runtime");
-    let address = coordinator.clone();
-    let task = runtime.spawn(async move { measure(&address, echo_at, rounds, 1).await });
+    let moved = settings.clone();
+    let task = runtime.spawn(async move { measure(&moved, echo_at, rounds, 1).await });
     runtime.block_on(task)??;
     drop(runtime);
     println!("with the blocking client");
-    measure_blocking(&coordinator, echo_at, rounds)
+    measure_blocking(&settings, echo_at, rounds)
 }
 
-fn measure_blocking(coordinator: &str, echo_at: SocketAddr, rounds: usize) -> BenchResult<()> {
-    let table = BlockingClient::connect([coordinator])?.table("t")?;
+fn measure_blocking(settings: &Settings, echo_at: SocketAddr, rounds: usize) -> BenchResult<()> {
+    let table = BlockingClient::connect_with(settings.clone())?.table("t")?;
     let (mut echoes, mut reads) = (Vec::new(), Vec::new());
     for _ in 0..rounds / CHUNK {
         echoes.extend(echo(echo_at)?.split_off(WARM_UP));
@@ -77,16 +81,12 @@ fn measure_blocking(coordinator: &str, echo_at: SocketAddr, rounds: usize) -> Be
 }
 
 async fn measure(
-    coordinator: &str,
+    settings: &Settings,
     echo_at: SocketAddr,
     rounds: usize,
     turns: usize,
 ) -> BenchResult<()> {
-    let client = Client::builder()
-        .coordinators([coordinator])
-        .poll_mode(PollMode::Adaptive)
-        .connect()
-        .await?;
+    let client = settings.clone().connect().await?;
     let table = client.create_table("t").await?;
     table.write(KEY, VALUE).await?;
     for _ in 0..turns {
