@@ -22,6 +22,8 @@ pub const MAX_CONTROL: usize = 1_024;
 pub const MAX_CONNECTIONS_PER_SERVER: usize = 64;
 /// Buffers of finished operations are kept for the next up to this size.
 pub(crate) const KEEP_BUFFER: usize = 1 << 10;
+/// This many larger buffers are kept for a while, because new ones cost page faults.
+pub(crate) const KEEP_LARGE_BUFFERS: usize = 16;
 
 /// How long operations may take, unless the caller says otherwise.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use ramkeep_wire::{ClientLease, KeyHash, KeyHasher, Micros, RpcId, ServerId, Tab
 
 use super::map::Routes;
 use crate::error::Error;
-use crate::limits::{KEEP_BUFFER, MAX_PENDING};
+use crate::limits::{KEEP_BUFFER, KEEP_LARGE_BUFFERS, MAX_PENDING};
 use crate::position::ScanPosition;
 use crate::types::Outcome;
 
@@ -112,6 +112,8 @@ pub(crate) struct Slots {
     slots: Vec<OperationSlot>,
     free: Vec<u32>,
     bytes: usize,
+    /// Large buffers of finished operations.
+    spare: Vec<Vec<u8>>,
 }
 
 impl Slots {
@@ -126,6 +128,7 @@ impl Slots {
     }
 
     /// Begins an operation. There must be room: [`Slots::len`] below [`MAX_PENDING`].
+    #[inline]
     pub(crate) fn begin(
         &mut self,
         item: &Item<'_>,
@@ -147,6 +150,11 @@ impl Slots {
         slot.attempts = 0;
         slot.refused_by = None;
         slot.phase = OperationPhase::Abandoned;
+        let len = item.value.len();
+        if len >= KEEP_BUFFER {
+            let fits = |spare: &Vec<u8>| (len..2 * len).contains(&spare.capacity());
+            slot.item = self.spare.pop().filter(fits).unwrap_or_default();
+        }
         slot.item.clear();
         let id = wire_id(index, slot.generation);
         Item { id, ..*item }.write(&mut slot.item);
@@ -154,6 +162,7 @@ impl Slots {
         OpId::data(index, slot.generation)
     }
 
+    #[cold]
     fn grow(&mut self) -> u32 {
         let index = self.slots.len();
         assert!(index < MAX_PENDING, "room was looked for before");
@@ -237,6 +246,11 @@ impl Slots {
         (OpId::data(index as u32, slot.generation), slot)
     }
 
+    /// Frees the large buffers that no operation uses.
+    pub(crate) fn trim(&mut self) {
+        self.spare.clear();
+    }
+
     /// Slots ever used.
     pub(crate) fn high_water(&self) -> usize {
         self.slots.len()
@@ -258,9 +272,9 @@ impl Slots {
         if slot.phase != OperationPhase::Done {
             return None;
         }
-        let result = slot.result.take();
-        self.abandon(op);
-        result
+        slot.phase = OperationPhase::Abandoned;
+        self.release(op);
+        self.slots[op.index() as usize].result.take()
     }
 
     /// Discards the result, and frees the slot unless an answer is still owed.
@@ -284,6 +298,7 @@ impl Slots {
     }
 
     /// Frees the slot unless an answer is owed under its wire id.
+    #[inline]
     fn release(&mut self, op: OpId) {
         let slot = &mut self.slots[op.index() as usize];
         if slot.wire.is_some() {
@@ -291,7 +306,8 @@ impl Slots {
         }
         self.bytes -= slot.item.len();
         if slot.item.capacity() > KEEP_BUFFER {
-            slot.item = Vec::new();
+            self.spare.truncate(KEEP_LARGE_BUFFERS - 1);
+            self.spare.push(std::mem::take(&mut slot.item));
         }
         slot.scan = None;
         slot.phase = OperationPhase::Free;
@@ -331,6 +347,10 @@ mod tests {
     use super::*;
 
     fn begin(slots: &mut Slots) -> OpId {
+        begin_with(slots, b"")
+    }
+
+    fn begin_with(slots: &mut Slots, value: &[u8]) -> OpId {
         let item = Item {
             op: Op::Read,
             id: 0,
@@ -338,7 +358,7 @@ mod tests {
             rpc: RpcId(0),
             rules: RejectRules::default(),
             key: b"k",
-            value: b"",
+            value,
             attributes: ramkeep_wire::data::Attributes::NONE,
         };
         slots.begin(&item, KeyHash(0), Micros(0), None)
@@ -376,6 +396,18 @@ mod tests {
         slots.clear_wire(first);
         assert_eq!(slots.owed(ServerId(1), id), None);
         assert_eq!(begin(&mut slots).slot(), first.slot());
+    }
+
+    #[test]
+    fn a_large_buffer_is_reused_only_for_a_value_of_similar_size() {
+        let mut slots = Slots::default();
+        let [first, similar, small] = [9_000, 8_000, 2_000].map(|len| {
+            let op = begin_with(&mut slots, &vec![0; len]);
+            let capacity = slots.get(op).unwrap().item.capacity();
+            slots.abandon(op);
+            capacity
+        });
+        assert!(similar == first && small < 4_000);
     }
 
     #[test]

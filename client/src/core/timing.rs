@@ -33,6 +33,7 @@ impl Core {
     /// Fails the operations past their deadline, and retries those whose wait is over.
     pub(super) fn sweep(&mut self, now: Micros) {
         self.wake_bound = NEVER;
+        self.slots.trim();
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             if matches!(
