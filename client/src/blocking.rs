@@ -14,8 +14,7 @@
 //! ```
 //!
 //! Each method does what the async method of that name does, with the same errors and deadline.
-//! A background thread connects, renews the client lease and watches deadlines. Answers wake that
-//! thread too, so a call costs some microseconds more than on a current-thread runtime.
+//! A background thread connects, renews the client lease and watches deadlines.
 
 use std::time::Duration;
 

@@ -48,9 +48,9 @@
 //!
 //! # Latency
 //! The task that awaits an answer polls the socket itself, so one read at a time costs little more
-//! than a bare echo over the same socket. That holds on current-thread runtimes. A multi-thread
-//! runtime also wakes an idle thread for each answer, which costs some microseconds. `Builder` sets
-//! the poll mode.
+//! than a bare echo over the same socket. That holds on every runtime, and for `blocking`. Polling
+//! delays the thread's other tasks by at most 250 microseconds at a time. Clients that wait on one
+//! thread together sleep instead. `Builder` sets the poll mode.
 //!
 //! # Inside
 //! [`session`] is a pure state machine, which the simulator also runs. The rest of the crate drives

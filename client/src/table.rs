@@ -348,8 +348,8 @@ impl Table {
         }
     }
 
-    async fn one(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
-        one(&self.lane, operation, self.deadline).await
+    fn one(&self, operation: Operation<'_>) -> impl Future<Output = Result<Outcome, Error>> {
+        one(&self.lane, operation, self.deadline)
     }
 }
 

@@ -225,6 +225,41 @@ async fn tasks_of_one_thread_share_envelopes() {
 }
 
 #[tokio::test]
+async fn each_of_many_clients_on_one_thread_sends_batches() {
+    let cluster = Cluster::start(1);
+    let mut tables = Vec::new();
+    for _ in 0..8 {
+        tables.push(cluster.client().await.create_table("t").await.unwrap());
+    }
+    let mut tasks = tokio::task::JoinSet::new();
+    for table in tables.iter().cycle().take(8 * 16).cloned() {
+        tasks.spawn(async move {
+            for _ in 0..20 {
+                table.increment("n", 1).await.unwrap();
+            }
+        });
+    }
+    tasks.join_all().await;
+    // A driver that the watchdog wakes may split a batch.
+    let envelopes = cluster.envelopes();
+    assert!(envelopes.len() <= 4 * 8 * 20, "{envelopes:?}");
+}
+
+#[tokio::test]
+async fn joined_calls_share_an_envelope() {
+    let cluster = Cluster::start(1);
+    let table = cluster.client().await.create_table("t").await.unwrap();
+    // The first calls also wait for the map and the connection.
+    tokio::try_join!(table.read("a"), table.read("b")).unwrap();
+    cluster.envelopes();
+    for _ in 0..10 {
+        let found = tokio::try_join!(table.read("a"), table.read("b"), table.read("c"));
+        assert_eq!(found, Ok((None, None, None)));
+    }
+    assert_eq!(cluster.envelopes(), [3; 10]);
+}
+
+#[tokio::test]
 async fn every_poll_mode_works() {
     for mode in [PollMode::Adaptive, PollMode::Always, PollMode::Never] {
         let cluster = Cluster::start_with(2, None, mode);

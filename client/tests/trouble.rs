@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use common::{Cluster, Fault};
 use ramkeep_client::blocking::BlockingClient;
-use ramkeep_client::{Client, Error, Table};
+use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::data::Status;
 
@@ -132,8 +132,11 @@ async fn operations_given_up_do_not_disturb_others() {
 #[tokio::test]
 async fn a_leader_that_is_not_polled_any_more_is_replaced() {
     let cluster = Cluster::start(1);
-    let table = table(&cluster).await;
+    let client = cluster.client().await;
+    let table = client.create_table("t").await.unwrap();
     table.write(b"k", b"v").await.unwrap();
+    // After two calls at once, the next call yields before it sends.
+    let _ = tokio::join!(client.create_table("t"), table.read(b"k"));
     let mut stuck = Box::pin(table.read(b"k"));
     // Polled once: it leads now. Then nobody polls it, and nobody drops it.
     let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(stuck.as_mut().poll(cx))).await;
@@ -272,4 +275,29 @@ async fn a_blocking_client_works_on_the_runtime_that_it_blocks() {
     let cluster = Cluster::start(1);
     let client = BlockingClient::connect([&cluster.coordinator]).unwrap();
     assert_eq!(client.create_table("t").unwrap().read("k"), Ok(None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocking_client_works_on_the_worker_that_it_blocks() {
+    let cluster = Cluster::start(1);
+    let coordinator = cluster.coordinator.clone();
+    let task = tokio::spawn(async move {
+        let client = BlockingClient::connect([coordinator]).unwrap();
+        let table = client.create_table("t").unwrap();
+        (1..=100).for_each(|sum| assert_eq!(table.increment("n", 1), Ok(sum)));
+    });
+    task.await.unwrap();
+}
+
+#[tokio::test]
+async fn callers_that_sleep_get_their_retries_and_deadlines() {
+    let cluster = Cluster::start(1);
+    let builder = Client::builder().coordinators([&cluster.coordinator]);
+    let client = builder.poll_mode(PollMode::Never).connect().await.unwrap();
+    let table = client.create_table("t").await.unwrap();
+    cluster.order(&[Fault::Say(Status::RetryLater), Fault::DoAndHang]);
+    assert_eq!(table.increment("n", 1).await, Ok(1));
+    cluster.order(&[Fault::Silence]);
+    let hasty = table.with_deadline(Duration::from_millis(50));
+    assert_eq!(hasty.increment("n", 1).await, Err(MAYBE));
 }

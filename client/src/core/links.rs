@@ -62,6 +62,14 @@ impl ServerLink {
             && self.in_flight < MAX_IN_FLIGHT_ITEMS
     }
 
+    /// Marks the link as listed if it is ready. Returns whether the ready list still lacks it.
+    #[inline]
+    pub(crate) fn list(&mut self) -> bool {
+        let is_new = !self.listed && self.is_ready();
+        self.listed |= is_new;
+        is_new
+    }
+
     /// The connection broke or could not be made.
     pub(crate) fn break_down(&mut self, now: Micros, reason: &str) {
         self.failures += 1;
@@ -75,11 +83,12 @@ impl ServerLink {
         self.state = LinkState::Resting(now + backoff(1));
     }
 
-    /// The server answered.
+    /// The server answered. So it has read, and a full send buffer may have room again.
     #[inline]
     pub(crate) fn answered(&mut self, now: Micros) {
         self.heard = now;
         self.failures = 0;
+        self.state = LinkState::Usable;
         if self.trouble.is_some() {
             self.trouble = None;
         }
@@ -114,5 +123,20 @@ impl ServerLink {
         };
         let silence = (self.in_flight > 0).then(|| self.heard + SILENCE);
         rest.into_iter().chain(silence).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_ends_the_pause_after_a_full_send_buffer() {
+        let mut link = ServerLink::new(Vec::new());
+        link.queue.push_back(OpId::control(1));
+        link.rest(Micros(0));
+        assert!(!link.list());
+        link.answered(Micros(1));
+        assert!(link.list());
     }
 }

@@ -65,7 +65,7 @@ pub enum NotStarted {
     Refused(#[from] Error),
 }
 
-const NEVER: Micros = Micros(u64::MAX);
+pub(crate) const NEVER: Micros = Micros(u64::MAX);
 
 /// The client's core.
 #[derive(Debug)]
@@ -86,7 +86,6 @@ pub(crate) struct Core {
     wake_bound: Micros,
     next_correlation: u64,
     attention: bool,
-    last_batch: usize,
 }
 
 impl Core {
@@ -111,12 +110,12 @@ impl Core {
             wake_bound: NEVER,
             next_correlation: 1,
             attention: true,
-            last_batch: 0,
         }
     }
 
     /// Begins an operation that ends at `deadline` at the latest. Limits are checked here, before
     /// anything is sent.
+    #[inline]
     pub(crate) fn start(
         &mut self,
         now: Micros,
@@ -285,6 +284,7 @@ impl Core {
 
     /// Whether an answer is owed by this target.
     #[must_use]
+    #[inline]
     pub(crate) fn expects(&self, target: Target) -> bool {
         match target {
             Target::Server(server) => (self.servers.get(&server)).is_some_and(|l| l.in_flight > 0),
@@ -297,6 +297,7 @@ impl Core {
         &mut self.lease
     }
 
+    #[inline]
     fn complete(&mut self, op: OpId, result: Result<Outcome, Error>) {
         if let Some(slot) = self.slots.get(op)
             && slot.rpc != RpcId(0)

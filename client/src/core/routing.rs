@@ -10,7 +10,7 @@ use super::map::Route;
 use super::slots::{Awaited, OpId, OperationPhase};
 use super::{Core, NEVER, Target};
 use crate::error::Error;
-use crate::limits::{NOT_SERVED_LAST, backoff};
+use crate::limits::{MAX_PENDING, NOT_SERVED_LAST, backoff};
 
 impl Core {
     /// Queues an operation for the owner of its tablet, or makes it wait for a newer map.
@@ -19,12 +19,20 @@ impl Core {
             return;
         };
         match self.routes.route(slot.table, slot.hash) {
-            Route::Server(server) if self.servers.contains_key(&server) => {
+            Route::Server(server) if let Some(link) = self.servers.get_mut(&server) => {
                 slot.phase = OperationPhase::Queued(server);
                 if slot.scan.is_some() {
                     self.slots.fit_scan(op, &self.routes);
                 }
-                self.enqueue(server, op);
+                if link.queue.len() >= 2 * MAX_PENDING {
+                    let phase = |op: &OpId| self.slots.get(*op).map(|slot| slot.phase);
+                    link.queue
+                        .retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
+                }
+                link.queue.push_back(op);
+                if link.list() {
+                    self.ready.push_back(server);
+                }
             }
             Route::Server(_) | Route::NotServed => {
                 slot.attempts += 1;

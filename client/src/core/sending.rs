@@ -5,29 +5,14 @@ use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::{Micros, Party, ServerId};
 
-use super::slots::{Awaited, OpId, OperationPhase};
+use super::links::ServerLink;
+use super::slots::{Awaited, OperationPhase};
 use super::{Core, Target};
-use crate::limits::{MAX_BATCH_BYTES, MAX_PENDING};
+use crate::limits::MAX_BATCH_BYTES;
 
 impl Core {
-    pub(super) fn enqueue(&mut self, server: ServerId, op: OpId) {
-        let link = self.servers.get_mut(&server).expect("the caller looked");
-        if link.queue.len() >= 2 * MAX_PENDING {
-            let slots = &self.slots;
-            let waits = |op: &OpId| slots.get(*op).map(|slot| slot.phase);
-            link.queue
-                .retain(|op| waits(op) == Some(OperationPhase::Queued(server)));
-        }
-        link.queue.push_back(op);
-        self.list(server);
-    }
-
     pub(super) fn list(&mut self, server: ServerId) {
-        if let Some(link) = self.servers.get_mut(&server)
-            && !link.listed
-            && link.is_ready()
-        {
-            link.listed = true;
+        if self.servers.get_mut(&server).is_some_and(ServerLink::list) {
             self.ready.push_back(server);
         }
     }
@@ -46,6 +31,14 @@ impl Core {
             self.ready.pop_front();
         }
         None
+    }
+
+    /// Whether [`Core::fill`] may have something for `to`.
+    pub(crate) fn may_fill(&self, to: Target) -> bool {
+        match to {
+            Target::Server(server) => self.servers.get(&server).is_some_and(ServerLink::is_ready),
+            Target::Coordinator(_) => true,
+        }
     }
 
     /// The header of the next envelope for `to`, should there be one.
@@ -80,12 +73,6 @@ impl Core {
                 filled
             }
         }
-    }
-
-    /// Items in the envelope filled last for a server.
-    #[must_use]
-    pub(crate) fn last_batch(&self) -> usize {
-        self.last_batch
     }
 
     pub(super) fn fill_items(
@@ -145,7 +132,6 @@ impl Core {
         }
         data::set_count(payload, start, count as u32);
         data::set_lease(payload, start, caller.unwrap_or(held));
-        self.last_batch = count;
         true
     }
 }

@@ -28,11 +28,20 @@ pub(crate) struct OpenCalls {
     /// Waiting calls that may become the leader. Finished ones are skipped later.
     followers: VecDeque<CallId>,
     waiting: usize,
+    /// Calls in a row that opened while no other was open.
+    lone: u32,
 }
 
 impl OpenCalls {
     /// Opens a call with no operations.
+    #[inline]
     pub(crate) fn open(&mut self, may_lead: bool) -> CallId {
+        let is_lone = self.free.len() == self.calls.len();
+        self.lone = if is_lone {
+            self.lone.saturating_add(1)
+        } else {
+            0
+        };
         let id = self.free.pop().unwrap_or_else(|| {
             self.calls.push(OpenCall::default());
             CallId(self.calls.len() as u32 - 1)
@@ -44,7 +53,12 @@ impl OpenCalls {
         id
     }
 
+    pub(crate) fn lone(&self) -> u32 {
+        self.lone
+    }
+
     /// Frees the call's id.
+    #[inline]
     pub(crate) fn close(&mut self, id: CallId) {
         let call = &mut self.calls[id.0 as usize];
         debug_assert!(call.open);
@@ -62,6 +76,7 @@ impl OpenCalls {
     }
 
     /// Counts a new operation of the call.
+    #[inline]
     pub(crate) fn add(&mut self, id: CallId) {
         let call = &mut self.calls[id.0 as usize];
         if call.remaining == 0 {
@@ -71,6 +86,7 @@ impl OpenCalls {
     }
 
     /// Counts a finished operation. The last one wakes the caller.
+    #[inline]
     pub(crate) fn finish(&mut self, id: CallId, wakes: &mut Vec<Waker>) {
         let call = &mut self.calls[id.0 as usize];
         debug_assert!(call.open && call.remaining > 0);
@@ -82,11 +98,13 @@ impl OpenCalls {
     }
 
     /// Whether none of its operations remains.
+    #[inline]
     pub(crate) fn is_over(&self, id: CallId) -> bool {
         self.calls[id.0 as usize].remaining == 0
     }
 
     /// Registers `waker`, which is woken when the call is over or becomes the leader.
+    #[inline]
     pub(crate) fn follow(&mut self, id: CallId, waker: &Waker) {
         let call = &mut self.calls[id.0 as usize];
         if !call.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {

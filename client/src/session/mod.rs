@@ -52,8 +52,6 @@ pub struct ClientSession<L> {
     call_of: Vec<CallId>,
     call_of_request: BTreeMap<OpId, CallId>,
     connections: SessionConnections<L>,
-    /// Operations begun so far.
-    begun: u64,
     /// To be woken.
     wakes: Vec<Waker>,
     /// Callers that wait for room, or for a map.
@@ -75,7 +73,6 @@ impl<L: Clone> ClientSession<L> {
             call_of: Vec::new(),
             call_of_request: BTreeMap::new(),
             connections: SessionConnections::default(),
-            begun: 0,
             wakes: Vec::new(),
             room: Vec::new(),
             room_until: None,
@@ -92,6 +89,7 @@ impl<L: Clone> ClientSession<L> {
     ///
     /// # Errors
     /// When there is no room for it now, or it can't succeed.
+    #[inline]
     pub fn begin(
         &mut self,
         now: Micros,
@@ -106,7 +104,6 @@ impl<L: Clone> ClientSession<L> {
         }
         self.call_of[slot] = call;
         self.calls.add(call);
-        self.begun += 1;
         Ok(op)
     }
 
@@ -145,7 +142,6 @@ impl<L: Clone> ClientSession<L> {
         let op = self.core.start_request(request, deadline)?;
         self.call_of_request.insert(op, call);
         self.calls.add(call);
-        self.begun += 1;
         Ok(op)
     }
 
@@ -162,6 +158,7 @@ impl<L: Clone> ClientSession<L> {
     ///
     /// # Panics
     /// If the call is not over, or the result was taken before.
+    #[inline]
     pub fn take(&mut self, op: OpId) -> Result<Outcome, Error> {
         self.wake_room();
         self.core
@@ -298,7 +295,7 @@ impl<L: Clone> ClientSession<L> {
     /// than `most` bytes were appended.
     pub fn fill(&mut self, now: Micros, target: Target, out: &mut Vec<u8>, most: usize) {
         let begin = out.len();
-        while out.len() - begin <= most {
+        while out.len() - begin <= most && self.core.may_fill(target) {
             let start = envelope::begin(out, self.core.header(target));
             if !self.core.fill(now, target, out) {
                 out.truncate(start);

@@ -34,6 +34,7 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// Wakes the callers that wait for room or for a map, so that they look again.
+    #[inline]
     pub(super) fn wake_room(&mut self) {
         if self.room_until.take().is_some() {
             self.wakes.append(&mut self.room);
@@ -46,9 +47,9 @@ impl<L: Clone> ClientSession<L> {
         self.waiting() > 0 || !self.room.is_empty()
     }
 
-    /// Wakes one caller.
-    pub fn wake(&mut self, waker: &Waker) {
-        self.wakes.push(waker.clone());
+    /// Wakes one task.
+    pub fn wake(&mut self, waker: Waker) {
+        self.wakes.push(waker);
     }
 
     /// Wakes every caller that waits.
@@ -69,16 +70,10 @@ impl<L: Clone> ClientSession<L> {
         std::mem::replace(&mut self.wakes, empty)
     }
 
-    /// Operations begun so far.
+    /// How many of the latest calls in a row opened while no other was open.
     #[must_use]
-    pub fn begun(&self) -> u64 {
-        self.begun
-    }
-
-    /// Operations in the envelope filled last for a server.
-    #[must_use]
-    pub fn last_batch(&self) -> usize {
-        self.core.last_batch()
+    pub fn lone_calls(&self) -> u32 {
+        self.calls.lone()
     }
 
     /// Whether [`ClientSession::next_send`] or [`ClientSession::next_timeout`] needs checking,

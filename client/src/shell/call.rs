@@ -1,14 +1,16 @@
 //! The futures that callers await. Dropping one cancels its operations.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll, Waker, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
 
-use super::lane::{Lane, LaneState, Turn};
+use super::lane::{Lane, LaneState};
+use super::lead::Turn;
 use crate::error::Error;
 use crate::session::{CallId, LATE, NotStarted, OpId};
 use crate::types::{Operation, Outcome};
@@ -19,98 +21,98 @@ const WINDOW: usize = 4_096;
 type OpResult = Result<Outcome, Error>;
 
 /// A call with one operation under way; given up when dropped.
-struct One<'a> {
+struct One<'a, S> {
     lane: &'a Lane,
-    deadline: Micros,
-    running: Option<(CallId, OpId, Turn)>,
+    running: Option<(OpId, Turn)>,
+    may_lead: bool,
+    time: Duration,
+    /// Set by the first poll.
+    deadline: Option<Micros>,
+    start: S,
 }
 
-impl Drop for One<'_> {
+impl<S> Drop for One<'_, S> {
     fn drop(&mut self) {
-        if let Some((call, op, _)) = self.running.take() {
+        if let Some((op, turn)) = self.running {
             let mut state = self.lane.lock();
             state.session.cancel(op);
-            self.lane.close(state, call);
+            state.close(turn.call);
+            Lane::release(state);
         }
     }
 }
 
-impl One<'_> {
+impl<'a, S> One<'a, S>
+where
+    S: Fn(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
+{
+    fn new(lane: &'a Lane, time: Duration, may_lead: bool, start: S) -> Self {
+        Self {
+            lane,
+            running: None,
+            may_lead,
+            time,
+            deadline: None,
+            start,
+        }
+    }
+
     /// Begins the operation, or waits for room.
-    fn begin(
-        &mut self,
-        may_lead: bool,
-        start: &mut impl FnMut(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
-        waker: &Waker,
-    ) -> Poll<Result<(), Error>> {
-        let now = clock::now();
-        let mut state = self.lane.lock();
-        let call = state.session.open(may_lead);
-        let begun = match start(&mut state, now, call, self.deadline) {
+    fn begin(&mut self, state: &mut LaneState, now: Micros, cx: &Context<'_>) -> Result<(), Error> {
+        let deadline = *self.deadline.get_or_insert(now + self.time);
+        let call = state.session.open(self.may_lead);
+        match (self.start)(state, now, call, deadline) {
             Ok(op) => {
-                self.running = Some((call, op, Turn::new(now)));
-                Poll::Ready(Ok(()))
+                self.running = Some((op, Turn::new(call, self.may_lead)));
+                state.wake_driver_by(deadline);
             }
             Err(why) => {
                 state.session.close(call);
                 match why {
-                    NotStarted::Refused(error) => Poll::Ready(Err(error)),
-                    NotStarted::Full if now >= self.deadline => Poll::Ready(Err(LATE)),
-                    NotStarted::Full => {
-                        self.lane.wait_for_room(&mut state, waker, self.deadline);
-                        Poll::Pending
-                    }
+                    NotStarted::Refused(error) => return Err(error),
+                    NotStarted::Full if now >= deadline => return Err(LATE),
+                    NotStarted::Full => state.wait_for_room(cx.waker(), deadline),
                 }
             }
-        };
-        if std::mem::take(&mut state.dozing) {
-            self.lane.driver.notify_one();
         }
-        self.lane.release(state);
-        begun
+        Ok(())
     }
+}
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<OpResult> {
-        let Some((call, op, turn)) = &mut self.running else {
-            return Poll::Ready(Err(LATE));
+impl<S> Future for One<'_, S>
+where
+    S: Fn(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted> + Unpin,
+{
+    type Output = OpResult;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OpResult> {
+        let (lane, begun) = (self.lane, self.running.is_none().then(clock::now));
+        let mut state = lane.lock();
+        if let Some(now) = begun {
+            self.begin(&mut state, now, cx)?;
+        }
+        let Some((op, turn)) = &mut self.running else {
+            Lane::release(state);
+            return Poll::Pending;
         };
-        ready!(self.lane.poll_call(*call, turn, cx));
-        let mut state = self.lane.lock();
+        let mut state = ready!(lane.poll_call(state, turn, begun, cx));
         let result = state.session.take(*op);
-        state.session.close(*call);
-        self.lane.release(state);
+        state.close(turn.call);
         self.running = None;
+        Lane::release(state);
         Poll::Ready(result)
     }
 }
 
-async fn run(
-    lane: &Lane,
-    time: Duration,
-    may_lead: bool,
-    mut start: impl FnMut(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
-) -> OpResult {
-    let deadline = clock::now() + time;
-    let mut one = One {
-        lane,
-        deadline,
-        running: None,
-    };
-    poll_fn(|cx| {
-        if one.running.is_none() {
-            ready!(one.begin(may_lead, &mut start, cx.waker()))?;
-        }
-        one.poll(cx)
-    })
-    .await
-}
-
 /// One operation.
-pub(crate) async fn one(lane: &Lane, operation: Operation<'_>, time: Duration) -> OpResult {
-    run(lane, time, true, |state, now, call, deadline| {
+pub(crate) fn one(
+    lane: &Lane,
+    operation: Operation<'_>,
+    time: Duration,
+) -> impl Future<Output = OpResult> {
+    One::new(lane, time, true, move |state, now, call, deadline| {
         state.session.begin(now, call, operation, deadline)
     })
-    .await
 }
 
 /// One request to the coordinator.
@@ -118,7 +120,7 @@ pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result
     let start = |state: &mut LaneState, _, call, deadline| {
         state.session.ask(call, request.clone(), deadline)
     };
-    match run(lane, time, false, start).await? {
+    match One::new(lane, time, false, start).await? {
         Outcome::Answer(answer) => Ok(*answer),
         other => Err(Error::Protocol(format!("{other:?} is no answer"))),
     }
@@ -128,7 +130,7 @@ pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result
 struct Many<'a> {
     lane: &'a Lane,
     deadline: Micros,
-    running: Option<(CallId, Turn)>,
+    running: Option<Turn>,
     /// The operations of the current window.
     begun: Vec<Result<OpId, Error>>,
     results: Vec<OpResult>,
@@ -136,59 +138,50 @@ struct Many<'a> {
 
 impl Drop for Many<'_> {
     fn drop(&mut self) {
-        if let Some((call, _)) = self.running.take() {
+        if let Some(turn) = self.running {
             let mut state = self.lane.lock();
             for op in self.begun.drain(..).flatten() {
                 state.session.cancel(op);
             }
-            self.lane.close(state, call);
+            state.close(turn.call);
+            Lane::release(state);
         }
     }
 }
 
 impl Many<'_> {
-    /// Begins the next window. Pending: there is no room for any.
-    fn begin<'o>(
+    /// Begins the next window if there is room, waits for it and takes its results.
+    fn poll_window<'o>(
         &mut self,
         operation: &impl Fn(usize) -> Operation<'o>,
         count: usize,
-        waker: &Waker,
+        cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let now = clock::now();
+        let begun = self.running.is_none().then(clock::now);
         let mut state = self.lane.lock();
-        let call = state.session.open(true);
-        let from = self.results.len();
-        let window = (from..count.min(from + WINDOW)).map(operation);
-        let session = &mut state.session;
-        session.begin_many(now, call, window, self.deadline, &mut self.begun);
-        let begun = if self.begun.is_empty() {
-            state.session.close(call);
-            self.lane.wait_for_room(&mut state, waker, self.deadline);
-            Poll::Pending
-        } else {
-            self.running = Some((call, Turn::new(now)));
-            Poll::Ready(())
-        };
-        if std::mem::take(&mut state.dozing) {
-            self.lane.driver.notify_one();
+        if let Some(now) = begun {
+            let session = &mut state.session;
+            let (call, from) = (session.open(true), self.results.len());
+            let window = (from..count.min(from + WINDOW)).map(operation);
+            session.begin_many(now, call, window, self.deadline, &mut self.begun);
+            match self.begun.is_empty() {
+                true => session.close(call),
+                false => self.running = Some(Turn::new(call, true)),
+            }
+            state.wake_driver_by(self.deadline);
         }
-        self.lane.release(state);
-        begun
-    }
-
-    /// Waits for the window and takes its results.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some((call, turn)) = &mut self.running else {
-            return Poll::Ready(());
+        let Some(turn) = &mut self.running else {
+            state.wait_for_room(cx.waker(), self.deadline);
+            Lane::release(state);
+            return Poll::Pending;
         };
-        ready!(self.lane.poll_call(*call, turn, cx));
-        let mut state = self.lane.lock();
+        let mut state = ready!(self.lane.poll_call(state, turn, begun, cx));
         let results = self.begun.drain(..);
         let results = results.map(|begun| begun.and_then(|op| state.session.take(op)));
         self.results.extend(results);
-        state.session.close(*call);
-        self.lane.release(state);
+        state.close(turn.call);
         self.running = None;
+        Lane::release(state);
         Poll::Ready(())
     }
 }
@@ -209,10 +202,7 @@ pub(crate) async fn many<'o>(
     };
     poll_fn(|cx| {
         while many.results.len() < count {
-            if many.running.is_none() {
-                ready!(many.begin(&operation, count, cx.waker()));
-            }
-            ready!(many.poll(cx));
+            ready!(many.poll_window(&operation, count, cx));
         }
         Poll::Ready(())
     })
@@ -229,8 +219,8 @@ pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Re
             return Poll::Ready(Ok(()));
         }
         if clock::now() < deadline {
-            lane.wait_for_room(&mut state, cx.waker(), deadline);
-            lane.release(state);
+            state.wait_for_room(cx.waker(), deadline);
+            Lane::release(state);
             return Poll::Pending;
         }
         let trouble = state.session.trouble().map(str::to_owned);

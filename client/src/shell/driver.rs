@@ -1,39 +1,34 @@
 //! The driver: the task that connects, watches the time, and sleeps on the sockets when no caller
 //! polls them.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, mpsc};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ramkeep_rpc::{Address, Link, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Builder, Handle};
+use tokio::time::sleep;
 
-use super::lane::{DriverPlace, DriverPulse, Lane};
-use crate::session::Connect;
+use super::lane::{CallersRound, DriverPlace, DriverPulse, Lane, LaneState};
+use crate::core::NEVER;
+use crate::session::{Connect, OpenConnection, Target};
 
-/// The driver's interval while callers poll. Each turn fails late operations, and replaces a leader
-/// whose future is no longer polled.
-const ROUND: Duration = Duration::from_millis(10);
-
-/// What the driver does until its next turn.
-#[derive(Default)]
-struct DriverPlan {
-    connect: Vec<Connect>,
-    /// Sleep on these.
-    links: Vec<Link>,
-    wake_at: Option<Micros>,
-}
+/// Receives on one link in one turn. If more is there, other tasks run first.
+const MAX_RECEIVES: usize = 4;
+/// After this many turns of leaders in one round, the servers' sockets leave `epoll`. There each
+/// answer would wake an idle thread.
+const BUSY_TURNS: u64 = 32;
 
 /// What the driver remembers between turns.
-#[derive(Default)]
 struct DriverState {
+    lane: Arc<Lane>,
     place: DriverPlace,
-    turns: u64,
-    begun: u64,
+    /// The connections that the driver sleeps on. Idle ones too, to notice when they close.
+    watched: Vec<(Target, OpenConnection<Link>)>,
 }
 
 /// Starts a lane's driver as a task. The task ends when the lane is shut or the driver moves.
@@ -51,11 +46,12 @@ pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
             Ok(runtime) => {
                 let mut state = lane.lock();
                 state.place = DriverPlace::Thread;
+                state.wake_driver();
                 // Only the runtime that opened a socket can sleep on it.
                 state
                     .session
                     .disconnect(clock::now(), "the client moves to another thread");
-                lane.release(state);
+                Lane::release(state);
                 drop(failed);
                 runtime.block_on(run(lane, DriverPlace::Thread));
             }
@@ -66,111 +62,129 @@ pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
 }
 
 async fn run(lane: Arc<Lane>, place: DriverPlace) {
-    let mut memory = DriverState {
+    let mut driver = DriverState {
+        lane,
         place,
-        ..DriverState::default()
+        watched: Vec::new(),
     };
-    while let Some(plan) = lane.turn(&mut memory) {
-        for wish in plan.connect {
-            tokio::spawn(connect(lane.clone(), wish));
-        }
-        wait(&lane, plan.wake_at, &plan.links).await;
-    }
-    // The last notification may have been meant for this driver's successor.
-    lane.driver.notify_one();
-}
-
-async fn wait(lane: &Lane, wake_at: Option<Micros>, links: &[Link]) {
-    let mut woken = pin!(lane.driver.notified());
-    let mut late = pin!(async {
-        match wake_at {
-            Some(at) => tokio::time::sleep(at.since(clock::now())).await,
-            None => std::future::pending().await,
-        }
-    });
-    let mut ready: Vec<Pin<Box<_>>> = links.iter().map(|link| Box::pin(link.ready())).collect();
+    let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), NEVER);
     poll_fn(|cx| {
-        let woken = woken.as_mut().poll(cx).is_ready() || late.as_mut().poll(cx).is_ready();
-        if woken
-            || ready
-                .iter_mut()
-                .any(|link| link.as_mut().poll(cx).is_ready())
-        {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        let Some(alarm) = driver.turn(cx) else {
+            return Poll::Ready(());
+        };
+        if std::mem::replace(&mut set_for, alarm) != alarm {
+            timer.set(sleep(alarm.since(clock::now())));
         }
+        if alarm != NEVER && timer.as_mut().poll(cx).is_ready() {
+            set_for = NEVER;
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
     })
     .await;
+    // A successor finishes what the last turn has left.
+    let mut state = driver.lane.lock();
+    state.wake_driver();
+    Lane::release(state);
 }
 
-impl Lane {
-    /// Handles timers, receives if no caller does, and returns what to wait for. `None`: the client
-    /// was dropped, or the driver has moved.
-    fn turn(&self, memory: &mut DriverState) -> Option<DriverPlan> {
-        let led = self.tick(memory)?;
-        self.pump();
-        if !led {
-            self.receive_all();
-            self.pump();
-        }
-        let mut state = self.lock();
-        if state.place != memory.place {
-            return None;
-        }
-        let mut plan = DriverPlan::default();
-        let session = &mut state.session;
-        plan.connect
-            .extend(std::iter::from_fn(|| session.poll_connect()));
-        let busy = session.begun() != memory.begun;
-        memory.begun = session.begun();
-        plan.wake_at = session.next_timeout();
-        let idle = session.waiting() == 0;
-        if state.leader.is_some() || (busy && idle) {
-            let round = clock::now() + ROUND;
-            plan.wake_at = Some(plan.wake_at.map_or(round, |at| at.min(round)));
-        } else {
-            let connections = state.session.connections();
-            plan.links
-                .extend(connections.map(|(_, up)| up.link.clone()));
-            state.dozing = idle;
-        }
-        // This plan already covers the reasons for attention.
-        state.session.take_attention();
-        self.release(state);
-        Some(plan)
-    }
-
-    /// Returns whether a caller leads.
-    fn tick(&self, memory: &mut DriverState) -> Option<bool> {
+impl DriverState {
+    /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
+    /// client was dropped, or the driver has moved.
+    fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
+        let Self {
+            lane,
+            place,
+            watched,
+        } = self;
         let now = clock::now();
-        let mut state = self.lock();
-        if state.stopping || state.place != memory.place {
+        let mut state = lane.lock();
+        if !drives(&state, *place) {
             return None;
         }
         state.pulse = DriverPulse::Running;
-        if state.session.next_timeout().is_some_and(|at| at <= now) {
-            state.session.handle_tick(now);
+        let mut polled = Vec::new();
+        if state.alarm <= now {
+            if state.round.is_some_and(|round| round.turns >= BUSY_TURNS) {
+                let servers = state.session.connections().filter(|(to, _)| is_server(*to));
+                polled.extend(servers.map(|(_, up)| up.link.clone()));
+            }
+            tick(&mut state, now);
         }
-        if state.leader.is_some() && state.turns == memory.turns {
-            state.leader = None;
+        state.driver.get_or_insert_with(|| cx.waker().clone());
+        let numbers = watched.iter().map(|(_, up)| up.number);
+        if !to_watch(&state).map(|(_, up)| up.number).eq(numbers) {
+            watched.clear();
+            watched.extend(to_watch(&state).map(|(target, up)| (target, up.clone())));
         }
-        memory.turns = state.turns;
-        state.dozing = false;
-        let led = state.leader.is_some();
-        self.release(state);
-        Some(led)
+        drop(state);
+        polled.iter().for_each(Link::unwatch);
+        for (target, up) in watched {
+            receive_ready(lane, now, *target, up, cx);
+        }
+        let mut state = lane.lock();
+        lane.pump(&mut state, now);
+        if !drives(&state, *place) {
+            return None;
+        }
+        let wishes: Vec<_> = std::iter::from_fn(|| state.session.poll_connect()).collect();
+        let timeout = state.session.next_timeout().unwrap_or(NEVER);
+        let round = state.round.map_or(NEVER, |round| round.until);
+        // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
+        let alarm = state.alarm.min(timeout).min(round);
+        state.alarm = alarm;
+        Lane::release(state);
+        for wish in wishes {
+            tokio::spawn(connect(lane.clone(), wish));
+        }
+        Some(alarm)
     }
+}
 
-    /// Receives on all links, also on idle ones, to notice when they close.
-    fn receive_all(&self) {
-        let connections: Vec<_> = (self.lock().session.connections())
-            .map(|(target, connection)| (target, connection.clone()))
-            .collect();
-        for (target, connection) in connections {
-            while self.receive_from(target, &connection) > 0 && !connection.link.is_closed() {}
-        }
+/// Whether the driver in this place is still wanted.
+fn drives(state: &LaneState, place: DriverPlace) -> bool {
+    !state.stopping && state.place == place
+}
+
+/// Handles the timers. Takes the sockets back if no leader had a turn for a whole round.
+fn tick(state: &mut LaneState, now: Micros) {
+    state.alarm = NEVER;
+    if state.session.next_timeout().is_some_and(|at| at <= now) {
+        state.session.handle_tick(now);
     }
+    // This turn covers the reasons for attention so far.
+    state.session.take_attention();
+    match state.round.take_if(|round| round.until <= now) {
+        Some(CallersRound { turns: 0, .. }) => state.leader = None,
+        Some(_) => state.round = Some(CallersRound::new(now)),
+        None => {}
+    }
+}
+
+fn is_server(target: Target) -> bool {
+    matches!(target, Target::Server(_))
+}
+
+fn to_watch(state: &LaneState) -> impl Iterator<Item = (Target, &OpenConnection<Link>)> {
+    let all = state.session.connections();
+    all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
+}
+
+/// Receives what has arrived on a connection. The next arrival wakes the driver.
+fn receive_ready(
+    lane: &Lane,
+    now: Micros,
+    from: Target,
+    up: &OpenConnection<Link>,
+    cx: &mut Context<'_>,
+) {
+    for _ in 0..MAX_RECEIVES {
+        if up.link.poll_ready(cx).is_pending() {
+            return;
+        }
+        lane.receive_from(now, from, up);
+    }
+    cx.waker().wake_by_ref();
 }
 
 /// Opens a connection to the first of a target's addresses that answers.
@@ -192,8 +206,8 @@ async fn connect(lane: Arc<Lane>, wish: Connect) {
                 let cluster = link.cluster();
                 let session = &mut state.session;
                 session.connected(wish.target, wish.number, link, cluster);
-                lane.release(state);
-                return lane.driver.notify_one();
+                state.wake_driver();
+                return Lane::release(state);
             }
             Err(error) => {
                 reason = error.to_string();
@@ -209,6 +223,6 @@ async fn connect(lane: Arc<Lane>, wish: Connect) {
     } else {
         session.lost(now, target, number, &reason);
     }
-    lane.release(state);
-    lane.driver.notify_one();
+    state.wake_driver();
+    Lane::release(state);
 }

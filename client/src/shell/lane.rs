@@ -1,26 +1,46 @@
 //! A lane: a session with one connection per server, shared by many tasks.
 
-use std::task::{Context, Poll, Waker};
+use std::cell::Cell;
+use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::{KeyHasher, Micros, TableId};
-use tokio::sync::Notify;
 
-use super::spin::{PollWindow, Spin};
-use crate::limits::{MAX_LINK_UNSENT, WATCHDOG_YIELDS};
+use super::spin::PollWindow;
+use crate::core::NEVER;
+use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
-/// Socket polls per turn of a leader that is the only waiting call. Bounds how long other tasks of
-/// its runtime wait.
-const LOOKS_ALONE: u32 = 16;
+/// The driver's interval while callers poll.
+const ROUND: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// An empty buffer, so that waking does not allocate once warm.
+    static SPARE_WAKES: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
+}
+
+/// A time in which the driver leaves the servers' sockets to the callers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallersRound {
+    pub(super) until: Micros,
+    /// Turns of leaders so far.
+    pub(super) turns: u64,
+}
+
+impl CallersRound {
+    pub(super) fn new(now: Micros) -> Self {
+        let until = now + ROUND;
+        Self { until, turns: 0 }
+    }
+}
 
 /// Where a lane's driver runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DriverPlace {
     /// On the runtime that connected the client.
-    #[default]
     Runtime,
     /// On a thread of its own.
     Thread,
@@ -48,10 +68,12 @@ pub(super) struct LaneState {
     pub(super) session: ClientSession<Link>,
     /// The call that receives for all calls.
     pub(super) leader: Option<CallId>,
-    /// Turns of leaders so far.
-    pub(super) turns: u64,
-    /// The driver sleeps until it is woken: the next operation wakes it.
-    pub(super) dozing: bool,
+    /// `None`: the driver receives, and no call leads.
+    pub(super) round: Option<CallersRound>,
+    /// Wakes the driver. `None`: the driver is woken already.
+    pub(super) driver: Option<Waker>,
+    /// When the driver next looks at the timers.
+    pub(super) alarm: Micros,
     pub(super) window: PollWindow,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
@@ -59,9 +81,11 @@ pub(super) struct LaneState {
     pub(super) pulse: DriverPulse,
 }
 
+pub(super) type LaneGuard<'a> = MutexGuard<'a, LaneState>;
+
 impl LaneState {
     /// While the driver is silent, counts a yield of this caller and returns true.
-    fn yields_to_driver(&mut self, waker: &Waker) -> bool {
+    pub(super) fn yields_to_driver(&mut self) -> bool {
         let DriverPulse::Silent { yields } = &mut self.pulse else {
             return false;
         };
@@ -69,41 +93,74 @@ impl LaneState {
         if *yields == WATCHDOG_YIELDS {
             self.pulse = DriverPulse::Missed;
         }
-        self.session.wake(waker);
         true
     }
 
-    /// Makes a waiting call the leader. Returns false if calls wait but none may lead.
-    fn pass_lead(&mut self) -> bool {
-        self.leader = self.session.pass_lead();
-        self.leader.is_some() || self.session.waiting() == 0
+    /// Wakes the driver when the state is released.
+    #[inline]
+    pub(super) fn wake_driver(&mut self) {
+        if let Some(driver) = self.driver.take() {
+            self.session.wake(driver);
+        }
+    }
+
+    /// Makes the driver look at the timers at this time at the latest.
+    #[inline]
+    pub(super) fn wake_driver_by(&mut self, at: Micros) {
+        if at < self.alarm {
+            self.alarm = at;
+            self.wake_driver();
+        }
+    }
+
+    /// Counts a turn of this call as the leader.
+    pub(super) fn lead(&mut self, call: CallId, now: Micros) {
+        self.leader = Some(call);
+        let round = self.round.get_or_insert_with(|| CallersRound::new(now));
+        round.turns += 1;
+        let until = round.until;
+        self.wake_driver_by(until);
+    }
+
+    /// The callers stop polling, and the driver takes over.
+    #[inline]
+    pub(super) fn hand_to_driver(&mut self) {
+        self.leader = None;
+        if self.round.take().is_some() {
+            self.wake_driver();
+        }
+    }
+
+    /// Closes a finished or cancelled call, and passes the lead on if the call has it.
+    #[inline]
+    pub(super) fn close(&mut self, call: CallId) {
+        self.session.close(call);
+        if self.leader == Some(call) {
+            self.leader = self.session.pass_lead();
+            if self.leader.is_none() && self.session.has_callers() {
+                self.hand_to_driver();
+            }
+        }
+    }
+
+    /// Registers a caller that waits for room or for a map. The driver watches its deadline.
+    pub(super) fn wait_for_room(&mut self, waker: &Waker, deadline: Micros) {
+        if self.yields_to_driver() {
+            return self.session.wake(waker.clone());
+        }
+        self.session.wait_for_room(waker, deadline);
+        self.wake_driver_by(deadline);
+        if self.leader.is_none() {
+            self.hand_to_driver();
+        }
     }
 }
 
 /// A session and all that drives it.
 pub(crate) struct Lane {
     state: Mutex<LaneState>,
-    /// Wakes the driver.
-    pub(super) driver: Notify,
     pub(super) identity: Identity,
     pub(super) mode: PollMode,
-}
-
-/// How far a call's polling is.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Turn {
-    /// Its operations may not have been sent yet.
-    pub(super) fresh: bool,
-    spin: Spin,
-}
-
-impl Turn {
-    pub(super) fn new(now: Micros) -> Self {
-        Self {
-            fresh: true,
-            spin: Spin::new(now),
-        }
-    }
 }
 
 impl Lane {
@@ -111,61 +168,55 @@ impl Lane {
         let state = LaneState {
             session,
             leader: None,
-            turns: 0,
-            dozing: false,
-            window: PollWindow::default(),
+            round: None,
+            driver: None,
+            alarm: NEVER,
+            window: PollWindow::SHORTEST,
             stopping: false,
             place: DriverPlace::Runtime,
             pulse: DriverPulse::Running,
         };
         Self {
             state: Mutex::new(state),
-            driver: Notify::new(),
             identity,
             mode,
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, LaneState> {
+    #[inline]
+    pub(super) fn lock(&self) -> LaneGuard<'_> {
         self.state.lock()
     }
 
     /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the core has work for
     /// it.
-    pub(super) fn release(&self, mut state: MutexGuard<'_, LaneState>) {
-        let session = &mut state.session;
-        if session.take_attention() {
-            self.driver.notify_one();
+    #[inline]
+    pub(super) fn release(mut state: LaneGuard<'_>) {
+        if state.session.take_attention() {
+            state.wake_driver_by(Micros(0));
         }
-        while let Some(link) = session.pop_closed() {
+        while let Some(link) = state.session.pop_closed() {
             link.close();
         }
-        if !session.has_wakes() {
-            return;
-        }
-        let mut wakes = session.take_wakes(Vec::new());
-        drop(state);
-        wakes.drain(..).for_each(Waker::wake);
-        // Return the buffer, so that waking does not allocate once warm.
-        let mut state = self.state.lock();
-        if !state.session.has_wakes() {
-            state.session.take_wakes(wakes);
+        if state.session.has_wakes() {
+            Self::unlock_and_wake(state);
         }
     }
 
-    /// Registers a caller that waits for room or for a map. The driver watches its deadline.
-    pub(super) fn wait_for_room(&self, state: &mut LaneState, waker: &Waker, deadline: Micros) {
-        if !state.yields_to_driver(waker) {
-            state.session.wait_for_room(waker, deadline);
-            self.driver.notify_one();
-        }
+    fn unlock_and_wake(mut state: LaneGuard<'_>) {
+        // A thread that is ending has no spare buffer any more.
+        let spare = SPARE_WAKES.try_with(Cell::take).unwrap_or_default();
+        let mut wakes = state.session.take_wakes(spare);
+        drop(state);
+        wakes.drain(..).for_each(Waker::wake);
+        let _ = SPARE_WAKES.try_with(|spare| spare.set(wakes));
     }
 
     /// Asks for the map anew; returns the number to wait for.
     pub(crate) fn refresh_map(&self) -> u64 {
         let mut state = self.lock();
         let number = state.session.refresh_map();
-        self.release(state);
+        Self::release(state);
         number
     }
 
@@ -199,200 +250,62 @@ impl Lane {
         state
             .session
             .disconnect(clock::now(), "the client has stopped");
-        self.release(state);
-        self.driver.notify_one();
-    }
-
-    /// Polls for a call's results. The call leads, or sleeps if another call leads.
-    pub(super) fn poll_call(
-        &self,
-        call: CallId,
-        turn: &mut Turn,
-        cx: &mut Context<'_>,
-    ) -> Poll<()> {
-        let mut state = self.lock();
-        if state.session.is_over(call) {
-            self.leave(state, call);
-            return Poll::Ready(());
-        }
-        if state.yields_to_driver(cx.waker()) {
-            self.release(state);
-            return Poll::Pending;
-        }
-        if state.leader.is_some_and(|leader| leader != call) {
-            state.session.follow(call, cx.waker());
-            self.release(state);
-            return Poll::Pending;
-        }
-        state.leader = Some(call);
-        state.turns += 1;
-        // If the last envelope held several operations, let other tasks add theirs first.
-        let wait_for_company = turn.fresh && state.session.last_batch() > 1;
-        let alone = state.session.waiting() == 1;
-        self.release(state);
-        if !wait_for_company {
-            self.pump();
-        }
-        let looks = match (std::mem::take(&mut turn.fresh), alone) {
-            (true, _) => 0,
-            (false, true) => LOOKS_ALONE,
-            (false, false) => 1,
-        };
-        self.poll_sockets(call, turn, looks, cx)
-    }
-
-    /// The leader polls the sockets up to `looks` times. Then it yields to other tasks, or sleeps.
-    fn poll_sockets(
-        &self,
-        call: CallId,
-        turn: &mut Turn,
-        looks: u32,
-        cx: &mut Context<'_>,
-    ) -> Poll<()> {
-        for _ in 0..looks {
-            if self.receive() > 0 {
-                let state = self.lock();
-                if state.session.is_over(call) {
-                    self.learn(state, call, turn);
-                    return Poll::Ready(());
-                }
-                self.release(state);
-                turn.spin.restart(clock::now());
-                break;
-            }
-            let window = self.lock().window;
-            if !turn.spin.keeps_on(self.mode, window, clock::now) {
-                return self.sleep(call, cx);
-            }
-            std::thread::yield_now();
-        }
-        if self.mode == PollMode::Never {
-            return self.sleep(call, cx);
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    fn learn(&self, mut state: MutexGuard<'_, LaneState>, call: CallId, turn: &Turn) {
-        let elapsed = turn.spin.elapsed(clock::now());
-        state.window.learn(elapsed);
-        self.leave(state, call);
-    }
-
-    /// The leader has polled for long enough: the driver takes over.
-    fn sleep(&self, call: CallId, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.lock();
-        if state.session.is_over(call) {
-            self.leave(state, call);
-            return Poll::Ready(());
-        }
-        state.session.follow(call, cx.waker());
-        if state.leader == Some(call) {
-            state.leader = None;
-        }
-        state.window.learn(u64::MAX);
-        self.release(state);
-        self.driver.notify_one();
-        Poll::Pending
-    }
-
-    /// Passes the lead on, if this finished or cancelled call has it.
-    fn leave(&self, mut state: MutexGuard<'_, LaneState>, call: CallId) {
-        if state.leader == Some(call) && !state.pass_lead() {
-            self.driver.notify_one();
-        }
-        self.release(state);
-    }
-
-    /// The caller is done with the call.
-    pub(super) fn close(&self, mut state: MutexGuard<'_, LaneState>, call: CallId) {
-        state.session.close(call);
-        self.leave(state, call);
+        state.wake_driver();
+        Self::release(state);
     }
 
     /// Sends the queued operations. Wakes the driver if a connection is missing.
-    pub(super) fn pump(&self) {
-        let now = clock::now();
-        loop {
-            let mut state = self.lock();
-            let next = state.session.next_send(now);
-            let wishes = state.session.has_wishes();
-            self.release(state);
-            if wishes {
-                self.driver.notify_one();
-            }
-            let Some((target, connection)) = next else {
-                return;
-            };
-            self.send(now, target, &connection);
-        }
-    }
-
-    /// Sends what is queued for one target, as far as its socket takes it.
-    fn send(&self, now: Micros, target: Target, connection: &OpenConnection<Link>) {
-        if connection.link.unsent() > MAX_LINK_UNSENT {
-            return self.rest(now, target);
-        }
-        let sent = connection.link.send(|out| {
-            let session = &mut self.lock().session;
-            session.fill(now, target, out, MAX_LINK_UNSENT);
-        });
-        match sent {
-            Ok(()) => {}
-            Err(SendError::Full) => self.rest(now, target),
-            Err(SendError::Closed(reason)) => {
-                let mut state = self.lock();
-                let session = &mut state.session;
-                session.lost(now, target, connection.number, &reason.to_string());
-                self.release(state);
+    pub(super) fn pump(&self, state: &mut LaneGuard<'_>, now: Micros) {
+        while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
+            let sent = LaneGuard::unlocked(state, move || {
+                if link.unsent() > MAX_LINK_UNSENT {
+                    return Err(SendError::Full);
+                }
+                link.send(|out| self.lock().session.fill(now, target, out, MAX_BATCH_BYTES))
+            });
+            match sent {
+                Ok(()) => state.window.open(now),
+                Err(SendError::Full) => state.session.full(now, target),
+                Err(SendError::Closed(reason)) => {
+                    state.session.lost(now, target, number, &reason.to_string());
+                }
             }
         }
+        if state.session.has_wishes() {
+            state.wake_driver();
+        }
     }
 
-    /// Pauses sending to a target whose send buffer is full.
-    fn rest(&self, now: Micros, target: Target) {
-        let mut state = self.lock();
-        state.session.full(now, target);
-        self.release(state);
-    }
-
-    /// Polls once each socket on which an answer is owed. Returns the number of envelopes received.
-    pub(super) fn receive(&self) -> usize {
-        let mut received = 0;
-        let mut after = None;
-        loop {
-            let next = (self.lock().session.next_expecting(after))
-                .map(|(target, connection)| (target, connection.clone()));
-            let Some((target, connection)) = next else {
-                return received;
-            };
-            received += self.receive_from(target, &connection);
+    /// Looks once at each socket on which an answer is owed. Returns whether anything happened.
+    pub(super) fn receive(&self, state: &mut LaneGuard<'_>, now: Micros) -> bool {
+        let (mut received, mut after) = (false, None);
+        while let Some((target, up)) = state.session.next_expecting(after) {
+            let up = up.clone();
+            received |= LaneGuard::unlocked(state, move || self.receive_from(now, target, &up));
             after = Some(target);
         }
+        received
     }
 
-    /// Polls one socket once.
-    pub(super) fn receive_from(&self, target: Target, connection: &OpenConnection<Link>) -> usize {
-        let link = &connection.link;
-        let received = link.try_receive(&mut |envelope| {
-            let mut state = self.lock();
-            let now = clock::now();
-            let session = &mut state.session;
-            if let Err(what) = session.receive(now, target, connection.number, &envelope) {
-                tracing::warn!(?target, what, "connection closed");
+    /// Looks once at one socket, and returns whether anything happened. The next
+    /// [`Lane::release`] wakes the callers.
+    pub(super) fn receive_from(
+        &self,
+        now: Micros,
+        from: Target,
+        up: &OpenConnection<Link>,
+    ) -> bool {
+        let received = up.link.try_receive(&mut |envelope| {
+            let taken = self.lock().session.receive(now, from, up.number, &envelope);
+            if let Err(what) = taken {
+                tracing::warn!(target = ?from, what, "connection closed");
             }
-            self.release(state);
         });
-        match link.closed_reason() {
-            None => received,
-            Some(reason) => {
-                let mut state = self.lock();
-                let (now, number) = (clock::now(), connection.number);
-                let session = &mut state.session;
-                session.lost(now, target, number, &reason.to_string());
-                self.release(state);
-                received + 1
-            }
-        }
+        let Some(reason) = up.link.closed_reason() else {
+            return received > 0;
+        };
+        let reason = reason.to_string();
+        self.lock().session.lost(now, from, up.number, &reason);
+        true
     }
 }

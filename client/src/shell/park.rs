@@ -13,9 +13,17 @@ impl Wake for Unparker {
     }
 }
 
+fn unparker() -> Waker {
+    Waker::from(Arc::new(Unparker(thread::current())))
+}
+
+thread_local! {
+    static UNPARKER: Waker = unparker();
+}
+
 /// Runs `call` to its end on the calling thread.
 pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(Unparker(thread::current())));
+    let waker = (UNPARKER.try_with(Waker::clone)).unwrap_or_else(|_| unparker());
     let mut call = pin!(call);
     loop {
         match call.as_mut().poll(&mut Context::from_waker(&waker)) {

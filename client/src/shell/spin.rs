@@ -1,98 +1,133 @@
-//! How long a caller polls before it sleeps.
+//! Whether a caller polls, and for how long. Times are in microseconds.
 
-use ramkeep_rpc::PollMode;
+use std::cell::Cell;
+
 use ramkeep_wire::Micros;
 
-/// Shortest time that an answer is polled for, in microseconds.
+/// Shortest time that an answer is polled for.
 const MIN_WINDOW: u64 = 50;
 /// Longest.
 const MAX_WINDOW: u64 = 1_000;
-/// Socket polls between two readings of the clock.
-const LOOKS_PER_CLOCK: u32 = 8;
+/// How long a lone call polls before it first yields. Only shared memory answers so soon. Over a
+/// socket the call yields, so that the futures that are joined with it begin.
+pub(super) const FIRST_TURN: u64 = 4;
+/// How long a lone call polls in each later turn. Other tasks of its thread wait meanwhile.
+pub(super) const LATER_TURN: u64 = 20;
+/// How long calls in a row may hold their thread without yielding.
+const MAX_HOLD: u64 = 250;
+/// How long a thread counts as crowded after the calls of two lanes overlapped on it.
+const CROWDED_FOR: u64 = 1_000;
 
-/// How long a caller polls. An answer within [`MAX_WINDOW`] doubles it; a slower one halves it.
+/// How long a caller polls. An answer in time doubles the window; a slower one halves it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PollWindow(u64);
-
-impl Default for PollWindow {
-    fn default() -> Self {
-        Self(MIN_WINDOW)
-    }
+pub(super) struct PollWindow {
+    length: u64,
+    since: Micros,
 }
 
 impl PollWindow {
-    /// An answer came after so many microseconds.
-    pub(crate) fn learn(&mut self, micros: u64) {
-        self.0 = if micros <= MAX_WINDOW {
-            (self.0 * 2).min(MAX_WINDOW)
-        } else {
-            (self.0 / 2).max(MIN_WINDOW)
-        };
+    pub(super) const SHORTEST: Self = Self {
+        length: MIN_WINDOW,
+        since: Micros(0),
+    };
+
+    /// A wait begins.
+    pub(super) fn open(&mut self, now: Micros) {
+        self.since = now;
+    }
+
+    /// An answer came, and the wait for the next begins.
+    pub(super) fn answered(&mut self, now: Micros) {
+        self.length = (self.length * 2).min(MAX_WINDOW);
+        self.open(now);
+    }
+
+    /// After an empty look: whether to sleep rather than look again.
+    pub(super) fn closes(&mut self, now: Micros) -> bool {
+        let closes = now.0 >= self.since.0 + self.length;
+        if closes {
+            self.length = (self.length / 2).max(MIN_WINDOW);
+        }
+        closes
     }
 }
 
-/// One call's polling.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Spin {
-    since: Micros,
-    looks: u32,
+thread_local! {
+    /// The address of the lane whose call this thread polled last.
+    static LAST_LANE: Cell<usize> = const { Cell::new(0) };
+    static CROWDED_UNTIL: Cell<u64> = const { Cell::new(0) };
+    /// Time in first turns since this thread last resumed a call.
+    static HELD: Cell<u64> = const { Cell::new(0) };
 }
 
-impl Spin {
-    pub(crate) fn new(now: Micros) -> Self {
-        Self {
-            since: now,
-            looks: 0,
-        }
-    }
+/// This thread begins a call of the lane at this address.
+#[inline]
+pub(super) fn note_begun(lane: usize) {
+    LAST_LANE.set(lane);
+}
 
-    /// Time spent so far, in microseconds.
-    pub(crate) fn elapsed(&self, now: Micros) -> u64 {
-        now.0.saturating_sub(self.since.0)
+/// This thread polls a call again. If another lane ran in between, the thread is crowded.
+#[inline]
+pub(super) fn note_resumed(lane: usize, clock: impl FnOnce() -> Micros) {
+    HELD.set(0);
+    if ![0, lane].contains(&LAST_LANE.replace(lane)) {
+        CROWDED_UNTIL.set(clock().0 + CROWDED_FOR);
     }
+}
 
-    /// After an empty poll: whether to poll again rather than sleep.
-    pub(crate) fn keeps_on(
-        &mut self,
-        mode: PollMode,
-        window: PollWindow,
-        clock: impl FnOnce() -> Micros,
-    ) -> bool {
-        match mode {
-            PollMode::Always => true,
-            PollMode::Never => false,
-            PollMode::Adaptive => {
-                self.looks += 1;
-                !self.looks.is_multiple_of(LOOKS_PER_CLOCK) || self.elapsed(clock()) < window.0
-            }
-        }
-    }
+/// Whether several lanes wait on this thread. One `epoll` then costs less than a look at each.
+#[inline]
+pub(super) fn is_crowded(now: Micros) -> bool {
+    now.0 < CROWDED_UNTIL.get()
+}
 
-    /// Restarts the window, because an answer to another call arrived.
-    pub(crate) fn restart(&mut self, now: Micros) {
-        *self = Self::new(now);
-    }
+/// How long a new call may poll before it yields.
+#[inline]
+pub(super) fn hold_left() -> u64 {
+    MAX_HOLD.saturating_sub(HELD.get())
+}
+
+/// A first turn took this long.
+#[inline]
+pub(super) fn note_held(micros: u64) {
+    HELD.set(HELD.get() + micros.max(1));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn spun(window: PollWindow) -> u64 {
-        let (mut spin, mut now) = (Spin::new(Micros(0)), 0);
-        while spin.keeps_on(PollMode::Adaptive, window, || Micros(now)) {
-            now += 1;
-        }
-        now
+    fn spun(window: &mut PollWindow) -> Option<u64> {
+        (0..=MAX_WINDOW).find(|now| window.closes(Micros(*now)))
     }
 
     #[test]
     fn polling_goes_on_longer_while_answers_come_quickly() {
-        let mut window = PollWindow::default();
-        assert!((50..60).contains(&spun(window)));
-        (0..10).for_each(|_| window.learn(10));
-        assert!((1_000..1_010).contains(&spun(window)));
-        (0..10).for_each(|_| window.learn(5_000));
-        assert!((50..60).contains(&spun(window)));
+        let mut window = PollWindow::SHORTEST;
+        assert_eq!(spun(&mut window), Some(50));
+        (0..10).for_each(|_| window.answered(Micros(0)));
+        let lengths = [1_000, 500, 250, 125, 62, 50, 50].map(Some);
+        assert_eq!(lengths.map(|_| spun(&mut window)), lengths);
+    }
+
+    #[test]
+    fn only_lanes_whose_calls_overlap_crowd_a_thread() {
+        for lane in [1, 2, 1] {
+            note_begun(lane);
+            note_resumed(lane, || Micros(0));
+        }
+        assert!(!is_crowded(Micros(0)));
+        note_begun(1);
+        note_begun(2);
+        note_resumed(1, || Micros(0));
+        assert!(is_crowded(Micros(0)) && !is_crowded(Micros(CROWDED_FOR)));
+    }
+
+    #[test]
+    fn calls_that_end_at_once_do_not_starve_other_tasks() {
+        (0..MAX_HOLD).for_each(|_| note_held(0));
+        assert_eq!(hold_left(), 0);
+        note_resumed(1, || Micros(0));
+        assert!(hold_left() > 0);
     }
 }

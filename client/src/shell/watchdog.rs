@@ -56,7 +56,7 @@ fn watch() {
                 // The calls still end at their deadlines, and these tries end with the calls.
                 let mut state = lane.lock();
                 state.session.handle_tick(clock::now());
-                lane.release(state);
+                Lane::release(state);
             }
         }
     }
@@ -68,7 +68,7 @@ fn is_stranded(lane: &Lane) -> bool {
     let stranded = state.pulse == DriverPulse::Stranded && state.place == DriverPlace::Runtime;
     state.pulse = match state.pulse {
         DriverPulse::Quiet if state.session.has_callers() => {
-            lane.driver.notify_one();
+            state.wake_driver();
             DriverPulse::Woken
         }
         DriverPulse::Woken => {
@@ -79,7 +79,7 @@ fn is_stranded(lane: &Lane) -> bool {
         DriverPulse::Missed => DriverPulse::Stranded,
         DriverPulse::Running | DriverPulse::Quiet | DriverPulse::Stranded => DriverPulse::Quiet,
     };
-    lane.release(state);
+    Lane::release(state);
     stranded
 }
 
@@ -100,7 +100,7 @@ mod tests {
         let session = ClientSession::new(identity.clone(), vec!["a:1".to_owned()], [0; 16]);
         let lane = Lane::new(session, identity, PollMode::Never);
         let moves = || (0..10).any(|_| is_stranded(&lane));
-        let poll = || lane.wait_for_room(&mut lane.lock(), Waker::noop(), Micros(1));
+        let poll = || lane.lock().wait_for_room(Waker::noop(), Micros(1));
         assert!(!moves(), "nobody waits");
         poll();
         assert!(!moves(), "the caller pauses too");
