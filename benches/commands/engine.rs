@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use ramkeep_benches::process::cpu_time;
 use ramkeep_benches::{BenchResult, System};
+use ramkeep_cluster::cpu_time;
 use ramkeep_wire::coordinator::GroupCounters;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;

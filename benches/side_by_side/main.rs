@@ -3,6 +3,7 @@
 
 mod echo;
 mod engine;
+mod matrix;
 mod measure;
 mod memcache;
 mod protocol;
@@ -13,53 +14,62 @@ mod setting;
 mod systems;
 mod workload;
 
+use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, value_parser};
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, Turns, end};
+use ramkeep_benches::{BenchResult, Turns, by_key, end};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::echo::EchoSizes;
 use crate::engine::Wait;
-use crate::measure::{Effort, REPLICATED, SINGLE, Sample, Test};
+use crate::matrix::Test;
+use crate::measure::{Effort, Sample};
 use crate::protocol::MeasuredOp;
 use crate::report::Comparison;
 use crate::setting::Setting;
+use crate::systems::SystemsArgs;
+use crate::workload::VALUE_BYTES;
 
 /// Copies beside the server's own in the durable tests.
 const COPIES: usize = 2;
+/// Bytes of all objects of a system in the tests of large values.
+const LARGE_BYTES: usize = 64 << 20;
 
-/// Compares Ramkeep with redis, memcached and a bare TCP echo on this machine.
+/// Compares Ramkeep with redis, memcached, a bare TCP echo and other servers on this machine.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct SideBySideArgs {
-    /// Fewer and shorter rounds: under 40 seconds
-    #[arg(long)]
-    quick: bool,
-    /// Only these systems
-    #[arg(long, value_delimiter = ',', value_parser = systems::NAMES)]
-    only: Vec<String>,
-    /// Only tests whose name contains this, for example `read` or `durable`
-    #[arg(long, value_name = "PART", default_value = "")]
-    test: String,
+    #[command(flatten)]
+    systems: SystemsArgs,
+    /// Only tests whose name has all words of one of these, as in read_c50_d16,durable,write_large
+    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
+    test: Vec<String>,
     /// One JSON object on standard output
     #[arg(long)]
     json: bool,
-    /// Objects in each system
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
+    /// Objects of 100 bytes in each system
+    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1000..=10_000_000))]
     keys: u32,
     /// Rounds; the table shows medians over them
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
-    rounds: Option<u32>,
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// One round
+    #[arg(long, conflicts_with = "rounds")]
+    quick: bool,
+    /// Milliseconds of one measurement
+    #[arg(long, default_value_t = 160, value_parser = value_parser!(u64).range(10..=600_000))]
+    millis: u64,
+    /// Memory of Ramkeep's master and of memcached, in MiB
+    #[arg(long, default_value_t = 512)]
+    memory: u32,
     /// Don't give server and client a core each where one server runs alone
     #[arg(long)]
     no_pin: bool,
-    /// How the client waits in the replicated tests, where several processes share the cores
-    #[arg(long, value_enum, default_value = "yield")]
-    replicated_wait: Wait,
-    #[command(flatten)]
-    sizes: EchoSizes,
+    /// How the client waits [default: block; on a lone connection spin, or yield with copies]
+    #[arg(long, value_enum)]
+    wait: Option<Wait>,
     #[command(subcommand)]
     hidden: Option<Hidden>,
 }
@@ -71,44 +81,38 @@ enum Hidden {
     EchoServer {
         #[arg(value_enum)]
         wait: Wait,
-        #[command(flatten)]
-        sizes: EchoSizes,
+        address: SocketAddr,
     },
 }
 
 fn main() -> ExitCode {
-    let args = SideBySideArgs::parse();
-    let outcome = match args.hidden {
-        Some(Hidden::EchoServer { wait, sizes }) => echo::serve(sizes, wait),
-        None => compare(&args),
-    };
-    end("side_by_side", outcome)
+    end("side_by_side", run(&SideBySideArgs::parse()))
 }
 
-fn compare(args: &SideBySideArgs) -> BenchResult<()> {
-    let single = Setting {
-        cores: Cores::choose(!args.no_pin)?,
-        sizes: args.sizes,
-        replicas: 0,
-        wait: Wait::Spin,
-    };
-    let replicated = Setting {
-        cores: Cores::choose(false)?,
-        replicas: COPIES,
-        wait: args.replicated_wait,
-        ..single
-    };
-    let mut samples = Vec::new();
-    let alone = phase(args, &SINGLE, single, &mut samples);
-    let with_copies = phase(args, &REPLICATED, replicated, &mut samples);
-    let outcome = alone.and(with_copies);
-    if samples.is_empty() && outcome.is_ok() {
-        let names: Vec<&str> = SINGLE.iter().chain(&REPLICATED).map(|t| t.name).collect();
-        let names = names.join(", ");
-        return Err(format!(
-            "no test for these systems has that in its name; the tests are {names}"
-        )
-        .into());
+fn run(args: &SideBySideArgs) -> BenchResult<()> {
+    if let Some(Hidden::EchoServer { wait, address }) = args.hidden {
+        return echo::serve(&TcpListener::bind(address)?, wait);
+    }
+    args.systems.check()?;
+    // The usual limit is too low for a thousand connections. The servers inherit the new one.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
+    let tests = chosen(&args.test)?;
+    let (apart, shared) = (Cores::choose(!args.no_pin)?, Cores::choose(false)?);
+    if !args.json {
+        println!("one server: {apart}; with two copies: {shared}");
+    }
+    let (mut samples, mut outcome) = (Vec::new(), Ok(()));
+    let needs = |Test { shape, .. }: &Test| (shape.op == MeasuredOp::DurableSet, shape.value_bytes);
+    for ((is_durable, value_bytes), tests) in by_key(&tests, needs) {
+        let setting = Setting {
+            cores: if is_durable { shared } else { apart },
+            replicas: if is_durable { COPIES } else { 0 },
+            value_bytes,
+            memory: u64::from(args.memory) << 20,
+        };
+        outcome = outcome.and(phase(args, &tests, setting, &mut samples));
     }
     let report = Comparison::new(&samples);
     if args.json {
@@ -119,41 +123,50 @@ fn compare(args: &SideBySideArgs) -> BenchResult<()> {
     outcome
 }
 
+/// The tests that match one of the patterns; all if there is no pattern.
+fn chosen(patterns: &[String]) -> BenchResult<Vec<Test>> {
+    let mut tests = matrix::all();
+    for pattern in patterns {
+        if !tests.iter().any(|test| test.matches(pattern)) {
+            let names: Vec<&str> = tests.iter().map(|test| test.name.as_str()).collect();
+            let names = names.join(", ");
+            return Err(format!("no test has the words {pattern}; the tests are {names}").into());
+        }
+    }
+    tests.retain(|test| patterns.is_empty() || patterns.iter().any(|one| test.matches(one)));
+    Ok(tests)
+}
+
 /// Starts the systems that take part, loads them, measures, and stops them.
-fn phase(
+fn phase<'a>(
     args: &SideBySideArgs,
-    tests: &[Test],
+    tests: &[&'a Test],
     setting: Setting,
-    samples: &mut Vec<Sample>,
+    samples: &mut Vec<Sample<'a>>,
 ) -> BenchResult<()> {
-    let named = tests.iter().filter(|test| test.name.contains(&args.test));
-    let tests: Vec<Test> = named.copied().collect();
-    if tests.is_empty() {
-        return Ok(());
-    }
     setting.cores.enter_client()?;
-    let mut turns = Turns::new(systems::start(&args.only, setting)?);
-    let (copies, write) = match setting.replicas {
-        0 => ("one server", MeasuredOp::Set),
-        _ => ("with two copies", MeasuredOp::DurableSet),
-    };
-    if !args.json && !turns.systems.is_empty() {
-        println!("{copies}: {}", setting.cores);
-    }
-    let (rounds, each) = if args.quick { (3, 200) } else { (5, 600) };
+    let systems = args.systems.start(setting)?;
+    let mut turns = Turns::new(systems.into_iter().map(Box::new).collect());
+    let is_large = setting.value_bytes > VALUE_BYTES;
+    let large_keys = (LARGE_BYTES / setting.value_bytes) as u32;
     let effort = Effort {
-        each: Duration::from_millis(each),
-        keys: args.keys,
+        each: Duration::from_millis(args.millis),
+        keys: if is_large { large_keys } else { args.keys },
+        wait: args.wait,
     };
-    for system in &turns.systems {
-        measure::load(&**system, write, effort)
-            .map_err(|failure| format!("{}, load: {failure}", system.name()))?;
-    }
-    for round in 0..args.rounds.unwrap_or(rounds) {
-        turns.round(&tests, |system, test| {
+    turns.round(&["load"], |system, _| {
+        measure::load(system, setting, effort)
+    });
+    // Each round turns the order around, and the report has that of the first measurements.
+    turns.systems.reverse();
+    for round in 0..if args.quick { 1 } else { args.rounds } {
+        turns.round(tests, |system, test| {
             samples.extend(measure::measure(system, test, effort, round)?);
             Ok(())
         });
+        if is_large && setting.replicas == 0 && args.systems.wants("memcpy") {
+            samples.extend(tests.iter().map(|&test| measure::memcpy(test, effort)));
+        }
     }
     turns.failure.map_or(Ok(()), Err)
 }

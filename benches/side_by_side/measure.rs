@@ -1,152 +1,44 @@
-//! The measurements: which there are, and one of them on one system.
+//! One measurement: one test on one system.
 
-use std::fmt;
-use std::time::Duration;
+use std::hint::black_box;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use ramkeep_benches::BenchResult;
-use ramkeep_benches::process::cpu_time;
+use ramkeep_benches::store::cpu_time as own_cpu_time;
+use ramkeep_benches::{BenchResult, System as _};
+use ramkeep_cluster::cpu_time;
 
-use crate::engine::{Limit, Shape};
+use crate::engine::{Limit, LoadEngine, Shape, Wait};
+use crate::matrix::{Test, stream};
 use crate::protocol::MeasuredOp;
-use crate::systems::AnySystem;
-use crate::workload::KeySequence;
+use crate::setting::{Contender, ContenderKind, Setting};
+use crate::workload::{KeySequence, VALUE_BYTES};
 
-/// Requests in flight of the throughput tests.
-const DEPTH: u32 = 64;
-/// Keys of a multi-read.
-const MULTI: u32 = 100;
-/// Writes of one measurement at most: what a log without a cleaner has room for.
-const MAX_WRITES: u64 = 400_000;
 /// The warm-up lasts a measurement's duration divided by this number.
 const WARM_UP: u32 = 8;
-
-/// One row group of the report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Test {
-    /// Name in JSON.
-    pub(crate) name: &'static str,
-    /// Heading of its table.
-    pub(crate) title: &'static str,
-    /// The operation, batch size and window.
-    pub(crate) shape: Shape,
-}
-
-impl Test {
-    const fn new(
-        name: &'static str,
-        title: &'static str,
-        op: MeasuredOp,
-        batch: u32,
-        window: u32,
-    ) -> Self {
-        Self {
-            name,
-            title,
-            shape: Shape { op, batch, window },
-        }
-    }
-
-    /// Operations of one measurement at most.
-    fn most(self) -> u64 {
-        match self.shape.op {
-            MeasuredOp::Get | MeasuredOp::MultiGet => u64::MAX,
-            MeasuredOp::Set | MeasuredOp::DurableSet => MAX_WRITES,
-        }
-    }
-
-    /// Whether the test measures latency.
-    pub(crate) fn is_latency(self) -> bool {
-        self.shape.window == 1
-    }
-}
-
-impl fmt::Display for Test {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-/// Reads one at a time.
-pub(crate) const READ_ONE: Test =
-    Test::new("read_depth_1", "Read, one at a time", MeasuredOp::Get, 1, 1);
-/// Reads at depth 64 with the window kept filled: the server always has the next request.
-pub(crate) const READ_FULL: Test = Test::new(
-    "read_depth_64",
-    "Read, depth 64 kept filled (by 32)",
-    MeasuredOp::Get,
-    DEPTH / 2,
-    DEPTH,
-);
-/// Reads in batches of 64, each sent when the one before is answered.
-pub(crate) const READ_BATCH: Test = Test::new(
-    "read_batch_64",
-    "Read, batches of 64, one at a time",
-    MeasuredOp::Get,
-    DEPTH,
-    DEPTH,
-);
-/// Multi-reads, two in flight.
-pub(crate) const READ_MULTI: Test = Test::new(
-    "multi_read_100",
-    "Multi-read of 100 keys, two in flight",
-    MeasuredOp::MultiGet,
-    MULTI,
-    2 * MULTI,
-);
-/// Writes one at a time, no copies.
-pub(crate) const WRITE_ONE: Test = Test::new(
-    "write_depth_1",
-    "Write without copies, one at a time",
-    MeasuredOp::Set,
-    1,
-    1,
-);
-/// Writes at depth 64 with the window kept filled.
-pub(crate) const WRITE_FULL: Test = Test::new(
-    "write_depth_64",
-    "Write without copies, depth 64 kept filled (by 32)",
-    MeasuredOp::Set,
-    DEPTH / 2,
-    DEPTH,
-);
-/// Durable writes one at a time.
-pub(crate) const DURABLE_ONE: Test = Test::new(
-    "durable_write_depth_1",
-    "Write with two copies, one at a time",
-    MeasuredOp::DurableSet,
-    1,
-    1,
-);
-/// Durable writes in batches of 64.
-pub(crate) const DURABLE_BATCH: Test = Test::new(
-    "durable_write_batch_64",
-    "Write with two copies, batches of 64",
-    MeasuredOp::DurableSet,
-    DEPTH,
-    DEPTH,
-);
-
-/// The tests without replication.
-pub(crate) const SINGLE: [Test; 6] = [
-    READ_ONE, READ_FULL, READ_BATCH, READ_MULTI, WRITE_ONE, WRITE_FULL,
-];
-/// The tests with two copies.
-pub(crate) const REPLICATED: [Test; 2] = [DURABLE_ONE, DURABLE_BATCH];
+/// After this pause a server has stopped polling, and the count of its processor time is exact.
+const SETTLE: Duration = Duration::from_millis(3);
+/// Time for a server to close one connection, before the next system has its turn.
+const CLOSING: Duration = Duration::from_micros(10);
 
 /// One measurement.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sample {
+pub(crate) struct Sample<'a> {
     /// Of this test.
-    pub(crate) test: Test,
+    pub(crate) test: &'a Test,
     /// On this system.
     pub(crate) system: &'static str,
+    /// Whether the goals compare Ramkeep with the system.
+    pub(crate) is_rival: bool,
     /// Objects read or written.
     pub(crate) operations: u64,
     /// How long it took.
     pub(crate) elapsed: Duration,
     /// Processor time of all server processes meanwhile.
-    pub(crate) cpu: Duration,
-    /// Percentiles 50, 99 and 99.9 of the round trip, in nanoseconds.
+    pub(crate) server_cpu: Duration,
+    /// Processor time of the client meanwhile.
+    pub(crate) client_cpu: Duration,
+    /// Percentiles 50, 99 and 99.9 of a batch's round trip, in nanoseconds.
     pub(crate) percentiles: [u64; 3],
 }
 
@@ -157,54 +49,103 @@ pub(crate) struct Effort {
     pub(crate) each: Duration,
     /// Objects in each system.
     pub(crate) keys: u32,
-}
-
-/// Whether a system has no objects: it answers bytes with bytes.
-fn is_echo(system: &AnySystem) -> bool {
-    system.name().starts_with("echo")
+    /// How the client waits, if not as suits the test.
+    pub(crate) wait: Option<Wait>,
 }
 
 /// Writes every key once.
-pub(crate) fn load(system: &AnySystem, write: MeasuredOp, effort: Effort) -> BenchResult<()> {
-    if is_echo(system) {
-        return Ok(());
-    }
-    let shape = Shape {
-        op: write,
-        batch: DEPTH,
-        window: DEPTH,
+pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> BenchResult<()> {
+    let write = match setting.replicas {
+        0 => MeasuredOp::Set,
+        _ => MeasuredOp::DurableSet,
     };
-    let all = Limit(Duration::MAX, effort.keys.into());
-    system
-        .connect()?
-        .run(shape, &mut KeySequence::InOrder(0), all)?;
+    let (shape, keys) = (stream(write, setting.value_bytes), KeySequence::InOrder(0));
+    let mut engine = LoadEngine::new(shape, Wait::Yield, keys, || system.connect())?;
+    let all = u64::from(effort.keys);
+    if engine.run(Limit(Duration::MAX, all))?.operations < all {
+        return Err("the server has no room for all objects; raise --memory".into());
+    }
     Ok(())
 }
 
+/// How the client waits for this kind of system. `None` if the test does not apply.
+fn waiting(kind: ContenderKind, shape: Shape) -> Option<Wait> {
+    let one_at_a_time = (shape.connections, shape.window) == (1, 1);
+    let has_echo = match shape.op {
+        MeasuredOp::Get => true,
+        MeasuredOp::Set => one_at_a_time || shape.value_bytes > VALUE_BYTES,
+        _ => false,
+    };
+    match kind {
+        ContenderKind::Echo(_) if !has_echo => None,
+        ContenderKind::Echo(Wait::Yield) => one_at_a_time.then_some(Wait::Yield),
+        _ if shape.connections > 1 => Some(Wait::Block),
+        _ if shape.op == MeasuredOp::DurableSet => Some(Wait::Yield),
+        _ => Some(Wait::Spin),
+    }
+}
+
 /// Runs one test on one system. Returns `None` if the test does not apply.
-pub(crate) fn measure(
-    system: &AnySystem,
-    test: Test,
+pub(crate) fn measure<'a>(
+    system: &Contender,
+    test: &'a Test,
     effort: Effort,
     round: u32,
-) -> BenchResult<Option<Sample>> {
-    if is_echo(system) && !test.is_latency() {
+) -> BenchResult<Option<Sample<'a>>> {
+    let Some(wait) = waiting(system.kind, test.shape) else {
         return Ok(None);
-    }
-    let mut session = system.connect()?;
-    let mut keys = KeySequence::random(effort.keys, u64::from(round) + 1);
-    let warm = Limit(effort.each / WARM_UP, test.most() / u64::from(WARM_UP));
-    session.run(test.shape, &mut keys, warm)?;
-    let pids = system.pids();
-    let before = cpu_time(&pids)?;
-    let counted = Limit(effort.each, test.most());
-    let run = session.run(test.shape, &mut keys, counted)?;
+    };
+    let wait = effort.wait.unwrap_or(wait);
+    let keys = KeySequence::random(effort.keys, u64::from(round) + 1);
+    let mut engine = LoadEngine::new(test.shape, wait, keys, || system.connect())?;
+    // A server accepts the last connections meanwhile.
+    sleep(SETTLE);
+    engine.run(Limit(effort.each / WARM_UP, u64::MAX))?;
+    sleep(SETTLE);
+    let before = (cpu_time(&system.pids)?, own_cpu_time());
+    let run = engine.run(Limit(effort.each, u64::MAX))?;
+    let client_cpu = own_cpu_time() - before.1;
+    sleep(SETTLE);
+    let server_cpu = cpu_time(&system.pids)?.saturating_sub(before.0);
+    drop(engine);
+    sleep(CLOSING * test.shape.connections as u32);
     Ok(Some(Sample {
         test,
-        system: system.name(),
+        system: system.name,
+        is_rival: system.kind == ContenderKind::Rival,
         operations: run.operations,
         elapsed: run.elapsed,
-        cpu: cpu_time(&pids)?.saturating_sub(before),
+        server_cpu,
+        client_cpu,
         percentiles: [50.0, 99.0, 99.9].map(|p| run.latency.value_at_percentile(p)),
     }))
+}
+
+/// Copies each value once, out of or into as many objects as the systems have.
+pub(crate) fn memcpy(test: &Test, effort: Effort) -> Sample<'_> {
+    let bytes = test.shape.value_bytes;
+    let (mut objects, mut value) = (vec![1_u8; effort.keys as usize * bytes], vec![2; bytes]);
+    let mut keys = KeySequence::random(effort.keys, 1);
+    let (begin, before, mut operations) = (Instant::now(), own_cpu_time(), 0);
+    while operations == 0 || begin.elapsed() < effort.each / WARM_UP {
+        for _ in 0..effort.keys {
+            let object = &mut objects[keys.draw() as usize * bytes..][..bytes];
+            match test.shape.op {
+                MeasuredOp::Get => value.copy_from_slice(object),
+                _ => object.copy_from_slice(&value),
+            }
+            black_box((object, &mut value));
+        }
+        operations += u64::from(effort.keys);
+    }
+    Sample {
+        test,
+        system: "memcpy",
+        is_rival: false,
+        operations,
+        elapsed: begin.elapsed(),
+        server_cpu: own_cpu_time() - before,
+        client_cpu: Duration::ZERO,
+        percentiles: [0; 3],
+    }
 }

@@ -1,7 +1,7 @@
 //! Memcached's meta commands: `mg` and `ms`. A multi-get is many `mg` in one write.
 
 use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, line, unexpected};
-use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
+use crate::workload::{KeysInFlight, key, push_value};
 
 /// Replies come in the order of the requests.
 #[derive(Default)]
@@ -13,35 +13,37 @@ pub(crate) struct Memcache {
 impl Protocol for Memcache {
     #[inline]
     fn encode(&mut self, batch: RequestBatch, asked: &KeysInFlight, out: &mut Vec<u8>) {
-        for n in batch.sequences().map(|s| asked.key_number(s)) {
-            if matches!(batch.op, MeasuredOp::Get | MeasuredOp::MultiGet) {
+        for (n, writes) in batch.sequences().map(|s| asked.request(s)) {
+            if !writes {
                 out.extend_from_slice(b"mg ");
                 out.extend_from_slice(&key(n));
                 out.extend_from_slice(b" v\r\n");
             } else {
                 out.extend_from_slice(b"ms ");
                 out.extend_from_slice(&key(n));
-                out.extend_from_slice(b" 100\r\n");
-                out.extend_from_slice(&value(n));
+                out.push(b' ');
+                out.extend_from_slice(&asked.value_digits);
+                out.extend_from_slice(b"\r\n");
+                push_value(out, n, asked.value_bytes);
                 out.extend_from_slice(b"\r\n");
             }
         }
     }
 
     #[inline]
-    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
+    fn reply(&mut self, _: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
-        let n = asked.key_number(self.next);
-        let bytes = match (head, op) {
-            (b"HD", MeasuredOp::Set) => used,
-            (b"VA 100", MeasuredOp::Get | MeasuredOp::MultiGet) => {
-                let whole = used + VALUE_BYTES + 2;
+        let (n, writes) = asked.request(self.next);
+        let bytes = match head {
+            b"HD" if writes => used,
+            [b'V', b'A', b' ', digits @ ..] if !writes && digits == asked.value_digits => {
+                let whole = used + asked.value_bytes + 2;
                 if input.len() < whole {
                     return Ok(None);
                 }
-                check(n, &input[used..used + VALUE_BYTES])?;
+                asked.check(n, &input[used..used + asked.value_bytes])?;
                 whole
             }
             _ => return Err(unexpected(head)),
@@ -54,11 +56,11 @@ impl Protocol for Memcache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workload::tests::{asked, value};
 
     #[test]
     fn hits_are_checked_and_misses_refused() {
-        let mut asked = KeysInFlight::new();
-        asked.put(0, 5);
+        let mut asked = asked(&[5]);
         let hit = [b"VA 100\r\n".as_slice(), &value(5), b"\r\n"].concat();
         let progress = Memcache::default()
             .parse(MeasuredOp::Get, &hit, &asked)
@@ -68,7 +70,7 @@ mod tests {
             .parse(MeasuredOp::Get, &hit[..50], &asked)
             .unwrap();
         assert_eq!(cut, crate::protocol::ParseProgress::default());
-        asked.put(0, 6);
+        asked.put(0, (6, false));
         let wrong = Memcache::default().parse(MeasuredOp::Get, &hit, &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 6"));
         let miss = Memcache::default().parse(MeasuredOp::Get, b"EN\r\n", &asked);

@@ -17,6 +17,8 @@ pub(crate) enum MeasuredOp {
     MultiGet,
     /// Write one object.
     Set,
+    /// Of a hundred requests, 95 read one object and 5 write one.
+    Mixed,
     /// Write a batch that is acknowledged only when both replicas have it.
     DurableSet,
 }
@@ -69,6 +71,11 @@ pub(crate) trait Protocol {
 
     /// Checks the reply at the front of `input`.
     fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply;
+
+    /// The requests since the last call that the server has put off instead of doing them.
+    fn take_put_off(&mut self) -> u64 {
+        0
+    }
 
     /// Takes whole replies from the front of `input`, checking each.
     fn parse(

@@ -7,9 +7,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
+use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::{connect, resident};
-use ramkeep_benches::{BenchResult, System};
 use ramkeep_cluster::blocking::eventually;
 use ramkeep_rpc::{Handshake, Identity, Opened, Proved};
 use ramkeep_wire::bytes::Reader;
@@ -19,80 +19,59 @@ use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
 use serde::Deserialize as _;
 
-use crate::engine::{ProtocolConnection, Wait};
+use crate::engine::moved;
 use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, unexpected};
-use crate::setting::Setting;
-use crate::workload::{KeysInFlight, check, key, value};
+use crate::setting::{Contender, ContenderKind, Setting};
+use crate::workload::{KEY_BYTES, KeysInFlight, key};
 
-/// Memory of the server: room for everything that the write tests append. All of it is made
-/// resident before anything is measured, as the others' memory is by their first writes: Ramkeep's
-/// log moves on to fresh memory with every write.
-const MEMORY: u64 = 2 << 30;
-
-/// A running cluster with one master and a table in it.
-pub(crate) struct Ramkeep {
-    cluster: BenchCluster,
-    identity: Identity,
-    server: Party,
-    address: SocketAddr,
-    table: TableId,
-    wait: Wait,
-}
-
-impl Ramkeep {
-    /// Starts one server and, as backups, as many further processes as there are replicas.
-    pub(crate) fn start(setting: Setting) -> BenchResult<Self> {
-        let replicas = setting.replicas;
-        let flags = format!(
-            "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {MEMORY} --prefault"
-        );
-        let cluster = BenchCluster::start(setting.cores, &flags)?;
-        let server = cluster.pids("server")[0];
-        eventually("the server's memory to be resident", || {
-            resident(server).ok().filter(|bytes| *bytes >= MEMORY)
-        })?;
-        let table = cluster.run("table create side_by_side")?;
-        let status = cluster.run("status")?;
-        let mut servers = status["servers"].as_array().into_iter().flatten();
-        let master = servers
-            .find(|server| server["roles"][0] == "master")
-            .ok_or("the cluster has no master")?;
-        let mut addresses = master["addresses"].as_array().into_iter().flatten();
-        let address = addresses.find_map(|address| address.as_str()?.parse().ok());
-        // Servers accept only clients that know the cluster id. A coordinator provides it.
-        let identity = Identity::new(None);
-        let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
-        identity.join(coordinator.cluster);
-        Ok(Self {
-            cluster,
-            identity,
-            server: Party::server(ServerId::deserialize(&master["id"])?),
-            address: address.ok_or("the master has no address of loopback")?,
-            table: TableId::deserialize(&table["id"])?,
-            wait: setting.wait,
-        })
-    }
-}
-
-impl System for Ramkeep {
-    type Connection = ProtocolConnection;
-
-    fn name(&self) -> &'static str {
-        "ramkeep"
-    }
-
-    fn pids(&self) -> Vec<u32> {
-        [self.cluster.pids("server"), self.cluster.pids("backup")].concat()
-    }
-
-    fn connect(&self) -> BenchResult<ProtocolConnection> {
-        let (stream, _) = open(self.address, self.server, &self.identity)?;
-        let data = DataProtocol {
-            server: self.server,
-            table: self.table,
-        };
-        ProtocolConnection::new(stream, Box::new(data), self.wait)
-    }
+/// Starts one server with a table and, as backups, as many further processes as there are replicas.
+///
+/// All of the server's memory is made resident first, as the others' memory is by their first
+/// writes: Ramkeep's log moves on to fresh memory with every write.
+pub(crate) fn start(
+    name: &'static str,
+    command: Option<&str>,
+    setting: Setting,
+) -> BenchResult<Contender> {
+    let (replicas, memory) = (setting.replicas, setting.memory);
+    let flags = format!(
+        "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} \
+         --memory {memory} --prefault"
+    );
+    let cluster = BenchCluster::start_from(command, setting.cores, &flags)?;
+    let server = cluster.pids("server")[0];
+    eventually("the server's memory to be resident", || {
+        resident(server).ok().filter(|bytes| *bytes >= memory)
+    })?;
+    let table = cluster.run("table create side_by_side")?;
+    let status = cluster.run("status")?;
+    let mut servers = status["servers"].as_array().into_iter().flatten();
+    let master = servers
+        .find(|server| server["roles"][0] == "master")
+        .ok_or("the cluster has no master")?;
+    let mut addresses = master["addresses"].as_array().into_iter().flatten();
+    let address = addresses.find_map(|address| address.as_str()?.parse().ok());
+    // Servers accept only clients that know the cluster id. A coordinator provides it.
+    let identity = Identity::new(None);
+    let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
+    identity.join(coordinator.cluster);
+    let address = address.ok_or("the master has no address of loopback")?;
+    let data = DataProtocol {
+        server: Party::server(ServerId::deserialize(&master["id"])?),
+        table: TableId::deserialize(&table["id"])?,
+        value: vec![b'.'; setting.value_bytes],
+        put_off: 0,
+    };
+    Ok(Contender {
+        name,
+        kind: ContenderKind::Ramkeep,
+        pids: [cluster.pids("server"), cluster.pids("backup")].concat(),
+        open: Box::new(move || {
+            let (stream, _) = open(address, data.server, &identity)?;
+            Ok((stream, Box::new(data.clone())))
+        }),
+        _processes: Box::new(cluster),
+    })
 }
 
 /// Connects, and performs the handshake of a cluster without a key.
@@ -104,7 +83,7 @@ fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(Tcp
     loop {
         stream.write_all(&out)?;
         out.clear();
-        let count = stream.read(&mut chunk)?;
+        let count = moved(stream.read(&mut chunk))?;
         if let Some(opened) = handshake.handle(&chunk[..count], &mut out)? {
             stream.write_all(&out)?;
             return Ok((stream, opened));
@@ -113,9 +92,13 @@ fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(Tcp
 }
 
 /// Data envelopes: a batch is one request; its items are answered in any order.
+#[derive(Clone)]
 struct DataProtocol {
     server: Party,
     table: TableId,
+    /// Each write puts its key at the front.
+    value: Vec<u8>,
+    put_off: u64,
 }
 
 impl Protocol for DataProtocol {
@@ -126,11 +109,13 @@ impl Protocol for DataProtocol {
         let start = envelope::begin(out, header);
         let count_at = data::begin_request(out, ClientLease::NONE, RpcId(0));
         for id in batch.sequences() {
-            let n = asked.key_number(id);
-            let (key, value) = (key(n), value(n));
-            let (op, value) = match batch.op {
-                MeasuredOp::Get | MeasuredOp::MultiGet => (data::Op::Read, &[][..]),
-                MeasuredOp::Set | MeasuredOp::DurableSet => (data::Op::Write, &value[..]),
+            let (n, writes) = asked.request(id);
+            let key = key(n);
+            let (op, value) = if writes {
+                self.value[..KEY_BYTES].copy_from_slice(&key);
+                (data::Op::Write, &self.value[..])
+            } else {
+                (data::Op::Read, &[][..])
             };
             let rules = RejectRules::default();
             Item {
@@ -150,9 +135,8 @@ impl Protocol for DataProtocol {
     }
 
     #[inline]
-    fn reply(&mut self, op: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
+    fn reply(&mut self, _: MeasuredOp, input: &[u8], asked: &KeysInFlight) -> ParsedReply {
         let mut completed = 0;
-        let reads = matches!(op, MeasuredOp::Get | MeasuredOp::MultiGet);
         let Some((answer, bytes)) = envelope::parse(input)? else {
             return Ok(None);
         };
@@ -162,15 +146,19 @@ impl Protocol for DataProtocol {
 
         let mut reader = Reader(answer.payload);
         while let Some(item) = ResponseItem::read(&mut reader)? {
-            if item.status != Status::Ok {
-                return Err(format!("answered {:?}", item.status).into());
-            }
-            if reads {
-                check(asked.key_number(item.id), item.value)?;
+            match (item.status, asked.request(item.id)) {
+                (Status::Ok, (n, false)) => asked.check(n, item.value)?,
+                (Status::Ok, _) => {}
+                (Status::RetryLater, _) => self.put_off += 1,
+                (status, _) => return Err(format!("answered {status:?}").into()),
             }
             completed += 1;
         }
         Ok(Some((bytes, completed)))
+    }
+
+    fn take_put_off(&mut self) -> u64 {
+        std::mem::take(&mut self.put_off)
     }
 }
 
@@ -179,11 +167,14 @@ mod tests {
     use ramkeep_wire::Version;
 
     use super::*;
-    use crate::echo::EchoSizes;
+    use crate::workload::VALUE_BYTES;
+    use crate::workload::tests::{asked, value};
 
     const DATA: DataProtocol = DataProtocol {
         server: Party(1),
         table: TableId(1),
+        value: Vec::new(),
+        put_off: 0,
     };
 
     fn answer(items: &[(u32, u32, Status)]) -> Vec<u8> {
@@ -205,16 +196,9 @@ mod tests {
         out
     }
 
-    fn asked() -> KeysInFlight {
-        let mut asked = KeysInFlight::new();
-        asked.put(0, 5);
-        asked.put(1, 9);
-        asked
-    }
-
     #[test]
     fn items_are_known_by_their_id_in_any_order_and_in_any_envelope() {
-        let (mut data, asked) = (DATA, asked());
+        let (mut data, asked) = (DATA, asked(&[5, 9]));
         let one = answer(&[(1, 9, Status::Ok), (0, 5, Status::Ok)]);
         let progress = data.parse(MeasuredOp::MultiGet, &one, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (one.len(), 2));
@@ -227,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_wrong_value_and_a_refusal_end_the_run() {
-        let (mut data, asked) = (DATA, asked());
+        let (mut data, asked) = (DATA, asked(&[5, 9]));
         let wrong = data.parse(MeasuredOp::Get, &answer(&[(0, 9, Status::Ok)]), &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
         let absent = data.parse(MeasuredOp::Get, &answer(&[(0, 5, Status::Absent)]), &asked);
@@ -235,21 +219,25 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_is_put_off_is_counted_once() {
+        let (mut data, later) = (DATA, answer(&[(0, 5, Status::RetryLater)]));
+        data.parse(MeasuredOp::Get, &later, &asked(&[5])).unwrap();
+        assert_eq!([data.take_put_off(), data.take_put_off()], [1, 0]);
+    }
+
+    #[test]
     fn the_echo_has_the_sizes_of_a_read() {
-        let (mut data, asked, mut out) = (DATA, asked(), Vec::new());
-        data.encode(
-            RequestBatch {
-                op: MeasuredOp::Get,
-                first: 0,
-                count: 1,
-            },
-            &asked,
-            &mut out,
-        );
-        assert_eq!(out.len(), EchoSizes::REQUEST as usize);
+        let (mut data, asked, mut out) = (DATA, asked(&[5, 9]), Vec::new());
+        let batch = RequestBatch {
+            op: MeasuredOp::Get,
+            first: 0,
+            count: 2,
+        };
+        data.encode(batch, &asked, &mut out);
+        let response = answer(&[(0, 5, Status::Ok), (1, 9, Status::Ok)]);
         assert_eq!(
-            answer(&[(0, 5, Status::Ok)]).len(),
-            EchoSizes::RESPONSE as usize
+            crate::echo::sizes(batch, VALUE_BYTES),
+            (out.len(), response.len())
         );
     }
 }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use ramkeep_benches::BenchResult;
 
 use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, line, unexpected};
-use crate::workload::{KeysInFlight, VALUE_BYTES, check, key, value};
+use crate::workload::{KeysInFlight, key, push_value};
 
 /// Replicas that a durable write waits for.
 const REPLICAS: u32 = 2;
@@ -28,19 +28,19 @@ impl Protocol for Resp {
         if op == MeasuredOp::MultiGet {
             write!(out, "*{}\r\n$4\r\nMGET\r\n", batch.count + 1).expect("a Vec takes all");
         }
-        for n in batch.sequences().map(|s| asked.key_number(s)) {
+        for (n, writes) in batch.sequences().map(|s| asked.request(s)) {
             match op {
-                MeasuredOp::Get => out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$20\r\n"),
                 MeasuredOp::MultiGet => out.extend_from_slice(b"$20\r\n"),
-                MeasuredOp::Set | MeasuredOp::DurableSet => {
-                    out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n");
-                }
+                _ if writes => out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$20\r\n"),
+                _ => out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$20\r\n"),
             }
             out.extend_from_slice(&key(n));
             out.extend_from_slice(b"\r\n");
-            if matches!(op, MeasuredOp::Set | MeasuredOp::DurableSet) {
-                out.extend_from_slice(b"$100\r\n");
-                out.extend_from_slice(&value(n));
+            if writes {
+                out.push(b'$');
+                out.extend_from_slice(&asked.value_digits);
+                out.extend_from_slice(b"\r\n");
+                push_value(out, n, asked.value_bytes);
                 out.extend_from_slice(b"\r\n");
             }
         }
@@ -54,26 +54,26 @@ impl Protocol for Resp {
         let Some((head, used)) = line(input) else {
             return Ok(None);
         };
+        let (n, writes) = asked.request(self.next);
         match (head.first(), op) {
             (Some(b'*'), MeasuredOp::MultiGet) if self.values_left == 0 => {
                 self.values_left = number(head)?;
                 Ok(Some((used, 0)))
             }
-            (Some(b'$'), MeasuredOp::Get | MeasuredOp::MultiGet) => {
-                if number(head)? as usize != VALUE_BYTES {
-                    return Err(unexpected(head));
-                }
-                let whole = used + VALUE_BYTES + 2;
+            (Some(b'$'), _) if !writes && head[1..] == asked.value_digits => {
+                let whole = used + asked.value_bytes + 2;
                 if input.len() < whole {
                     return Ok(None);
                 }
-                let n = asked.key_number(self.next);
-                check(n, &input[used..used + VALUE_BYTES])?;
+                asked.check(n, &input[used..used + asked.value_bytes])?;
                 self.next = self.next.wrapping_add(1);
                 self.values_left = self.values_left.saturating_sub(1);
                 Ok(Some((whole, 1)))
             }
-            (Some(b'+'), MeasuredOp::Set) if head == b"+OK" => Ok(Some((used, 1))),
+            (Some(b'+'), MeasuredOp::Set | MeasuredOp::Mixed) if writes && head == b"+OK" => {
+                self.next = self.next.wrapping_add(1);
+                Ok(Some((used, 1)))
+            }
             (Some(b'+'), MeasuredOp::DurableSet) if head == b"+OK" => {
                 self.not_durable += 1;
                 Ok(Some((used, 0)))
@@ -98,14 +98,7 @@ fn number(head: &[u8]) -> BenchResult<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn asked(numbers: &[u32]) -> KeysInFlight {
-        let mut asked = KeysInFlight::new();
-        for (sequence, &n) in numbers.iter().enumerate() {
-            asked.put(sequence as u32, n);
-        }
-        asked
-    }
+    use crate::workload::tests::{asked, value};
 
     fn bulk(n: u32) -> Vec<u8> {
         [b"$100\r\n".as_slice(), &value(n), b"\r\n"].concat()
@@ -134,6 +127,17 @@ mod tests {
             missing.unwrap_err().to_string(),
             r#"unexpected reply "$-1""#
         );
+    }
+
+    #[test]
+    fn in_a_mixed_batch_each_reply_must_fit_its_request() {
+        let mut asked = asked(&[5, 9]);
+        asked.put(0, (5, true));
+        let parse = |input: &[u8]| Resp::default().parse(MeasuredOp::Mixed, input, &asked);
+        let both = [b"+OK\r\n".to_vec(), bulk(9)].concat();
+        assert_eq!(parse(&both).unwrap().completed, 2);
+        assert!(parse(&bulk(5)).is_err());
+        assert!(parse(b"+OK\r\n+OK\r\n").is_err());
     }
 
     #[test]

@@ -1,19 +1,58 @@
-//! The settings of one phase of the comparison.
+//! One phase of the comparison: its settings, and a system that takes part.
+
+use std::any::Any;
 
 use ramkeep_benches::process::Cores;
+use ramkeep_benches::{BenchResult, System};
 
-use crate::echo::EchoSizes;
-use crate::engine::Wait;
+use crate::engine::{ReadyStream, Wait};
 
 /// The settings with which all systems start.
 #[derive(Clone, Copy)]
 pub(crate) struct Setting {
     /// Where processes run.
     pub(crate) cores: Cores,
-    /// The echo's sizes.
-    pub(crate) sizes: EchoSizes,
     /// Copies beside the server's own.
     pub(crate) replicas: usize,
-    /// How the client waits.
-    pub(crate) wait: Wait,
+    /// Bytes of every value.
+    pub(crate) value_bytes: usize,
+    /// Bytes of memory for the systems that are given an amount.
+    pub(crate) memory: u64,
+}
+
+/// The part that a system has in the comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ContenderKind {
+    /// The floor. Both sides of a lone connection wait in this way.
+    Echo(Wait),
+    /// Any build of Ramkeep.
+    Ramkeep,
+    /// Another store.
+    Rival,
+}
+
+/// A system that is up.
+pub(crate) struct Contender {
+    pub(crate) name: &'static str,
+    pub(crate) kind: ContenderKind,
+    pub(crate) pids: Vec<u32>,
+    pub(crate) open: Box<dyn Fn() -> BenchResult<ReadyStream>>,
+    /// The processes end when this is dropped.
+    pub(crate) _processes: Box<dyn Any>,
+}
+
+impl System for Contender {
+    type Connection = ReadyStream;
+
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        self.pids.clone()
+    }
+
+    fn connect(&self) -> BenchResult<ReadyStream> {
+        (self.open)()
+    }
 }

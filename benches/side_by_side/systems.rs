@@ -1,88 +1,169 @@
-//! The rivals: how each is started, and how a connection to it is opened.
+//! The systems: which take part, how each is started, and how a connection to it is opened.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::str::FromStr;
 
+use ramkeep_benches::BenchResult;
 use ramkeep_benches::process::{connect, free_address, installed, spawn};
-use ramkeep_benches::{BenchResult, System};
 use ramkeep_cluster::blocking::{Supervised, eventually};
 
-use crate::echo::{EchoProtocol, EchoSizes};
-use crate::engine::{ProtocolConnection, Wait};
+use crate::echo::EchoProtocol;
+use crate::engine::Wait;
 use crate::memcache::Memcache;
 use crate::protocol::Protocol;
-use crate::ramkeep::Ramkeep;
+use crate::ramkeep;
 use crate::resp::Resp;
-use crate::setting::Setting;
+use crate::setting::{Contender, ContenderKind, Setting};
 
-/// What `--only` takes.
-pub(crate) const NAMES: [&str; 4] = ["echo", "ramkeep", "redis", "memcached"];
+/// The systems that take part without being named.
+const NAMES: [&str; 5] = ["echo", "memcpy", "ramkeep", "redis", "memcached"];
+/// Stands for a free port in a command.
+const PORT: &str = "{port}";
 
-/// Any of the systems that are compared.
-pub(crate) type AnySystem = dyn System<Connection = ProtocolConnection>;
+/// Which systems take part.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SystemsArgs {
+    /// Only these systems, and those of --also
+    #[arg(long, value_delimiter = ',', value_parser = NAMES)]
+    only: Vec<String>,
+    /// The path of ramkeep, and further flags of `up` [default: the one beside this program]
+    #[arg(long, value_name = "COMMAND")]
+    ramkeep: Option<String>,
+    /// A further server, which speaks RESP on {port} of its command. A command that begins with
+    /// `memcached:` speaks memcached's meta commands; after `ramkeep:` it is as that of --ramkeep
+    #[arg(long, value_name = "NAME=COMMAND")]
+    also: Vec<FurtherSystem>,
+}
 
-/// Starts the systems in `only` (all if it is empty) that support this number of copies.
-pub(crate) fn start(only: &[String], setting: Setting) -> BenchResult<Vec<Box<AnySystem>>> {
-    let wants = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
-    let mut systems: Vec<Box<AnySystem>> = Vec::new();
-    if wants("echo") && setting.replicas == 0 {
-        systems.push(Box::new(echo("echo", Wait::Spin, setting)?));
-        systems.push(Box::new(echo("echo, yielding", Wait::Yield, setting)?));
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FurtherSystem {
+    name: &'static str,
+    dialect: Dialect,
+    command: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dialect {
+    Resp,
+    Memcached,
+    Ramkeep,
+}
+
+impl FromStr for FurtherSystem {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (name, command) = text.split_once('=').ok_or("expected NAME=COMMAND")?;
+        let (dialect, command) = match command.split_once(':') {
+            Some(("memcached", command)) => (Dialect::Memcached, command),
+            Some(("ramkeep", command)) => (Dialect::Ramkeep, command),
+            _ => (Dialect::Resp, command),
+        };
+        if dialect != Dialect::Ramkeep && !command.contains(PORT) {
+            return Err("write {port} where the command takes the port to listen on");
+        }
+        Ok(Self {
+            name: name.to_owned().leak(),
+            dialect,
+            command: command.to_owned(),
+        })
     }
-    if wants("ramkeep") {
-        systems.push(Box::new(Ramkeep::start(setting)?));
+}
+
+impl SystemsArgs {
+    /// Fails if two systems have one name.
+    pub(crate) fn check(&self) -> BenchResult<()> {
+        let mut names = NAMES.to_vec();
+        for &FurtherSystem { name, .. } in &self.also {
+            if names.contains(&name) {
+                return Err(format!("the name {name} is taken; give --also another").into());
+            }
+            names.push(name);
+        }
+        Ok(())
     }
-    if wants("redis") {
-        systems.push(Box::new(redis(setting)?));
+
+    /// Whether one of the usual systems takes part.
+    pub(crate) fn wants(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|one| one == name)
     }
-    if wants("memcached") && setting.replicas == 0 {
-        systems.push(Box::new(memcached(setting)?));
+
+    /// Starts the systems that support this number of copies.
+    pub(crate) fn start(&self, setting: Setting) -> BenchResult<Vec<Contender>> {
+        let mut systems = Vec::new();
+        if self.wants("echo") && setting.replicas == 0 {
+            systems.push(echo("echo", Wait::Spin, setting)?);
+            systems.push(echo("echo, yielding", Wait::Yield, setting)?);
+        }
+        if self.wants("ramkeep") {
+            systems.push(ramkeep::start("ramkeep", self.ramkeep.as_deref(), setting)?);
+        }
+        if self.wants("redis") {
+            systems.push(redis(setting)?);
+        }
+        if self.wants("memcached") && setting.replicas == 0 {
+            systems.push(memcached(setting)?);
+        }
+        for further in &self.also {
+            let (name, command) = (further.name, further.command.as_str());
+            systems.push(match further.dialect {
+                Dialect::Ramkeep => ramkeep::start(name, Some(command), setting)?,
+                _ if setting.replicas > 0 => continue,
+                Dialect::Resp => by_command::<Resp>(name, command, setting)?,
+                Dialect::Memcached => by_command::<Memcache>(name, command, setting)?,
+            });
+        }
+        Ok(systems)
     }
-    Ok(systems)
 }
 
 /// A system whose connections need no handshake.
-struct Rival {
+fn rival<P: Protocol + Default + 'static>(
     name: &'static str,
-    processes: Vec<Supervised>,
     address: SocketAddr,
-    wait: Wait,
-    protocol: Box<dyn Fn() -> Box<dyn Protocol>>,
+    processes: Vec<Supervised>,
+) -> Contender {
+    Contender {
+        name,
+        kind: ContenderKind::Rival,
+        pids: processes.iter().map(Supervised::pid).collect(),
+        open: Box::new(move || Ok((connect(address)?, Box::new(P::default())))),
+        _processes: Box::new(processes),
+    }
 }
 
-impl System for Rival {
-    type Connection = ProtocolConnection;
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Supervised::pid).collect()
-    }
-
-    fn connect(&self) -> BenchResult<ProtocolConnection> {
-        ProtocolConnection::new(connect(self.address)?, (self.protocol)(), self.wait)
-    }
+fn by_command<P: Protocol + Default + 'static>(
+    name: &'static str,
+    command: &str,
+    setting: Setting,
+) -> BenchResult<Contender> {
+    let address = free_address()?;
+    let command = command.replace(PORT, &address.port().to_string());
+    let (program, args) = command.split_once(' ').unwrap_or((&command, ""));
+    let path = std::path::Path::new(program);
+    let program = if path.is_file() {
+        path.into()
+    } else {
+        installed(program)?
+    };
+    let process = spawn(setting.cores, &program, args)?;
+    Ok(rival::<P>(name, address, vec![process]))
 }
 
 /// The bare echo, both sides waiting alike.
-fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Rival> {
-    let sizes = setting.sizes;
-    let EchoSizes { request, response } = sizes;
+fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Contender> {
     let way = if wait == Wait::Spin { "spin" } else { "yield" };
-    let args = format!("echo-server {way} --echo-request {request} --echo-response {response}");
-    let child = spawn(setting.cores, &std::env::current_exe()?, &args)?;
-    Ok(Rival {
-        name,
-        address: child.line()?.trim().parse()?,
-        processes: vec![child],
-        wait,
-        protocol: Box::new(move || Box::new(EchoProtocol(sizes))),
+    let address = free_address()?;
+    let args = format!("echo-server {way} {address}");
+    let process = spawn(setting.cores, &std::env::current_exe()?, &args)?;
+    Ok(Contender {
+        kind: ContenderKind::Echo(wait),
+        ..rival::<EchoProtocol>(name, address, vec![process])
     })
 }
 
-fn redis(setting: Setting) -> BenchResult<Rival> {
+fn redis(setting: Setting) -> BenchResult<Contender> {
     let program = installed("redis-server")?;
     let primary = free_address()?;
     let mut processes = Vec::new();
@@ -97,6 +178,7 @@ fn redis(setting: Setting) -> BenchResult<Rival> {
         // Diskless both ways and without snapshots, so that redis never has a file to leave behind.
         let args = format!(
             "--port {port} --bind 127.0.0.1 --appendonly no --dir / --loglevel warning \
+             --tcp-backlog 2048 \
              --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
              --repl-diskless-load on-empty-db {replicates}--save "
         );
@@ -106,13 +188,7 @@ fn redis(setting: Setting) -> BenchResult<Rival> {
     eventually("redis to have its replicas", || {
         replication(primary).filter(is_whole)
     })?;
-    Ok(Rival {
-        name: "redis",
-        processes,
-        address: primary,
-        wait: setting.wait,
-        protocol: Box::new(|| Box::new(Resp::default())),
-    })
+    Ok(rival::<Resp>("redis", primary, processes))
 }
 
 /// What redis says of its replicas.
@@ -124,17 +200,33 @@ fn replication(redis: SocketAddr) -> Option<String> {
     Some(answer)
 }
 
-fn memcached(setting: Setting) -> BenchResult<Rival> {
-    let address = free_address()?;
+fn memcached(setting: Setting) -> BenchResult<Contender> {
     // -R: let a worker answer a whole batch at once; the default of 20 is slower here. -u: allow
     // running as root, because a change of user would clear the parent-death signal.
-    let port = address.port();
-    let args = format!("-l 127.0.0.1 -p {port} -U 0 -t 1 -m 256 -R 1000 -u root");
-    Ok(Rival {
-        name: "memcached",
-        processes: vec![spawn(setting.cores, &installed("memcached")?, &args)?],
-        address,
-        wait: setting.wait,
-        protocol: Box::new(|| Box::new(Memcache::default())),
-    })
+    let mib = setting.memory >> 20;
+    let command = format!(
+        "memcached -l 127.0.0.1 -p {PORT} -U 0 -t 1 -m {mib} -c 4096 -I 2m -R 1000 -u root"
+    );
+    by_command::<Memcache>("memcached", &command, setting)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_further_system_speaks_resp_unless_its_command_says_otherwise() {
+        for (text, dialect, command) in [
+            ("a=x --at=host:{port}", Dialect::Resp, "x --at=host:{port}"),
+            ("a=memcached:x {port}", Dialect::Memcached, "x {port}"),
+            ("a=ramkeep:x", Dialect::Ramkeep, "x"),
+        ] {
+            let one: FurtherSystem = text.parse().unwrap();
+            assert_eq!(
+                (one.name, one.dialect, &*one.command),
+                ("a", dialect, command)
+            );
+        }
+        assert!("a=x -p 1".parse::<FurtherSystem>().is_err());
+    }
 }

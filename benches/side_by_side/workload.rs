@@ -8,12 +8,10 @@ use ramkeep_benches::BenchResult;
 
 /// Bytes of every key.
 pub(crate) const KEY_BYTES: usize = 20;
-/// Bytes of every value. A value begins with its own key.
+/// Bytes of a value, unless a test is about large ones. A value begins with its own key.
 pub(crate) const VALUE_BYTES: usize = 100;
-/// Requests that may be unanswered on one connection.
-pub(crate) const MAX_WINDOW: usize = 1024;
 
-const _: () = assert!(MAX_WINDOW.is_power_of_two() && VALUE_BYTES > KEY_BYTES);
+const _: () = assert!(VALUE_BYTES > KEY_BYTES);
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
@@ -27,21 +25,11 @@ pub(crate) fn key(n: u32) -> [u8; KEY_BYTES] {
     key
 }
 
-/// The value of key `n`: the key, then filling.
+/// Appends the value of key `n`: the key, then filling up to `bytes`.
 #[inline]
-pub(crate) fn value(n: u32) -> [u8; VALUE_BYTES] {
-    let mut value = [b'.'; VALUE_BYTES];
-    value[..KEY_BYTES].copy_from_slice(&key(n));
-    value
-}
-
-/// Fails unless `bytes` is the value of key `n`, by its length and the key that it begins with.
-#[inline]
-pub(crate) fn check(n: u32, bytes: &[u8]) -> BenchResult<()> {
-    if bytes.len() == VALUE_BYTES && bytes[..KEY_BYTES] == key(n) {
-        return Ok(());
-    }
-    Err(format!("the value returned is not that of key number {n}").into())
+pub(crate) fn push_value(out: &mut Vec<u8>, n: u32, bytes: usize) {
+    out.extend_from_slice(&key(n));
+    out.resize(out.len() + bytes - KEY_BYTES, b'.');
 }
 
 /// An endless sequence of key numbers.
@@ -83,39 +71,75 @@ impl KeySequence {
     }
 }
 
-/// Which key each unanswered request asked for, by the request's sequence number on its connection.
-pub(crate) struct KeysInFlight([u32; MAX_WINDOW]);
+/// What each unanswered request asked for, by the request's sequence number on its connection.
+pub(crate) struct KeysInFlight {
+    /// The key's number, and whether the request writes. The length is a power of two.
+    requests: Vec<(u32, bool)>,
+    /// Bytes of every value.
+    pub(crate) value_bytes: usize,
+    /// The same in decimal digits.
+    pub(crate) value_digits: Vec<u8>,
+}
 
 impl KeysInFlight {
-    /// Nothing asked yet.
-    pub(crate) fn new() -> Self {
-        Self([0; MAX_WINDOW])
+    /// Has room for twice the window, because replies may overtake each other.
+    pub(crate) fn new(window: u32, value_bytes: usize) -> Self {
+        Self {
+            requests: vec![(0, false); (2 * window as usize).next_power_of_two()],
+            value_bytes,
+            value_digits: value_bytes.to_string().into_bytes(),
+        }
     }
 
-    /// Records that request `sequence` asks for key `n`.
+    /// Records the key of request `sequence`, and whether the request writes.
     #[inline]
-    pub(crate) fn put(&mut self, sequence: u32, n: u32) {
-        self.0[sequence as usize % MAX_WINDOW] = n;
+    pub(crate) fn put(&mut self, sequence: u32, request: (u32, bool)) {
+        let at = sequence as usize & (self.requests.len() - 1);
+        self.requests[at] = request;
     }
 
-    /// The key that request `sequence` asked for.
+    /// The key of request `sequence`, and whether the request writes.
     #[inline]
-    pub(crate) fn key_number(&self, sequence: u32) -> u32 {
-        self.0[sequence as usize % MAX_WINDOW]
+    pub(crate) fn request(&self, sequence: u32) -> (u32, bool) {
+        self.requests[sequence as usize & (self.requests.len() - 1)]
+    }
+
+    /// Fails unless `bytes` is the value of key `n`, by its length and the key that it begins with.
+    #[inline]
+    pub(crate) fn check(&self, n: u32, bytes: &[u8]) -> BenchResult<()> {
+        if bytes.len() == self.value_bytes && bytes[..KEY_BYTES] == key(n) {
+            return Ok(());
+        }
+        Err(format!("the value returned is not that of key number {n}").into())
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    pub(crate) fn value(n: u32) -> Vec<u8> {
+        let mut value = Vec::new();
+        push_value(&mut value, n, VALUE_BYTES);
+        value
+    }
+
+    /// Reads of these keys.
+    pub(crate) fn asked(numbers: &[u32]) -> KeysInFlight {
+        let mut asked = KeysInFlight::new(4, VALUE_BYTES);
+        for (sequence, &n) in (0..).zip(numbers) {
+            asked.put(sequence, (n, false));
+        }
+        asked
+    }
 
     #[test]
     fn keys_differ_and_values_name_their_key() {
         assert_eq!(&key(0xabc), b"user:profile00000abc");
         assert_ne!(key(1), key(2));
-        assert!(check(7, &value(7)).is_ok());
-        assert!(check(8, &value(7)).is_err());
-        assert!(check(7, &value(7)[..99]).is_err());
+        assert!(asked(&[]).check(7, &value(7)).is_ok());
+        assert!(asked(&[]).check(8, &value(7)).is_err());
+        assert!(asked(&[]).check(7, &value(7)[..99]).is_err());
     }
 
     #[test]

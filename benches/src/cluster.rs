@@ -13,6 +13,7 @@ use crate::process::{Cores, find, spawn};
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
     _up: Supervised,
+    program: PathBuf,
     processes: Vec<Announcement>,
     /// Where its coordinators listen.
     pub coordinators: Vec<String>,
@@ -24,10 +25,22 @@ impl BenchCluster {
     /// # Errors
     /// If there is no such program, or it ends before that.
     pub fn start(cores: Cores, flags: &str) -> BenchResult<Self> {
-        let up = spawn(cores, &program()?, &format!("up --json --port 0 {flags}"))?;
+        Self::start_from(None, cores, flags)
+    }
+
+    /// The same with another `ramkeep`. `command` is its path, and then further flags of `up`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_from(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
+        let mut words = command.unwrap_or_default().split_whitespace();
+        let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
+        let arguments = ["up --json --port 0", flags].into_iter().chain(words);
+        let up = spawn(cores, &program, &arguments.collect::<Vec<_>>().join(" "))?;
         let (processes, coordinators) = up.until_ready()?;
         Ok(Self {
             _up: up,
+            program,
             processes,
             coordinators,
         })
@@ -45,7 +58,7 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let done = Command::new(program()?)
+        let done = Command::new(&self.program)
             .args(command.split_whitespace())
             .args(["--json", "--coordinators", &self.coordinators.join(",")])
             .stderr(Stdio::inherit())

@@ -31,3 +31,10 @@ pub fn end(program: &str, outcome: BenchResult<()>) -> ExitCode {
         }
     }
 }
+
+/// Whether a test's name has every word of `pattern`. Both have `_` between their words.
+#[must_use]
+pub fn has_words(name: &str, pattern: &str) -> bool {
+    let has = |word| name.split('_').any(|own| own == word);
+    pattern.split('_').all(has)
+}

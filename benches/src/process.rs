@@ -1,4 +1,4 @@
-//! Finds programs, starts them on chosen cores, and measures their processor time and memory.
+//! Finds programs, starts them on chosen cores, and measures their memory.
 //!
 //! # Invariants
 //! 1. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
@@ -7,7 +7,6 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -101,22 +100,6 @@ pub fn spawn(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Super
     Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
 }
 
-/// Processor time that the processes have used so far, user and system, all threads.
-pub fn cpu_time(pids: &[u32]) -> BenchResult<Duration> {
-    let per_second = rustix::param::clock_ticks_per_second();
-    let mut ticks = 0;
-    for pid in pids {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The second field, the program's name, may hold spaces; fields 14 and 15 are wanted.
-        let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-        let wanted = fields.split_whitespace().skip(11).take(2);
-        ticks += wanted
-            .filter_map(|field| field.parse::<u64>().ok())
-            .sum::<u64>();
-    }
-    Ok(Duration::from_secs_f64(ticks as f64 / per_second as f64))
-}
-
 /// Bytes of a process that are in memory.
 pub fn resident(pid: u32) -> BenchResult<u64> {
     let pages = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
@@ -127,23 +110,7 @@ pub fn resident(pid: u32) -> BenchResult<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
-
-    #[test]
-    fn processor_time_of_a_busy_process_grows() {
-        let own = [std::process::id()];
-        let before = cpu_time(&own).unwrap();
-        let used = eventually("processor time to be used", || {
-            let begin = Instant::now();
-            while begin.elapsed() < Duration::from_millis(20) {
-                std::hint::spin_loop();
-            }
-            cpu_time(&own).ok().filter(|after| *after > before)
-        });
-        assert!(used.is_ok());
-    }
 
     #[test]
     fn a_dropped_child_has_ended() {

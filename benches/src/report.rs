@@ -7,7 +7,7 @@ use serde::Serialize;
 /// A figure to be reached, with what was measured.
 #[derive(Clone, Debug, Serialize)]
 pub struct Goal {
-    what: &'static str,
+    what: String,
     /// The figure.
     pub measured: f64,
     /// `"at most"` or `"at least"`.
@@ -20,9 +20,9 @@ pub struct Goal {
 impl Goal {
     /// A goal with an upper limit. `None` if nothing was measured.
     #[must_use]
-    pub fn at_most(what: &'static str, goal: f64, measured: Option<f64>) -> Option<Self> {
+    pub fn at_most(what: &str, goal: f64, measured: Option<f64>) -> Option<Self> {
         measured.map(|measured| Self {
-            what,
+            what: what.to_owned(),
             measured,
             bound: "at most",
             goal,
@@ -32,9 +32,9 @@ impl Goal {
 
     /// A goal with a lower limit. `None` if nothing was measured.
     #[must_use]
-    pub fn at_least(what: &'static str, goal: f64, measured: Option<f64>) -> Option<Self> {
+    pub fn at_least(what: &str, goal: f64, measured: Option<f64>) -> Option<Self> {
         measured.map(|measured| Self {
-            what,
+            what: what.to_owned(),
             measured,
             bound: "at least",
             goal,
@@ -55,7 +55,7 @@ impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reached = if self.reached { "reached" } else { "MISSED" };
         let (measured, wanted) = (short(self.measured), short(self.goal));
-        let (what, bound) = (self.what, self.bound);
+        let (what, bound) = (&self.what, self.bound);
         write!(
             f,
             "  {what:<56}{measured:>9}  {bound} {wanted:<6} {reached}"

@@ -6,6 +6,7 @@
 
 pub mod blocking;
 mod cluster;
+mod cpu;
 mod directory;
 mod error;
 mod event;
@@ -14,6 +15,7 @@ mod namespace;
 pub mod watch;
 
 pub use cluster::{Cluster, ClusterPlan};
+pub use cpu::cpu_time;
 pub use directory::ClusterDirectory;
 pub use error::ClusterError;
 pub use event::{Announcement, ClusterEvent, ProcessRole};
