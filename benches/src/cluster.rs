@@ -1,6 +1,6 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use ramkeep_cluster::Announcement;
@@ -58,20 +58,33 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let done = Command::new(&self.program)
-            .args(command.split_whitespace())
-            .args(["--json", "--coordinators", &self.coordinators.join(",")])
-            .stderr(Stdio::inherit())
-            .output()?;
-        if !done.status.success() {
-            return Err(format!("`ramkeep {command}` failed").into());
-        }
-        Ok(serde_json::from_slice(&done.stdout)?)
+        let coordinators = self.coordinators.join(",");
+        run(
+            &self.program,
+            &format!("{command} --coordinators {coordinators}"),
+        )
+    }
+}
+
+/// What a `ramkeep` command prints as JSON. The report of an overloaded benchmark is a result too.
+///
+/// # Errors
+/// If the command fails; it has said why on standard error.
+pub fn run(program: &Path, command: &str) -> BenchResult<Value> {
+    let done = Command::new(program)
+        .args(command.split_whitespace())
+        .arg("--json")
+        .stderr(Stdio::inherit())
+        .output()?;
+    match serde_json::from_slice::<Value>(&done.stdout) {
+        Ok(report) if report["overloaded"] == true && report["errors"] == 0 => Ok(report),
+        printed if done.status.success() => Ok(printed?),
+        _ => Err(format!("`ramkeep {command}` failed").into()),
     }
 }
 
 /// The `ramkeep` that was built beside this program, or else the one on `PATH`.
-fn program() -> BenchResult<PathBuf> {
+pub fn program() -> BenchResult<PathBuf> {
     let own = std::env::current_exe()?.with_file_name("ramkeep");
     let own = Some(own).filter(|file| file.is_file());
     own.or_else(|| find("ramkeep")).ok_or_else(|| {

@@ -158,7 +158,9 @@ impl Own {
 
     /// Runs `ramkeep bench` with four clients; no operation may fail.
     pub(crate) fn bench(&self, flags: &str) -> BenchResult<BenchFigures> {
-        let measured = self.0.run(&format!("bench --clients 4 {flags}"))?;
+        let measured = self
+            .0
+            .run(&format!("bench --clients 4 --warm-up 0s {flags}"))?;
         if measured["errors"] != 0 {
             return Err(format!("{flags}: {}", measured["error_kinds"]).into());
         }

@@ -119,6 +119,9 @@ pub(super) fn key_text(number: u64) -> [u8; KEY_LEN] {
     for digit in text[4..].iter_mut().rev() {
         *digit = b'0' + (rest % 10) as u8;
         rest /= 10;
+        if rest == 0 {
+            break;
+        }
     }
     text
 }

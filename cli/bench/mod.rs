@@ -1,16 +1,22 @@
 //! `ramkeep bench`: load against a cluster, and what it measured.
 
+mod driver;
 mod keys;
+mod operations;
+mod pacing;
+pub(crate) mod plan;
 pub(crate) mod report;
 pub(crate) mod run;
 pub(crate) mod workload;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use ramkeep_client::{Client, Error};
-use ramkeep_cluster::Cluster;
+use ramkeep_client::{Error, PollMode};
+use ramkeep_cluster::{ChildProcess, Cluster, cpu_time};
+use rustix::time::ClockId;
 
 use crate::cluster::args::UpArgs;
 use crate::cluster::plan::plan_cluster;
@@ -18,8 +24,11 @@ use crate::connect::ConnectArgs;
 use crate::failure::{Failure, FailureKind};
 use crate::global::Global;
 use crate::output::Printer;
-use crate::process::StopSignals;
+use crate::process::{StopSignals, allow_files};
 use crate::units::{self, Size};
+use plan::BenchPlan;
+use report::BenchReport;
+use run::BenchRun;
 use workload::OperationMix;
 
 /// The table that is used unless another is named.
@@ -29,7 +38,7 @@ const TABLE: &str = "bench";
 ///
 /// Workloads a to f are YCSB's (scrambled zipfian keys; d: latest), and write-hot writes such keys
 /// only; read, write and mixed choose keys evenly. Without --coordinators a cluster is started and
-/// stopped again.
+/// stopped again, and the report has its CPU time too.
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// a, b, c, d, e, f, read, write, write-hot or mixed
@@ -41,16 +50,26 @@ pub(crate) struct BenchArgs {
     /// Bytes of each value
     #[arg(long, default_value_t = 100)]
     value_size: usize,
-    /// Connections
+    /// Clients, each with a connection to every server
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     clients: u16,
-    /// Operations under way on each connection
+    /// Threads that share the clients
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    threads: u16,
+    /// Operations that each client has under way at most
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=4096))]
     depth: u16,
-    /// Operations a second in all, started whether or not earlier ones are done (open loop)
+    /// Operations a second in all, each timed from when it was due (open loop). The run fails if
+    /// it cannot keep the rate. 0 measures an idle cluster
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
-    /// How long to run
+    /// How clients wait for answers: adaptive, always, never [default: adaptive; never with --rate]
+    #[arg(long)]
+    client_poll: Option<PollMode>,
+    /// How long to run before anything is measured
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    warm_up: Duration,
+    /// How long to measure
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// The table to use
@@ -80,8 +99,8 @@ pub(crate) struct BenchArgs {
 
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
-        Ok(rate) if rate.is_finite() && rate > 0.0 => Ok(rate),
-        _ => Err("a rate is a positive number of operations a second".into()),
+        Ok(rate) if rate.is_finite() && rate >= 0.0 => Ok(rate),
+        _ => Err("a rate is a number of operations a second, 0 or more".into()),
     }
 }
 
@@ -92,6 +111,7 @@ impl BenchArgs {
             let limit = units::Size(ramkeep_wire::limits::MAX_VALUE as u64);
             return Err(Failure::usage(format_args!("a value has at most {limit}")));
         }
+        allow_files()?;
         // On the main thread: children die with the thread that started them.
         crate::runtime::current_thread()?.block_on(async {
             let mut signals = StopSignals::listen()?;
@@ -110,6 +130,7 @@ impl BenchArgs {
             replicas: self.replicas,
             memory: self.memory,
             port: 0,
+            transport: self.connect.credentials.transport,
             ..UpArgs::default()
         };
         if !global.json {
@@ -121,16 +142,45 @@ impl BenchArgs {
         Ok(Cluster::start(plan_cluster(&args, global, &[])?, |_| {}).await?)
     }
 
-    fn plan(&self) -> run::BenchPlan {
-        run::BenchPlan {
+    /// Finds the table, or makes and fills it.
+    async fn prepare(&self) -> Result<BenchPlan, Failure> {
+        let client = self.connect.client().await?;
+        let table = match self.no_fill {
+            true => client.table(&self.table).await,
+            false => client.create_table(&self.table).await,
+        };
+        let table = table.map_err(|error| match error {
+            Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
+                "there is no table {}; run without --no-fill first",
+                self.table
+            )),
+            error => error.into(),
+        })?;
+        let plan = BenchPlan {
+            coordinators: self.connect.addresses(),
+            identity: self.connect.credentials.identity()?,
+            table: table.id(),
+            deadline: self.connect.deadline,
             workload: self.workload,
             keys: self.keys,
             value_size: self.value_size,
+            clients: self.clients,
+            threads: self.threads.min(self.clients),
             depth: usize::from(self.depth),
             rate: self.rate,
-            duration: Duration::from_secs(self.seconds),
+            poll: self
+                .client_poll
+                .or(self.rate.map(|_| PollMode::Never))
+                .unwrap_or_default(),
             seed: self.seed,
+        };
+        if !self.no_fill {
+            let bar = ProgressBar::new(plan.keys);
+            let filled = run::fill(&table, &plan, |done| bar.set_position(done)).await;
+            bar.finish_and_clear();
+            filled?;
         }
+        Ok(plan)
     }
 
     async fn measure(mut self, global: &Global) -> Result<(), Failure> {
@@ -141,40 +191,49 @@ impl BenchArgs {
         if let Some(cluster) = &cluster {
             self.connect.coordinators = Some(cluster.addresses.clone());
         }
-        let mut clients: Vec<Client> = Vec::new();
-        for _ in 0..self.clients {
-            clients.push(self.connect.client().await?);
-        }
-        let plan = self.plan();
-        if !self.no_fill {
-            let table = clients[0].create_table(&self.table).await?;
-            let bar = ProgressBar::new(plan.keys);
-            let filled = run::fill(&table, &plan, |done| bar.set_position(done)).await;
-            bar.finish_and_clear();
-            filled?;
-        }
-        let end = tokio::time::sleep(plan.duration);
-        let ran = run::run(clients, &self.table, plan, end).await;
-        let (mut measured, elapsed) = ran.map_err(|error| match error {
-            Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
-                "there is no table {}; run without --no-fill first",
-                self.table
-            )),
-            error => error.into(),
-        })?;
-        measured.due = self.rate.map(|rate| (rate * self.seconds as f64) as u64);
-        let name = self.workload.name;
-        let output = Printer::new(global.json);
-        output.line(measured.text(name, elapsed), &measured.json(name, elapsed))?;
+        let duration = Duration::from_secs(self.seconds);
+        let run = BenchRun::start(self.prepare().await?, self.warm_up, duration).await?;
+        let cores = busy_cores(&run.measured, cluster.as_ref()).await;
+        let report = BenchReport {
+            workload: self.workload.name,
+            measured: run.finish().await?,
+            seconds: duration.as_secs_f64(),
+            rate: self.rate,
+            cores,
+        };
+        Printer::new(global.json).line(report.text(), &report.json())?;
         if let Some(cluster) = cluster {
             cluster.stop().await;
         }
-        match measured.error_count() {
-            0 => Ok(()),
-            failed => Err(FailureKind::NotPassed.saying(format_args!(
-                "{failed} of {} operations failed; the report lists the errors",
-                measured.operations
-            ))),
+        match report.failure() {
+            None => Ok(()),
+            Some(why) => Err(FailureKind::NotPassed.saying(why)),
         }
     }
+}
+
+/// Waits until `time` is over. Returns the cores that this process and its cluster used in it.
+async fn busy_cores(time: &Range<Duration>, cluster: Option<&Cluster>) -> Vec<(&'static str, f64)> {
+    let of = |processes: &[ChildProcess]| {
+        let pids: Vec<u32> = processes.iter().filter_map(ChildProcess::pid).collect();
+        cpu_time(&pids).ok()
+    };
+    let used_at = async |at: Duration| {
+        tokio::time::sleep(at.saturating_sub(driver::now())).await;
+        [
+            ("bench", Some(driver::read_clock(ClockId::ProcessCPUTime))),
+            ("servers", cluster.and_then(|own| of(&own.servers))),
+            (
+                "coordinators",
+                cluster.and_then(|own| of(&own.coordinators)),
+            ),
+        ]
+    };
+    let (before, after) = (used_at(time.start).await, used_at(time.end).await);
+    let groups = before.into_iter().zip(after);
+    let cores = groups.filter_map(|((who, before), (_, after))| {
+        let used = after?.checked_sub(before?)?;
+        Some((who, used.div_duration_f64(time.end - time.start)))
+    });
+    cores.collect()
 }

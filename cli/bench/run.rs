@@ -1,51 +1,41 @@
-//! Runs a workload: `clients` connections with `depth` operations under way on each.
+//! Runs a workload: threads, a task for each of their clients, and one set of histograms a thread.
 //!
-//! Closed loop: each of the `clients * depth` tasks starts its next operation when its last is
-//! done. Open loop: operations have intended times, `rate` a second in all, and latency counts from
-//! these, so that a stall is charged to every operation it delayed (no coordinated omission).
+//! Closed loop: a client starts an operation whenever it has fewer than `depth` under way. Open
+//! loop: it also waits for the operation's intended time.
 
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use ramkeep_client::{Client, Error, Table};
+use parking_lot::Mutex;
+use ramkeep_client::{Error, PollMode, Table};
+use ramkeep_wire::limits::HANDSHAKE_CONNECTIONS;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::keys::{KeyChooser, Random, key_text};
+use super::driver::{SessionDriver, micros, now};
+use super::keys::key_text;
+use super::operations::{BenchState, ClientOperations};
+use super::pacing::{RateShare, StartSchedule};
+use super::plan::BenchPlan;
 use super::report::Measured;
-use super::workload::{BenchOp, OperationMix};
+use crate::failure::Failure;
+use crate::runtime;
 
 /// Keys in one batch while the table is filled.
 const FILL_BATCH: u64 = 500;
-/// Most objects that a scan of workload e takes; YCSB's.
-const MAX_SCAN: u64 = 100;
-/// Sleeps shorter than this are polled: timers are coarse.
-const COARSE: Duration = Duration::from_millis(2);
+/// Operations by which a client gets its map, its lease and its connections before a run.
+const FIRST_OPERATIONS: u64 = 32;
+/// How long a client polls before it looks at its timer and its other connections.
+const POLL_TURN: Duration = Duration::from_millis(1);
 
-/// What to run.
-#[derive(Clone, Debug)]
-pub(crate) struct BenchPlan {
-    pub(crate) workload: OperationMix,
-    pub(crate) keys: u64,
-    pub(crate) value_size: usize,
-    pub(crate) depth: usize,
-    /// Operations a second in all; `None`: closed loop.
-    pub(crate) rate: Option<f64>,
-    /// In an open loop, no operation is scheduled after this time.
-    pub(crate) duration: Duration,
-    pub(crate) seed: u64,
-}
+/// Clients that connect at once: far fewer than the handshakes that a listener allows.
+static CONNECTING: Semaphore = Semaphore::const_new(HANDSHAKE_CONNECTIONS / 4);
 
-struct BenchState {
-    plan: BenchPlan,
-    keys: KeyChooser,
-    /// The number of the last key. Each insert raises it.
-    newest: AtomicU64,
-    /// Number of the next intended operation, in an open loop.
-    ticket: AtomicU64,
-    stop: AtomicBool,
-    start: Instant,
-}
+/// When the warm-up begins, and the measured time after it.
+type RunTimes = (Duration, Range<Duration>);
 
 /// Puts every key into the table.
 pub(crate) async fn fill(
@@ -67,133 +57,167 @@ pub(crate) async fn fill(
     Ok(())
 }
 
-/// Runs the plan over these connections until `end`; returns what was measured and how long it
-/// took.
-pub(crate) async fn run(
-    clients: Vec<Client>,
-    table: &str,
-    plan: BenchPlan,
-    end: impl Future<Output = ()>,
-) -> Result<(Measured, Duration), Error> {
-    let shared = Arc::new(BenchState {
-        keys: KeyChooser::new(plan.workload.distribution, plan.keys),
-        newest: AtomicU64::new(plan.keys.saturating_sub(1)),
-        ticket: AtomicU64::new(0),
-        stop: AtomicBool::new(false),
-        start: Instant::now(),
-        plan,
-    });
-    let mut tasks = JoinSet::new();
-    for (number, client) in clients.iter().enumerate() {
-        let table = client.table(table).await?;
-        for slot in 0..shared.plan.depth {
-            let seed = shared.plan.seed + (number * shared.plan.depth + slot) as u64 + 1;
-            tasks.spawn(work(shared.clone(), table.clone(), seed));
-        }
-    }
-    end.await;
-    shared.stop.store(true, Ordering::Release);
-    let elapsed = shared.start.elapsed();
-    let mut all = Measured::default();
-    while let Some(measured) = tasks.join_next().await {
-        all.merge(measured.unwrap_or_default());
-    }
-    Ok((all, elapsed))
+/// The threads of a run. Dropping this stops them.
+pub(crate) struct BenchRun {
+    shared: Arc<BenchState>,
+    threads: Vec<oneshot::Receiver<Result<Measured, Failure>>>,
+    /// The time that is measured.
+    pub(super) measured: Range<Duration>,
 }
 
-async fn work(shared: Arc<BenchState>, table: Table, seed: u64) -> Measured {
-    let mut random = Random::new(seed);
-    let mut value = vec![b'v'; shared.plan.value_size];
-    let mut measured = Measured::default();
-    while !shared.stop.load(Ordering::Acquire) {
-        let Some(begun) = shared.next_start().await else {
-            break;
+impl BenchRun {
+    /// Returns when all clients are connected, and their warm-up begins.
+    pub(crate) async fn start(
+        plan: BenchPlan,
+        warm_up: Duration,
+        duration: Duration,
+    ) -> Result<Self, Failure> {
+        let shared = Arc::new(BenchState::new(plan));
+        let (announce, times) = watch::channel(RunTimes::default());
+        let (connecting, mut connected) = mpsc::channel(1);
+        let mut threads = Vec::new();
+        for number in 0..shared.plan.threads {
+            let (tell, end) = oneshot::channel();
+            let thread = BenchThread {
+                shared: shared.clone(),
+                measured: Arc::default(),
+                times: times.clone(),
+            };
+            let work = thread.run(number, connecting.clone());
+            let work = move || runtime::current_thread()?.block_on(work);
+            let builder = std::thread::Builder::new().name(format!("bench-{number}"));
+            builder.spawn(move || drop(tell.send(work())))?;
+            threads.push(end);
+        }
+        drop(connecting);
+        connected.recv().await;
+        let since = now();
+        let from = since.saturating_add(warm_up);
+        let measured = from..from.saturating_add(duration);
+        announce.send_replace((since, measured.clone()));
+        Ok(Self {
+            shared,
+            threads,
+            measured,
+        })
+    }
+
+    /// Starts no more operations, and waits for those under way.
+    pub(crate) async fn finish(mut self) -> Result<Measured, Failure> {
+        self.shared.stop.store(true, Relaxed);
+        let mut all = Measured::default();
+        for end in self.threads.drain(..) {
+            let panicked = |_| Failure::new("a thread of the benchmark ended by a panic");
+            all.merge(end.await.map_err(panicked)??);
+        }
+        Ok(all)
+    }
+}
+
+impl Drop for BenchRun {
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Relaxed);
+    }
+}
+
+/// What the clients of one thread share.
+#[derive(Clone)]
+struct BenchThread {
+    shared: Arc<BenchState>,
+    measured: Arc<Mutex<Measured>>,
+    times: watch::Receiver<RunTimes>,
+}
+
+impl BenchThread {
+    /// Runs this thread's clients. Each drops its clone of `connecting` when it is ready.
+    async fn run(self, thread: u16, connecting: mpsc::Sender<()>) -> Result<Measured, Failure> {
+        let plan = &self.shared.plan;
+        let mut clients = JoinSet::new();
+        for place in (thread..plan.clients).step_by(plan.threads.into()) {
+            clients.spawn(self.clone().client(place, connecting.clone()));
+        }
+        drop(connecting);
+        // No connection closes while another client of this thread still measures.
+        for ended in clients.join_all().await {
+            ended?;
+        }
+        Ok(std::mem::take(&mut *self.measured.lock()))
+    }
+
+    async fn client(
+        mut self,
+        place: u16,
+        connecting: mpsc::Sender<()>,
+    ) -> Result<SessionDriver, Failure> {
+        let BenchPlan {
+            clients,
+            threads,
+            rate,
+            poll,
+            ..
+        } = self.shared.plan;
+        let connected_by = now().saturating_add(self.shared.plan.deadline);
+        let permit = CONNECTING.acquire().await;
+        let mut driver = SessionDriver::new(&self.shared.plan)?;
+        let mut operations = ClientOperations::new(self.shared.clone(), place);
+        let first = StartSchedule::unmeasured(FIRST_OPERATIONS, connected_by);
+        self.work(&mut driver, &mut operations, first, PollMode::Never)
+            .await?;
+        drop((permit, connecting));
+        self.times.changed().await.map_err(Failure::new)?;
+        let (since, measured) = self.times.borrow().clone();
+        let share = rate.map(|rate| RateShare {
+            rate,
+            place,
+            clients,
+        });
+        let poll = match poll {
+            // The runtime looks at the connections of all its clients at once.
+            PollMode::Adaptive if clients > threads => PollMode::Never,
+            poll => poll,
         };
-        let action = shared.plan.workload.next(&mut random);
-        match shared.act(&table, action, &mut random, &mut value).await {
-            Ok(()) => measured.done(action, begun.elapsed()),
-            Err(error) => measured.failed(&error),
-        }
-    }
-    measured
-}
-
-/// Reads up to `count` objects. `key` selects where the scan starts.
-async fn scan(table: &Table, key: &[u8], count: u64) -> Result<(), Error> {
-    let mut objects = table.sample(key);
-    for _ in 0..count {
-        match objects.next().await {
-            Some(object) => drop(object?),
-            None => break,
-        }
-    }
-    Ok(())
-}
-
-impl BenchState {
-    /// When the next operation is meant to start; `None`: after the end of the run.
-    async fn next_start(&self) -> Option<Instant> {
-        let Some(rate) = self.plan.rate else {
-            return Some(Instant::now());
-        };
-        let ticket = self.ticket.fetch_add(1, Ordering::Relaxed);
-        let intended = Duration::from_secs_f64(ticket as f64 / rate);
-        if intended >= self.plan.duration {
-            return None;
-        }
-        let intended = self.start + intended;
-        loop {
-            let left = intended.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Some(intended);
-            }
-            if left > COARSE {
-                tokio::time::sleep(left - COARSE).await;
-            } else {
-                tokio::task::yield_now().await;
-            }
-        }
+        let schedule = StartSchedule::new(since, measured, share);
+        self.work(&mut driver, &mut operations, schedule, poll)
+            .await?;
+        Ok(driver)
     }
 
-    async fn act(
+    /// Runs a client until its schedule is over and all its operations have ended.
+    async fn work(
         &self,
-        table: &Table,
-        action: BenchOp,
-        random: &mut Random,
-        value: &mut [u8],
-    ) -> Result<(), Error> {
-        let newest = self.newest.load(Ordering::Relaxed);
-        let number = self.keys.choose(random, newest);
-        let key = key_text(number);
-        if let Some(stamp) = value.first_chunk_mut::<8>() {
-            *stamp = random.next_u64().to_le_bytes();
-        }
-        match action {
-            BenchOp::Read => self.read(table, number, &key).await,
-            BenchOp::Update => table.write(&key, value).await.map(drop),
-            BenchOp::Insert => {
-                let key = key_text(self.newest.fetch_add(1, Ordering::Relaxed) + 1);
-                table.write(&key, value).await.map(drop)
+        driver: &mut SessionDriver,
+        operations: &mut ClientOperations,
+        mut schedule: StartSchedule,
+        poll: PollMode,
+    ) -> io::Result<()> {
+        let has_company = self.shared.plan.clients > self.shared.plan.threads;
+        let (mut gave_way, mut heard) = (now(), now());
+        loop {
+            let time = now();
+            operations.turn(
+                &mut driver.session,
+                &mut schedule,
+                &mut self.measured.lock(),
+                time,
+            );
+            driver.send(micros(time));
+            if operations.under_way() == 0 && schedule.is_over(time) {
+                return Ok(());
             }
-            BenchOp::Scan => scan(table, &key, 1 + random.below(MAX_SCAN)).await,
-            BenchOp::ReadModifyWrite => {
-                self.read(table, number, &key).await?;
-                table.write(&key, value).await.map(drop)
+            let is_slow = poll == PollMode::Adaptive && time > heard + POLL_TURN;
+            if poll == PollMode::Never || is_slow {
+                driver
+                    .sleep(operations.next_time(&mut schedule, time))
+                    .await?;
+                if is_slow {
+                    heard = now();
+                }
+            } else if has_company || time > gave_way + POLL_TURN {
+                driver.give_way().await?;
+                gave_way = now();
+            } else if driver.poll_sockets(micros(time)) {
+                heard = time;
             }
-        }
-    }
-
-    async fn read(&self, table: &Table, number: u64, key: &[u8]) -> Result<(), Error> {
-        let found = table.read(key).await?;
-        match found {
-            // Only the initial keys must exist: another task may still be inserting a newer key.
-            None if number < self.plan.keys => Err(Error::Protocol(
-                "a key is missing: was the table filled with as many --keys?".into(),
-            )),
-            Some(object) if object.value.len() != self.plan.value_size => Err(Error::Protocol(
-                "a value has another size: was the table filled with this --value-size?".into(),
-            )),
-            _ => Ok(()),
         }
     }
 }

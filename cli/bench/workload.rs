@@ -20,13 +20,16 @@ pub(super) enum BenchOp {
 }
 
 impl BenchOp {
-    /// Under which name its latency is reported.
-    pub(super) fn label(self) -> &'static str {
+    /// The names under which latencies are reported.
+    pub(super) const LABELS: [&str; 4] = ["read", "write", "scan", "read_modify_write"];
+
+    /// The place of its name among these.
+    pub(super) fn label(self) -> usize {
         match self {
-            Self::Read => "read",
-            Self::Update | Self::Insert => "write",
-            Self::Scan => "scan",
-            Self::ReadModifyWrite => "read_modify_write",
+            Self::Read => 0,
+            Self::Update | Self::Insert => 1,
+            Self::Scan => 2,
+            Self::ReadModifyWrite => 3,
         }
     }
 }

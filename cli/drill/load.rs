@@ -4,16 +4,17 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ramkeep_rpc::PollMode;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
 
-use super::background::Background;
 use super::common::Common;
 use super::report::{Report, facts};
 use super::stage::{Round, Stage};
 use super::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::bench::plan::BenchPlan;
 use crate::bench::report::Measured;
-use crate::bench::run::{self, BenchPlan};
+use crate::bench::run::{self, BenchRun};
 use crate::bench::workload::OperationMix;
 use crate::failure::Failure;
 use crate::units;
@@ -76,7 +77,7 @@ impl LoadDrillArgs {
             stage.report.add(recovery.facts());
         }
         let mut load = Measured::default();
-        for mut client in clients {
+        for client in clients {
             load.merge(client.finish().await?);
         }
         let per_second = load.operations as f64 / began.elapsed().as_secs_f64();
@@ -93,43 +94,36 @@ impl LoadDrillArgs {
     }
 
     /// Clients that read as fast as they can, and write a little.
-    async fn start_clients(
-        &self,
-        reach: &ClusterAccess,
-    ) -> Result<Vec<Background<Measured>>, Failure> {
+    async fn start_clients(&self, reach: &ClusterAccess) -> Result<[BenchRun; 2], Failure> {
         let [read, write] = ["read", "write"].map(str::parse::<OperationMix>);
         let (read, write) = (read.map_err(Failure::new)?, write.map_err(Failure::new)?);
-        let plan = |number: u16| BenchPlan {
+        let table = reach.connect().await?.create_table(TABLE).await?;
+        let reads = BenchPlan {
+            coordinators: reach.addresses.clone(),
+            identity: reach.credentials.identity()?,
+            table: table.id(),
+            deadline: RECOVERY_DEADLINE,
             workload: read,
             keys: KEYS,
             value_size: VALUE,
+            clients: self.clients,
+            threads: self.clients,
             depth: usize::from(self.depth),
             rate: None,
-            duration: Duration::MAX,
-            seed: u64::from(number) << 32,
+            poll: PollMode::Always,
+            seed: 0,
         };
-        let table = reach.connect().await?.create_table(TABLE).await?;
-        run::fill(&table, &plan(0), |_| {}).await?;
-        let clients = (0..self.clients).map(|number| {
-            let (reach, reads) = (reach.clone(), plan(number));
-            let writes = BenchPlan {
-                workload: write,
-                depth: 1,
-                rate: Some(WRITES_PER_SECOND as f64 / f64::from(self.clients)),
-                ..reads.clone()
-            };
-            Background::start(move |stop| async move {
-                let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
-                let (read, written) = tokio::try_join!(
-                    run::run(vec![client.clone()], TABLE, reads, stop.wait()),
-                    run::run(vec![client], TABLE, writes, stop.wait()),
-                )?;
-                let mut measured = read.0;
-                measured.merge(written.0);
-                Ok(measured)
-            })
-        });
-        Ok(clients.collect())
+        run::fill(&table, &reads, |_| {}).await?;
+        let writes = BenchPlan {
+            workload: write,
+            threads: 1,
+            depth: 1,
+            rate: Some(WRITES_PER_SECOND as f64),
+            poll: PollMode::Never,
+            ..reads.clone()
+        };
+        let start = |plan| BenchRun::start(plan, Duration::ZERO, Duration::MAX);
+        Ok([start(writes).await?, start(reads).await?])
     }
 
     /// Polls the leader's status while the load runs.

@@ -36,7 +36,8 @@ impl Default for ScanPosition {
 impl ScanPosition {
     /// The start of a partial scan: it returns the objects from `at` on, and asks the owner of
     /// `near` first.
-    pub(crate) fn sample(near: KeyHash, at: Spot) -> Self {
+    #[must_use]
+    pub fn sample(near: KeyHash, at: Spot) -> Self {
         let everything = ScannedRanges {
             hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
             at,

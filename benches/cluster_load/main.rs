@@ -1,0 +1,107 @@
+//! What clusters cost when idle, at low rates and under many clients, and what `ramkeep bench`
+//! costs beside them. Each measurement is one `ramkeep bench` on a cluster of its own.
+#![forbid(unsafe_code)]
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use ramkeep_benches::cluster::{program, run};
+use ramkeep_benches::{BenchResult, Goal, end, has_words, median, short};
+use serde_json::Value;
+
+const ONE: &str = "--servers 1 --replicas 0";
+/// For some seconds after the table is filled, backups prepare further frames.
+const BACKED: &str = "--servers 1 --backups 2 --replicas 2 --memory 256MiB --warm-up 4s";
+const FOUR: &str = "--servers 4 --replicas 2 --memory 256MiB --warm-up 4s";
+
+/// Name, cluster, and the workload with its flags.
+const LOADS: [(&str, &str, &str); 12] = [
+    ("four_idle", FOUR, "a --rate 0"),
+    ("one_rate_1000", ONE, "a --rate 1000"),
+    ("four_rate_10000", FOUR, "a --rate 10000 --clients 4"),
+    ("four_read_c200_d16", FOUR, "read --clients 200"),
+    ("four_write_c200_d16", FOUR, "write --clients 200"),
+    ("durable_c1_d1", BACKED, "write --depth 1"),
+    ("one_read_c1_d1", ONE, "read --depth 1"),
+    ("one_read_c1_d16", ONE, "read"),
+    ("one_read_c50_d1", ONE, "read --clients 50 --depth 1"),
+    ("one_read_c50_d16", ONE, "read --clients 50"),
+    ("one_read_c1000_d1", ONE, "read --clients 1000 --depth 1"),
+    ("one_read_c1000_d16", ONE, "read --clients 1000"),
+];
+
+/// Runs `ramkeep bench` with several loads, and shows the medians of CPU time and throughput.
+#[derive(Debug, Parser)]
+struct ClusterLoadArgs {
+    /// Only loads whose name has all words of one of these, as in idle,rate,four_c200
+    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
+    test: Vec<String>,
+    /// Rounds; the table shows medians over them
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    /// Seconds of one measurement
+    #[arg(long, default_value_t = 1)]
+    seconds: u32,
+    /// The path of ramkeep [default: the one beside this program]
+    #[arg(long)]
+    ramkeep: Option<PathBuf>,
+    /// Further flags of `ramkeep bench`
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    end("cluster_load", measure(ClusterLoadArgs::parse()))
+}
+
+fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
+    let program = args.ramkeep.map_or_else(program, Ok)?;
+    let (seconds, more) = (args.seconds, args.flags.join(" "));
+    println!("| load | op/s | servers: cores | us/op | bench: cores | us/op | p50 us | p99 us |");
+    println!("|---|---|---|---|---|---|---|---|");
+    let mut goals = Vec::new();
+    for (name, cluster, load) in LOADS {
+        if !args.test.is_empty() && !args.test.iter().any(|words| has_words(name, words)) {
+            continue;
+        }
+        let command = format!("bench {cluster} --workload {load} --seconds {seconds} {more}");
+        let reports = (0..args.rounds).map(|_| run(&program, &command));
+        let reports = reports.collect::<BenchResult<Vec<Value>>>()?;
+        if reports.iter().any(|report| report["overloaded"] == true) {
+            return Err(format!("`ramkeep {command}` did not keep its rate").into());
+        }
+        let of = |path: &str| median(reports.iter().filter_map(|one| one.pointer(path)?.as_f64()));
+        let kind = if load.starts_with("write") {
+            "write"
+        } else {
+            "read"
+        };
+        let rate = of("/throughput_per_s");
+        let (servers, bench) = (of("/cpu/servers/cores"), of("/cpu/bench/cores"));
+        let row = format!(
+            "| {name} | {} | {servers:.4} | {:.2} | {bench:.3} | {:.2} | {:.1} | {:.1} |",
+            short(rate),
+            of("/cpu/servers/us_per_operation"),
+            of("/cpu/bench/us_per_operation"),
+            of(&format!("/latency_us/{kind}/p50")),
+            of(&format!("/latency_us/{kind}/p99")),
+        );
+        println!("{}", row.replace("NaN", "-"));
+        goals.extend(goal(name, servers, bench));
+    }
+    Goal::print(&goals);
+    Ok(())
+}
+
+/// The goal of a load, from the cores that the servers and the bench used.
+fn goal(name: &str, servers: f64, bench: f64) -> Option<Goal> {
+    let (what, most, measured) = match name {
+        "four_idle" => ("% of a core for each server", 0.5, servers * 100.0 / 4.0),
+        "one_rate_1000" => ("% of a core", 5.0, servers * 100.0),
+        "four_rate_10000" => ("cores of all servers", 0.3, servers),
+        _ if has_words(name, "one_read") => ("bench's CPU over the server's", 0.5, bench / servers),
+        _ => return None,
+    };
+    Goal::at_most(&format!("{name}: {what}"), most, Some(measured))
+}
