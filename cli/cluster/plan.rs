@@ -426,11 +426,14 @@ mod tests {
         assert!(
             directories
                 .iter()
-                .all(|directory| Path::new(directory).is_dir())
+                .all(|directory| std::path::Path::new(directory).is_dir())
         );
         assert!(plan.servers[2].arguments.contains(&"--no-master".into()));
         let kept: Vec<_> = directories.into_iter().cloned().collect();
         drop(plan);
-        assert!(kept.iter().all(|directory| !Path::new(directory).exists()));
+        assert!(
+            kept.iter()
+                .all(|directory| !std::path::Path::new(directory).exists())
+        );
     }
 }
