@@ -26,7 +26,7 @@ use crate::workload::{KeySequence, KeysInFlight};
 
 /// A server that does not answer within this time has failed.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The pause after a server has put a request off, because its cleaner is behind.
+/// The pause after a server has put a request off, because its log has no room yet.
 const BACKOFF: Duration = Duration::from_millis(1);
 /// Polls between looks at the clock.
 const POLLS_PER_LOOK: u32 = 1 << 14;
