@@ -1,6 +1,6 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use ramkeep_cluster::Announcement;
@@ -13,6 +13,7 @@ use crate::process::{Cores, find, spawn};
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
     _up: Supervised,
+    program: PathBuf,
     processes: Vec<Announcement>,
     /// Where its coordinators listen.
     pub coordinators: Vec<String>,
@@ -24,10 +25,22 @@ impl BenchCluster {
     /// # Errors
     /// If there is no such program, or it ends before that.
     pub fn start(cores: Cores, flags: &str) -> BenchResult<Self> {
-        let up = spawn(cores, &program()?, &format!("up --json --port 0 {flags}"))?;
+        Self::start_from(None, cores, flags)
+    }
+
+    /// The same with another `ramkeep`. `command` is its path, and then further flags of `up`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_from(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
+        let mut words = command.unwrap_or_default().split_whitespace();
+        let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
+        let arguments = ["up --json --port 0", flags].into_iter().chain(words);
+        let up = spawn(cores, &program, &arguments.collect::<Vec<_>>().join(" "))?;
         let (processes, coordinators) = up.until_ready()?;
         Ok(Self {
             _up: up,
+            program,
             processes,
             coordinators,
         })
@@ -45,20 +58,33 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let done = Command::new(program()?)
-            .args(command.split_whitespace())
-            .args(["--json", "--coordinators", &self.coordinators.join(",")])
-            .stderr(Stdio::inherit())
-            .output()?;
-        if !done.status.success() {
-            return Err(format!("`ramkeep {command}` failed").into());
-        }
-        Ok(serde_json::from_slice(&done.stdout)?)
+        let coordinators = self.coordinators.join(",");
+        run(
+            &self.program,
+            &format!("{command} --coordinators {coordinators}"),
+        )
+    }
+}
+
+/// What a `ramkeep` command prints as JSON. The report of an overloaded benchmark is a result too.
+///
+/// # Errors
+/// If the command fails; it has said why on standard error.
+pub fn run(program: &Path, command: &str) -> BenchResult<Value> {
+    let done = Command::new(program)
+        .args(command.split_whitespace())
+        .arg("--json")
+        .stderr(Stdio::inherit())
+        .output()?;
+    match serde_json::from_slice::<Value>(&done.stdout) {
+        Ok(report) if report["overloaded"] == true && report["errors"] == 0 => Ok(report),
+        printed if done.status.success() => Ok(printed?),
+        _ => Err(format!("`ramkeep {command}` failed").into()),
     }
 }
 
 /// The `ramkeep` that was built beside this program, or else the one on `PATH`.
-fn program() -> BenchResult<PathBuf> {
+pub fn program() -> BenchResult<PathBuf> {
     let own = std::env::current_exe()?.with_file_name("ramkeep");
     let own = Some(own).filter(|file| file.is_file());
     own.or_else(|| find("ramkeep")).ok_or_else(|| {
