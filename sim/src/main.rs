@@ -236,6 +236,9 @@ impl Totals {
                 println!("seed {}: FINDING: {finding}", report.seed);
             }
         }
+        if report.held_up {
+            println!("seed {}: held up by a liar", report.seed);
+        }
         if verbose {
             println!("seed {}: trace {:016x}", report.seed, report.trace);
         }

@@ -173,6 +173,11 @@ impl Inventory {
         *self.waits_for_new.get_or_insert(now) + PATIENCE <= now
     }
 
+    /// Whether a backup is left alone now, after a failure or at its own wish.
+    pub(super) fn rests(&self, server: ServerId, now: Micros) -> bool {
+        (self.backups.get(&server)).is_some_and(|backup| now < backup.retry_at)
+    }
+
     pub(super) fn is_lost(&self, server: ServerId) -> bool {
         self.backups.get(&server).is_none_or(|backup| backup.lost)
     }

@@ -405,6 +405,20 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
 }
 
 #[test]
+fn a_backup_that_postpones_fetches_holds_up_no_segment_that_another_has() {
+    let (copies, order) = crashed();
+    for liar in [2, 3] {
+        let backup = |id| Backup {
+            stalls: id == liar,
+            ..Backup::with(&copies)
+        };
+        let mut world = World::new([2, 3].map(|id| (id, backup(id))));
+        world.succeed(&order);
+        assert!(world.now < Micros(2_000_000), "{:?}", world.now);
+    }
+}
+
+#[test]
 fn leases_are_waited_out_and_silent_backups_given_up() {
     let (copies, order) = crashed();
     let waiting = Backup {

@@ -173,6 +173,8 @@ pub(crate) struct Backup {
     /// Until then leases may be held.
     pub(crate) not_before: Micros,
     pub(crate) is_silent: bool,
+    /// Lists its replicas, but answers every fetch with "not yet".
+    pub(crate) stalls: bool,
     /// Bytes of a response to a fetch at most.
     pub(crate) page: usize,
 }
@@ -206,6 +208,9 @@ impl Backup {
                     .range(SegmentId(first)..)
                     .map(|(_, copy)| copy.0);
                 (BackupResponse::Inventory(page.collect()), Vec::new())
+            }
+            BackupRequest::Fetch { .. } if self.stalls => {
+                (BackupResponse::NotYet { wait_us: u64::MAX }, Vec::new())
             }
             BackupRequest::Fetch {
                 segment,

@@ -231,7 +231,10 @@ impl Gather {
         &mut self,
         now: Micros,
     ) -> Result<Option<(ServerId, AskId, BackupRequest)>, OrderReply> {
-        self.give_up_where(|inventory, fetch| inventory.is_lost(fetch.from));
+        // A segment does not wait for a backup that rests: another backup may have it.
+        self.give_up_where(|inventory, fetch| {
+            inventory.is_lost(fetch.from) || (!fetch.asked && inventory.rests(fetch.from, now))
+        });
         self.note_missing(now);
         self.finish_proving(now)?;
         if self.asks.len() >= MAX_ASKS {
