@@ -10,6 +10,7 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Req
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, no_answer, operation_failed};
 use crate::failure::{Failure, FailureKind};
+use crate::servers::update_figures;
 use crate::units::Size;
 
 /// The coordinators of a cluster.
@@ -90,20 +91,23 @@ pub(crate) async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failu
     }
 }
 
-/// The failure for a write to table `name`. If memory is full, it says what uses the memory.
+/// The failure for a write to table `name`. If something is full, it says what.
 pub(crate) async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) -> Failure {
     let failure = operation_failed(name, error);
-    let status = match error {
-        Error::OutOfMemory => status(args).await,
-        Error::NotEnoughBackups | Error::Timeout { .. } => {
-            return with_shortage(args, failure).await;
-        }
-        _ => None,
-    };
-    match status.and_then(|status| shortage(&status).or_else(|| fullest(&status))) {
-        Some(text) => failure.because(text),
-        None => failure,
+    match error {
+        Error::OutOfMemory => match what_is_full(args).await {
+            Some(text) => FailureKind::OutOfMemory.saying(text),
+            None => failure,
+        },
+        Error::NotEnoughBackups | Error::Timeout { .. } => with_shortage(args, failure).await,
+        _ => failure,
     }
+}
+
+async fn what_is_full(args: &ConnectArgs) -> Option<String> {
+    let mut status = status(args).await?;
+    update_figures(&mut status, &args.credentials.identity().ok()?).await;
+    full_backup(&status).or_else(|| fullest(&status))
 }
 
 fn shortage(status: &ClusterStatus) -> Option<String> {
@@ -120,8 +124,29 @@ async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     }
 }
 
-/// Describes the memory use of the master with the least room. If even that master has plenty,
-/// the backups are what is full.
+/// Describes a full backup, if some master has too few others for its log.
+fn full_backup(status: &ClusterStatus) -> Option<String> {
+    let living = || (status.servers.iter()).filter_map(|report| report.heartbeat.as_ref());
+    let mut masters = living().filter(|one| one.master.is_some());
+    let (server, stats) = masters.find_map(|master| {
+        let others = living().filter(|one| one.server != master.server);
+        let backups = others.filter_map(|one| Some((one.server, one.backup?)));
+        let (full, spare): (Vec<_>, Vec<_>) = backups.partition(|(_, stats)| stats.nearly_full);
+        let worst = full.into_iter().max_by_key(|(_, stats)| stats.lacks_room);
+        worst.filter(|_| spare.len() < status.settings.replicas.into())
+    })?;
+    let (what, advice) = match stats.lacks_room {
+        true => ("a data disk is full", "make room below its --data"),
+        false => ("the backups are full", "restart it with more --frames"),
+    };
+    let (used, frames) = (stats.used, stats.frames);
+    Some(format!(
+        "{what}: server {server} uses {used} of the {frames} frames that it has room for, and \
+         keeps the rest for cleaning and recovery; {advice}, remove objects or add servers"
+    ))
+}
+
+/// Describes the memory use of the master with the least room.
 fn fullest(status: &ClusterStatus) -> Option<String> {
     let masters = status.servers.iter().filter_map(|report| {
         let stats = report.heartbeat.as_ref()?.master?;
@@ -129,15 +154,9 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     });
     let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
     let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
-    if stats.room > stats.memory / 4 {
-        return Some(format!(
-            "the fullest master has only {live} of {memory}, so the backups lack frames: make room \
-             on the disk of their --data, or give them more --frames"
-        ));
-    }
-    let objects = stats.objects;
+    let (error, objects) = (Error::OutOfMemory, stats.objects);
     Some(format!(
-        "server {server} has {live} in {objects} objects and {index} of index, of {memory}"
+        "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
     ))
 }
 

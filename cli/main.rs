@@ -33,6 +33,7 @@ mod rescue;
 mod runtime;
 mod scan;
 mod server;
+mod servers;
 mod settings;
 mod status;
 mod table;

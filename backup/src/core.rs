@@ -196,6 +196,8 @@ impl<S: FrameStore> Backup<S> {
             inherited: self.inherited.len() as u32,
             damaged: self.damaged,
             kept: self.kept_frames().min(self.frames.free_count()) as u32,
+            nearly_full: self.has_few_frames() || self.frames.free_count() == 0,
+            lacks_room: self.lacks_room(),
         }
     }
 

@@ -124,6 +124,8 @@ pub struct Frames<S> {
     pub(crate) free: Vec<u32>,
     /// How many frames at the top of `free` are allocated in the file system.
     pub(crate) ready: usize,
+    /// How many free frames are missing from `free`, because a thread prepares them.
+    pub(crate) lent: usize,
     /// The last allocation failed: the file system is full.
     is_full: bool,
     /// How many frames do not fit the file system. An estimate: other programs may use it too.
@@ -171,6 +173,7 @@ impl<S: FrameStore> Frames<S> {
             active: vec![1; wanted.frames() as usize],
             free: Vec::with_capacity(wanted.frames() as usize),
             ready: 0,
+            lent: 0,
             is_full: false,
             lacking: 0,
         };
@@ -247,7 +250,7 @@ impl<S: FrameStore> Frames<S> {
     /// The number of free frames that fit the file system.
     #[must_use]
     pub fn free_count(&self) -> usize {
-        let with_room = self.free.len().saturating_sub(self.lacking);
+        let with_room = (self.free.len() + self.lent).saturating_sub(self.lacking);
         with_room.max(self.ready)
     }
 

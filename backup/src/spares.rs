@@ -20,18 +20,20 @@ impl Frames<MappedStore> {
         let prepared = |index: &u32| self.store.is_prepared(*index);
         // Frames that are prepared lie on top: they were given back, or freed, last.
         let ready = self.free.iter().rev().take(wanted).filter(|i| prepared(i));
-        if ready.count() == wanted || self.free_count() < 2 {
+        if ready.count() == wanted || self.free_count() < self.lent + 2 {
             return None;
         }
         let at = self.free.iter().rposition(|index| !prepared(index))?;
         let index = self.free.remove(at);
         self.ready -= usize::from(self.store.has_room(index));
+        self.lent += 1;
         self.store.lend(index)
     }
 
     fn give_back(&mut self, spare: Spare) {
         let (index, is_prepared) = (spare.index, spare.is_prepared());
         self.store.take_back(spare);
+        self.lent -= 1;
         if is_prepared {
             self.ready += 1;
             self.free.push(index);

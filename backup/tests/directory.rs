@@ -348,3 +348,16 @@ fn the_directory_is_made_for_its_owner_only() {
     let mode = fs::metadata(&nested).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
 }
+
+#[test]
+fn frames_that_are_being_prepared_count_as_free() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = BackupService::open(directory.path(), geometry(4), Micros(0)).unwrap();
+    let core = service.core();
+    let mut backup = core.lock();
+    let lent: Vec<_> = std::iter::from_fn(|| backup.lend_spare(4)).collect();
+    assert_eq!(lent.len(), 3, "the last free frame stays");
+    assert!(!backup.has_few_frames());
+    lent.into_iter().for_each(|spare| backup.give_back(spare));
+    assert_eq!(backup.free_frames(), 4);
+}

@@ -18,6 +18,7 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
+use crate::servers;
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]
@@ -58,7 +59,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
     };
     if let Some(address) = &args.server {
         let identity = args.connect.credentials.identity()?;
-        let status = server::ask(address, &identity, args.connect.deadline).await?;
+        let status = servers::ask(address, &identity, args.connect.deadline).await?;
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;
@@ -70,7 +71,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
         let text = prometheus::status(status, response.ballot).map_err(Failure::new)?;
         return Ok(output.line(text.trim_end(), &Value::Null)?);
     }
-    server::update_figures(status, &args.connect.credentials.identity()?).await;
+    servers::update_figures(status, &args.connect.credentials.identity()?).await;
     if output.is_json() {
         let tables = coordinators.tables().await?;
         return Ok(line("", json::status(status, &tables, response.ballot))?);

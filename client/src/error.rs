@@ -50,8 +50,8 @@ pub enum Error {
         "live data fills a master's memory or its backups' frames; remove objects or add servers"
     )]
     OutOfMemory,
-    /// Too few backups are up and have room for another replica; nothing was written.
-    #[error("fewer backups are up and have free frames than each write needs; nothing was written")]
+    /// Too few backups are up; nothing was written.
+    #[error("fewer backups are up than each write needs; nothing was written")]
     NotEnoughBackups,
     /// This client lacks the right; nothing was done.
     #[error("this client has no right to do that: `ramkeep user` shows who may do what")]

@@ -7,6 +7,7 @@ use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
     Answer, Request, Response, Roles, ServerEntry, ServerList, ServerState, Settings,
 };
+use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
@@ -131,6 +132,31 @@ fn an_acknowledgement_of_a_replaced_connection_is_not_heard() {
     master.handle_ack_if(Micros(2), ServerId(2), &fenced, || true);
     assert_eq!(master.backups_of(HEAD), [ServerId(3)]);
     assert!(!master.is_fenced(), "only the coordinators end a master");
+}
+
+#[test]
+fn a_head_without_a_frame_is_full_memory_and_one_without_a_backup_is_not() {
+    let (master, backup) = (master_with(1), ServerId(2));
+    told(&master, 1, &[(1, Up), (2, Up)]);
+    master.link_up(backup);
+    pump(&master);
+    let full = ReplicateAck {
+        segment: HEAD,
+        epoch: ReplicationEpoch(0),
+        length: 0,
+        status: ReplicateStatus::NoFrame,
+        flags: 0,
+        lease_us: 0,
+    };
+    master.handle_ack(Micros(2), backup, &full);
+    let refusal = |now| {
+        master.pump(Micros(now), &mut Sent::default());
+        master.store().write_refusal()
+    };
+    assert_eq!(refusal(3), None);
+    assert_eq!(refusal(3_000_000), Some(Status::OutOfMemory));
+    master.link_down(backup);
+    assert_eq!(refusal(3_000_001), Some(Status::NotEnoughBackups));
 }
 
 #[test]

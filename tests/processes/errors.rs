@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::Command;
 
+use ramkeep_cluster::blocking::Supervised;
 use ramkeep_rpc::hello::refusal_envelope;
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
@@ -87,8 +88,7 @@ impl ExampleShell {
                 let said = done.stderr();
                 println!("{example}: {} {}", done.code(), said.trim_end());
                 let told = said.lines().last().unwrap_or_default().parse::<Value>();
-                let mut names = error.split(" or ").map(|name| name.trim_matches('`'));
-                told.is_ok_and(|told| names.any(|name| told["error"] == name))
+                told.is_ok_and(|told| told["error"] == error.trim_matches('`'))
                     && done.code() == code.parse::<i32>().unwrap()
                     && said.contains(text)
                     && said.contains("ramkeep up") == text.contains("ramkeep up")
@@ -167,6 +167,31 @@ fn full_backups_are_as_documented() {
     cluster.of_role("backup")[0].kill();
     shell.fill();
     shell.check("When backups are full");
+}
+
+#[test]
+fn a_full_disk_is_as_documented() {
+    let mut shell = ExampleShell::new();
+    let unshared = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-ec", script]);
+        command.envs(shell.variables.clone());
+        command.current_dir(&shell.directory);
+        command
+    };
+    if !unshared("true").status().is_ok_and(|end| end.success()) && std::env::var_os("CI").is_none()
+    {
+        return eprintln!("skipped: needs the right to make namespaces");
+    }
+    let up = Supervised::start(&mut unshared(
+        "mkdir -pm 700 d d/backup-1; mount -t tmpfs -o mode=700,size=17m none d/backup-1
+        exec $PROGRAM up --json --port 0 --data d --memory 64MiB --coordinators 1 \
+        --servers 1 --backups 1 --replicas 1",
+    ));
+    let (_, coordinators) = up.as_ref().unwrap().until_ready().unwrap();
+    shell.set("RAMKEEP_COORDINATORS", &coordinators[0]);
+    shell.fill();
+    shell.check("When a data disk is full");
 }
 
 #[test]

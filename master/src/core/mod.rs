@@ -290,7 +290,10 @@ impl Master {
         let gate = if self.is_fenced() || unvouched {
             Gate::NotReady
         } else if control.replication.too_few_backups(now) {
-            Gate::NotEnoughBackups
+            match control.replication.runs_short_of_frames() {
+                true => Gate::NoFrames,
+                false => Gate::NotEnoughBackups,
+            }
         } else {
             Gate::Open
         };

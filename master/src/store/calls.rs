@@ -57,7 +57,9 @@ impl Writer {
         };
         // Overdue objects give their room back soon. A table over its quota does not wait for
         // that, because those objects may be of other tables.
-        let lacks_room = matches!(answer.status, Status::OutOfMemory | Status::QuotaExceeded);
+        // Behind a closed gate nothing expires.
+        let lacks_room =
+            gate.is_none() && matches!(answer.status, Status::OutOfMemory | Status::QuotaExceeded);
         if lacks_room && self.deadlines.urge(wall.now()) && answer.status == Status::OutOfMemory {
             answer = MutationAnswer::refused(Status::RetryLater);
         }

@@ -84,6 +84,8 @@ pub enum Gate {
     NotReady = 1,
     /// No: fewer than k backups are available.
     NotEnoughBackups = 2,
+    /// No: k backups are there, but too few of them have a frame for the head.
+    NoFrames = 3,
 }
 
 /// The objects of one master: many lock-free readers, one writer at a time.
@@ -253,6 +255,7 @@ impl Store {
         match self.gate.load(Ordering::Acquire) {
             0 => None,
             2 => Some(Status::NotEnoughBackups),
+            3 => Some(Status::OutOfMemory),
             _ => Some(Status::RetryLater),
         }
     }

@@ -284,7 +284,7 @@ impl Writer {
     ) -> Result<(Version, Shown), RefusedOp> {
         let value = content.value;
         let grows = current.is_none_or(|old| value.len() > old.value_len);
-        if let FrameBudget::Full { recovering } = self.log.frames
+        if let FrameBudget::Full { recovering, .. } = self.log.frames
             && grows
         {
             return Err(RefusedOp(match recovering {

@@ -654,11 +654,15 @@ fn a_log_does_not_grow_while_frames_are_short_and_something_is_dead() {
             make_durable(&store);
         }
     };
-    let write = |key: u32| {
-        make_durable(&store);
+    let write_uncleaned = |key: u32| {
+        all_is_durable(&store);
         let (guard, tablets, key) = (store.pin(), store.tablets(), key.to_le_bytes());
         let (owned, rules) = (tablets.owned(OTHER, &key).unwrap(), RejectRules::default());
         store.writer().write(&guard, owned, &[8; 100], rules).status
+    };
+    let write = |key: u32| {
+        make_durable(&store);
+        write_uncleaned(key)
     };
     let overwrite = |times: u32| {
         for number in 0..times {
@@ -683,6 +687,13 @@ fn a_log_does_not_grow_while_frames_are_short_and_something_is_dead() {
     assert_eq!(write(3), Status::Ok);
     store.writer().follow_frames(true, true);
     assert_eq!(write(1_000), Status::RetryLater);
+    // Overwrites do not run away from a cleaner that is late.
+    store.writer().follow_frames(true, false);
+    let held = segments();
+    assert!((0..2_000).any(|_| write_uncleaned(3) == Status::RetryLater));
+    assert_eq!(segments(), held + 1);
+    clean();
+    assert_eq!(write(3), Status::Ok);
     store.writer().follow_frames(false, false);
     assert_eq!(write(1_000), Status::Ok);
 }

@@ -314,6 +314,10 @@ pub struct BackupStats {
     pub damaged: u32,
     /// Free frames that are reserved for recoveries.
     pub kept: u32,
+    /// Too few frames are free for logs to grow.
+    pub nearly_full: bool,
+    /// The backup would have more frames if its file system had room.
+    pub lacks_room: bool,
 }
 
 /// A replica that failed verification.

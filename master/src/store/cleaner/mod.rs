@@ -179,9 +179,9 @@ impl Cleaner {
             let results = |slot| writer.completions.bytes_in(slot);
             let choice = writer.log.choose_source(left.unwrap_or(0), results);
             let most = (clients / WAITING_PART).clamp(WAITING, MOST_WAITING);
+            let segments = writer.log.clients_segments();
             match choice.filter(|_| held < most) {
                 Some(choice) => {
-                    let segments = writer.log.clients_segments();
                     writer.log.frames.can_be_cleaned(segments);
                     choice
                 }
@@ -191,7 +191,7 @@ impl Cleaner {
                 }
                 None if waiting > 0 => return Cleaned::Waits,
                 None => {
-                    writer.log.frames.nothing_to_clean();
+                    writer.log.frames.nothing_to_clean(segments);
                     return Cleaned::Rests;
                 }
             }

@@ -3,7 +3,8 @@
 //! # Invariants
 //! 1. As soon as frames are few, clients get no additional segments and wait for the cleaner.
 //! 2. If the cleaner finds nothing to clean, only mutations that do not grow the live data are
-//!    accepted. These create dead entries to clean.
+//!    accepted. These create dead entries to clean, so the log grows by only one segment before the
+//!    cleaner looks again. Otherwise heads could take the frames that cleaning needs.
 //! 3. New heads may then use the frames that backups reserve for cleaning, because no segment
 //!    leaves the log before the head is durable.
 
@@ -15,8 +16,9 @@ pub(in crate::store) enum FrameBudget {
     Enough,
     /// Frames are few: clients are limited to this many segments while the cleaner works.
     Few(usize),
-    /// Frames are few, and cleaning gains nothing. A running recovery may still free some.
-    Full { recovering: bool },
+    /// Frames are few, and cleaning gained nothing when the log had `held` segments. A running
+    /// recovery may still free some.
+    Full { recovering: bool, held: usize },
 }
 
 impl FrameBudget {
@@ -25,7 +27,7 @@ impl FrameBudget {
         *self = match *self {
             _ if !are_short => Self::Enough,
             Self::Enough => Self::Few(segments),
-            Self::Full { .. } => Self::Full { recovering },
+            Self::Full { held, .. } => Self::Full { recovering, held },
             few => few,
         };
     }
@@ -42,11 +44,14 @@ impl FrameBudget {
         }
     }
 
-    /// There is nothing to clean.
-    pub(in crate::store) fn nothing_to_clean(&mut self) {
-        if matches!(self, Self::Few(_)) {
-            *self = Self::Full { recovering: true };
-        }
+    /// There is nothing to clean in a log of `held` segments.
+    pub(in crate::store) fn nothing_to_clean(&mut self, held: usize) {
+        let recovering = match *self {
+            Self::Enough => return,
+            Self::Few(_) => true,
+            Self::Full { recovering, .. } => recovering,
+        };
+        *self = Self::Full { recovering, held };
     }
 
     /// How many of the `segments` that fit in memory clients may fill.
@@ -54,6 +59,7 @@ impl FrameBudget {
     pub(in crate::store) fn limit(self, segments: usize) -> usize {
         match self {
             Self::Few(held) => held.min(segments),
+            Self::Full { recovering, held } if !recovering => (held + 1).min(segments),
             _ => segments,
         }
     }
