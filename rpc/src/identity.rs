@@ -137,6 +137,11 @@ impl Identity {
         Err(Refusal::Blocked(proved.to_string()))
     }
 
+    /// Whether this process knows the certificate name of a server.
+    pub(crate) fn knows_server(&self, server: ServerId) -> bool {
+        self.0.servers.lock().contains_key(&server)
+    }
+
     /// Whether the peer may be the server `said`. A known server needs the matching certificate
     /// name. An unknown server with a certificate passes in two cases: a coordinator accepts it,
     /// and checks each request later; or a process that is not an enlisted server connects to it.

@@ -169,7 +169,11 @@ async fn meet(names: [&str; 2], known: [Option<&str>; 2]) -> bool {
     match connect(&server, &connecting).await {
         Ok(_) => true,
         Err(error) => {
-            assert!(matches!(error.refusal(), Some(Refusal::Role(_))), "{error}");
+            let is_right = match known.contains(&None) {
+                true => matches!(error.refusal(), Some(Refusal::Unlisted(_))),
+                false => matches!(error.refusal(), Some(Refusal::Role(_))),
+            };
+            assert!(is_right, "{error}");
             false
         }
     }
@@ -188,7 +192,7 @@ async fn no_server_is_taken_for_another() {
     let error = connect(&server, &other.with_party(Party::server(ServerId(1)))).await;
     assert!(matches!(
         error.unwrap_err().refusal(),
-        Some(Refusal::Role(_))
+        Some(Refusal::Unlisted(_))
     ));
 }
 

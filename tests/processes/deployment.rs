@@ -35,6 +35,8 @@ fn the_commands_of_the_deployment_page_work() {
         String::from_utf8_lossy(&ran.stderr),
     );
     assert!(ran.status.success(), "{stderr}");
+    let refused = run("grep 'was refused' *.log").stdout;
+    assert_eq!(String::from_utf8_lossy(&refused), "");
     for (_, expected) in script.lines().filter_map(|l| l.split_once("# prints: ")) {
         assert!(stdout.contains(expected), "{expected}: {stdout}{stderr}");
     }

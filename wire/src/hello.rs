@@ -124,6 +124,9 @@ pub enum Refusal {
     /// The name in the certificate is blocked.
     #[error("{0} is blocked; `ramkeep user` shows who is")]
     Blocked(String),
+    /// A server is not in the other side's server list. This is usual while it joins.
+    #[error("{0:?} is not in the server list yet")]
+    Unlisted(Party),
 }
 
 impl Refusal {

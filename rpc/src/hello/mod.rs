@@ -190,9 +190,14 @@ impl Handshake {
     fn check(&self, said: Party, accepts: bool) -> Result<(), HelloError> {
         let admitted = self.identity.admit(&self.proved);
         admitted.map_err(HelloError::Refuse)?;
+        // Looked up first, because the server list may arrive at any moment.
+        let is_listed = (said.as_server()).is_none_or(|server| self.identity.knows_server(server));
         let is_it = |server| self.identity.may_be_enlisted(server, &self.proved, accepts);
         if self.proved.may_be(said) && said.as_server().is_none_or(is_it) {
             return Ok(());
+        }
+        if self.proved.may_be(said) && !is_listed {
+            return refuse(Refusal::Unlisted(said));
         }
         refuse(Refusal::Role(format!(
             "{said:?} with the certificate of {}",
