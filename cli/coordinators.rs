@@ -115,7 +115,8 @@ fn shortage(status: &ClusterStatus) -> Option<String> {
     now.map(|short| short.text.clone())
 }
 
-async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
+/// The status of the cluster, if the leader gives it soon.
+pub(crate) async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     let asked =
         CoordinatorClient::new(&args.addresses(), args.credentials.identity().ok()?).ok()?;
     match asked.ask(&Request::Status).await.ok()?.answer {

@@ -1,16 +1,19 @@
 //! `ramkeep table quota`: shows or sets the bytes of keys and values that a table may hold.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use clap::Args;
+use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
 use crate::access::access;
 use crate::connect::ConnectArgs;
-use crate::coordinators::CoordinatorClient;
+use crate::coordinators::{CoordinatorClient, status};
 use crate::failure::Failure;
 use crate::output::Printer;
+use crate::servers::ask_all;
 use crate::units::Size;
 
 /// Arguments of `table quota`.
@@ -40,7 +43,7 @@ impl FromStr for NewQuota {
 }
 
 impl QuotaArgs {
-    /// Sets the quota if one is given, and prints the quota.
+    /// Sets the quota if one is given, and prints the quota and its use.
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let name = &self.name;
         let table = self.connect.table(name).await?.id();
@@ -53,12 +56,31 @@ impl QuotaArgs {
             }
             None => access(&coordinators).await?.quota(table),
         };
-        let text = match bytes.map(Size) {
-            Some(size) => {
-                format!("table {name} may hold {size} of keys and values, split among its servers")
-            }
-            None => format!("table {name} has no quota"),
+        let used = self.used(&coordinators, table).await;
+        let holds = used.map_or("an unknown amount".to_owned(), |used| {
+            Size(used).to_string()
+        });
+        let quota = match bytes.map(Size) {
+            Some(size) => format!("a quota of {size}, split among its servers"),
+            None => "no quota".to_owned(),
         };
-        Ok(output.line(text, &json!({ "name": name, "quota_bytes": bytes }))?)
+        let text = format!("table {name} holds {holds} of keys and values, and has {quota}");
+        let json = json!({ "name": name, "quota_bytes": bytes, "used_bytes": used });
+        Ok(output.line(text, &json)?)
+    }
+
+    /// The bytes that count against the quota. `None` unless all owners of the table answer.
+    async fn used(&self, coordinators: &CoordinatorClient, table: TableId) -> Option<u64> {
+        let tables = coordinators.tables().await.ok()?;
+        let tablets = &tables.iter().find(|one| one.table == table)?.tablets;
+        let owners: BTreeSet<_> = tablets.iter().map(|tablet| tablet.owner).collect();
+        let mut status = status(&self.connect).await?;
+        status
+            .servers
+            .retain(|one| owners.contains(&one.entry.server));
+        let identity = self.connect.credentials.identity().ok()?;
+        let answers = ask_all(&status, &identity, Some(table), self.connect.deadline).await;
+        let sum: Option<u64> = answers.iter().map(|(_, own)| own.table_bytes).sum();
+        sum.filter(|_| answers.len() == owners.len())
     }
 }

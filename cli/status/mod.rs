@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
     };
     if let Some(address) = &args.server {
         let identity = args.connect.credentials.identity()?;
-        let status = servers::ask(address, &identity, args.connect.deadline).await?;
+        let status = servers::ask(address, &identity, None, args.connect.deadline).await?;
         return Ok(line(&server::text(&status), server::json(&status))?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;

@@ -139,6 +139,8 @@ fn refusals_of_a_healthy_cluster_are_as_documented() {
         "ramkeep table create t
         ramkeep put t k text
         ramkeep incr t n 9223372036854775807
+        ramkeep table create small
+        ramkeep table quota small 1B
         ramkeep revoke all --everyone --all-tables
         ramkeep user block bob",
     );

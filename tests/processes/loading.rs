@@ -180,3 +180,16 @@ fn a_quota_stops_a_load_until_it_is_removed() {
     assert_eq!(quota(), None);
     assert_eq!(load().json()["stored"], 3);
 }
+
+#[test]
+fn the_use_of_a_quota_is_the_sum_over_all_owners_or_unknown() {
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "0"]);
+    for table in ["t", "other"] {
+        let line = format!("load - -t {table} --json");
+        run(&cluster, &line, "row\n".repeat(99)).json();
+    }
+    let used = || cluster.json(&["table", "quota", "t"])["used_bytes"].as_u64();
+    assert_eq!(used(), Some(9 + 90 * 2 + 99 * 3));
+    cluster.of_role("server")[0].kill();
+    assert_eq!(used(), None);
+}

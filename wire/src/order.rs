@@ -212,4 +212,6 @@ pub struct ServerStatus {
     pub backup: Option<BackupStats>,
     /// The number of tablets that it serves.
     pub tablets: usize,
+    /// The bytes of keys and values that it has of the table in the request, if that names one.
+    pub table_bytes: Option<u64>,
 }

@@ -56,11 +56,17 @@ impl Quotas {
         let Some(share) = self.shares.get(&table) else {
             return true;
         };
-        let wanted = self.used.get(&table).copied().unwrap_or(0) + bytes as u64;
+        let wanted = self.used(table) + bytes as u64;
         let fits = |more: u128| {
             u128::from(wanted) << u64::BITS <= u128::from(share.quota) * (share.hashes + more)
         };
         fits(0) || fits(replayed.filter(|one| one.table == table).map(width).sum())
+    }
+
+    /// The bytes of a table's keys and values.
+    #[inline]
+    pub(super) fn used(&self, table: TableId) -> u64 {
+        self.used.get(&table).copied().unwrap_or(0)
     }
 
     /// Counts the key and value of a new object.

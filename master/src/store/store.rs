@@ -243,6 +243,12 @@ impl Store {
         self.writer().stats()
     }
 
+    /// The bytes of keys and values here that count against a table's quota.
+    #[must_use]
+    pub fn table_bytes(&self, table: TableId) -> u64 {
+        self.writer().quotas.used(table)
+    }
+
     /// Opens or closes the gate for mutations. Those that got through before go on.
     pub fn set_write_gate(&self, gate: Gate) {
         self.gate.store(gate as u8, Ordering::Release);

@@ -6,7 +6,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
-use ramkeep_wire::{Ballot, Micros, Party, postcards};
+use ramkeep_wire::{Ballot, Micros, Party, TableId, postcards};
 
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
@@ -49,7 +49,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         match header.kind {
             Kind::Probe => envelope::append(out, header.reply(Kind::ProbeReply), &[]),
             Kind::StatusRequest => {
-                let status = postcards::encode(&enlisted.status());
+                let table = postcards::decode(envelope.payload).ok();
+                let status = postcards::encode(&enlisted.status(table));
                 envelope::append(out, header.reply(Kind::StatusResponse), &status);
             }
             Kind::Order => {
@@ -101,7 +102,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
-    fn status(&self) -> ServerStatus {
+    fn status(&self, table: Option<TableId>) -> ServerStatus {
         let master = self.plane.as_ref().map(|plane| plane.master());
         ServerStatus {
             server: self.me,
@@ -112,6 +113,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 .as_ref()
                 .map(|backup| Backup::stats(&backup.lock())),
             tablets: master.map_or(0, |master| master.tablets()),
+            table_bytes: master
+                .zip(table)
+                .map(|(master, table)| master.store().table_bytes(table)),
         }
     }
 }
