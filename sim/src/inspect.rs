@@ -347,3 +347,23 @@ mod tests {
         assert_eq!(subsets(&[1], 2), [vec![1]]);
     }
 }
+
+/// Masters that have no memory left for a few more segments, or no frames for their copies.
+#[must_use]
+pub fn full_masters(world: &World, state: &State) -> Vec<ServerId> {
+    let least = 3 * u64::from(world.config.settings.segment_size);
+    let replicas = usize::from(world.config.settings.replicas);
+    // The backups with spare frames.
+    let backups = (world.server_machines())
+        .filter_map(|machine| Some((machine, world.server(machine)?.backup()?)))
+        .filter(|(_, backup)| !backup.has_few_frames());
+    let spare: Vec<usize> = backups.map(|(machine, _)| machine).collect();
+    let is_full = |machine: usize| {
+        let master = world.master(machine);
+        let others = spare.iter().filter(|other| **other != machine).count();
+        others < replicas || master.is_none_or(|master| master.stats().room < least)
+    };
+    let masters = living_masters(world, state).into_iter();
+    let full = masters.filter(|(machine, _)| is_full(*machine));
+    full.map(|(_, server)| server).collect()
+}

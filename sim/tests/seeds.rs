@@ -64,19 +64,6 @@ fn nothing_that_one_backup_forges_withholds_or_brings_back_is_served() {
     }
 }
 
-/// All backups but one are nearly full of live data. New objects are refused although masters have
-/// memory left.
-#[test]
-fn where_frames_are_short_new_objects_may_be_refused() {
-    assert_eq!(play(3_174, Lines::No).findings, Vec::<String>::new());
-}
-
-/// The write's first answer was lost; by the next try there was no table any more.
-#[test]
-fn a_write_that_ran_before_its_table_was_dropped_may_have_been_seen() {
-    assert_eq!(play(1_659, Lines::No).findings, Vec::<String>::new());
-}
-
 /// Writers on a full master wait for a search for overdue objects. They time out if it pauses.
 #[test]
 fn a_full_master_ends_its_search_for_overdue_objects_in_time() {

@@ -197,7 +197,7 @@ impl Run {
         let Some(state) = inspect::recorded(&self.world) else {
             return;
         };
-        let full: Vec<Tablet> = (self.full_masters(&state).into_iter())
+        let full: Vec<Tablet> = (inspect::full_masters(&self.world, &state).into_iter())
             .flat_map(|owner| inspect::tablets(&state, owner))
             .collect();
         let hasher = inspect::hasher(&state);

@@ -75,26 +75,6 @@ impl Run {
         dead.filter(|server| !self.fits(&state, **server)).count()
     }
 
-    /// Masters that have no memory left for what is written at the end, or no frames for its
-    /// copies.
-    pub(super) fn full_masters(&self, state: &State) -> Vec<ServerId> {
-        let least = 3 * u64::from(self.world.config.settings.segment_size);
-        let replicas = usize::from(self.world.config.settings.replicas);
-        // The backups with spare frames.
-        let backups = (self.world.server_machines())
-            .filter_map(|machine| Some((machine, self.world.server(machine)?.backup()?)))
-            .filter(|(_, backup)| !backup.has_few_frames());
-        let spare: Vec<usize> = backups.map(|(machine, _)| machine).collect();
-        let is_full = |machine: usize| {
-            let master = self.world.master(machine);
-            let others = spare.iter().filter(|other| **other != machine).count();
-            others < replicas || master.is_none_or(|master| master.stats().room < least)
-        };
-        let masters = inspect::living_masters(&self.world, state).into_iter();
-        let full = masters.filter(|(machine, _)| is_full(*machine));
-        full.map(|(_, server)| server).collect()
-    }
-
     /// How many frames are free on which living backup.
     pub(super) fn free_frames(&self) -> Vec<(ServerId, u32)> {
         let nodes = self.world.server_machines();

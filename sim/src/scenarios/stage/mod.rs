@@ -41,7 +41,8 @@ pub struct ScenarioStage {
     pub master: usize,
     /// The backups' machines.
     pub backups: Vec<usize>,
-    clients: Vec<usize>,
+    /// The clients' machines.
+    pub clients: Vec<usize>,
 }
 
 impl ScenarioStage {
