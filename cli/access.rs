@@ -120,9 +120,9 @@ impl ChangeArgs {
         let (who, place) = (self.who.user.as_deref(), self.place.table.as_deref());
 
         let client = self.connect.client().await?;
-        let failed = |error| self.connect.failure(place.unwrap_or_default(), &error);
+        let connect = &self.connect;
         let table = match place {
-            Some(name) => Some(client.table(name).await.map_err(failed)?.id()),
+            Some(name) => Some(connect.explain(name, client.table(name).await).await?.id()),
             None => None,
         };
         let user = who.map(str::to_owned);
@@ -131,7 +131,8 @@ impl ChangeArgs {
             rights: self.rights,
             granted,
         };
-        let rights = client.change_access(change).await.map_err(failed)?;
+        let rights = client.change_access(change).await;
+        let rights = connect.explain(place.unwrap_or_default(), rights).await?;
         let others = match who {
             Some(_) => Vec::new(),
             None => others_with_rights(

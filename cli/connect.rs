@@ -1,16 +1,15 @@
 //! How commands find and reach a cluster.
 
-use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::{Client, Error, Table};
-use ramkeep_control::peers::PATIENCE;
 use ramkeep_rpc::{Address, ConnectError, Identity, Link, PollMode};
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
 use crate::credentials::CredentialArgs;
+use crate::diagnosis::Diagnosis;
 use crate::failure::{Failure, FailureKind};
 use crate::units;
 
@@ -45,60 +44,69 @@ impl ConnectArgs {
 
     /// A client of the cluster.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        let addresses = self.addresses();
-        for address in &addresses {
-            address.parse::<Address>().map_err(Failure::usage)?;
-        }
-        let connect = |time| {
-            let builder = Client::builder().coordinators(addresses.clone());
-            self.credentials.give(builder.deadline(time)).connect()
+        let addresses = parse(&self.addresses())?;
+        let connect = |time| async move {
+            let builder = Client::builder().coordinators(self.addresses());
+            match self
+                .credentials
+                .give(builder.deadline(time))
+                .connect()
+                .await
+            {
+                Err(Error::Unavailable { reason }) => Err(reason),
+                Err(late @ Error::Timeout { .. }) => Err(late.to_string()),
+                other => Ok(other),
+            }
         };
-        let connected = find_leader(self.deadline, connect)
-            .await
-            .map_err(|error| match error {
-                Error::Unavailable { reason } => no_answer(&addresses.join(","), reason),
-                error => Failure::from(error),
-            })?;
+        let identity = self.credentials.identity()?;
+        let connected = find_leader(&addresses, &identity, self.deadline, connect).await??;
         Ok(connected.with_deadline(self.deadline))
     }
 
     /// A table of the cluster.
     pub(crate) async fn table(&self, name: &str) -> Result<Table, Failure> {
-        let client = self.client().await?;
-        client
-            .table(name)
-            .await
-            .map_err(|error| self.failure(name, &error))
+        let table = self.client().await?.table(name).await;
+        self.explain(name, table).await
     }
 
-    /// The failure to report when a request to the coordinators about table `name` failed.
-    pub(crate) fn failure(&self, name: &str, error: &Error) -> Failure {
-        match error {
-            Error::Unavailable { reason } => no_answer(&self.addresses().join(","), reason),
-            error => operation_failed(name, error),
-        }
+    /// Turns the error of a request to the coordinators about table `name` into a failure.
+    pub(crate) async fn explain<T>(
+        &self,
+        name: &str,
+        result: Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let Err(Error::Unavailable { reason }) = result else {
+            return result.map_err(|error| operation_failed(name, &error));
+        };
+        let (addresses, identity) = (parse(&self.addresses())?, self.credentials.identity()?);
+        Err(Diagnosis::make(&addresses, &identity, &reason).await.into())
     }
 }
 
 /// Calls `ask` with [`CONNECT_PATIENCE`]. If a coordinator is there, but slow or without a leader,
-/// calls `ask` again with the rest of the deadline.
-pub(crate) async fn find_leader<T, E: Display, F: Future<Output = Result<T, E>>>(
+/// calls `ask` again with the rest of the deadline. `ask` fails with a reason if no leader answers.
+pub(crate) async fn find_leader<T, F: Future<Output = Result<T, String>>>(
+    addresses: &[Address],
+    identity: &Identity,
     deadline: Duration,
     ask: impl Fn(Duration) -> F,
-) -> Result<T, E> {
+) -> Result<T, Diagnosis> {
     let begin = Instant::now();
-    let error = match ask(deadline.min(CONNECT_PATIENCE)).await {
-        Err(error) => error,
-        found => return found,
+    let reason = match ask(deadline.min(CONNECT_PATIENCE)).await {
+        Ok(found) => return Ok(found),
+        Err(reason) => reason,
     };
-    let (reason, rest) = (error.to_string(), deadline.saturating_sub(begin.elapsed()));
-    let signs = ["does not lead", "in time", "no answer"];
-    // A shorter try could end without a reason.
-    if rest > PATIENCE && signs.iter().any(|sign| reason.contains(sign)) {
-        tracing::info!(reason, "no leader yet; trying until the deadline");
-        return ask(rest).await;
+    let diagnosis = Diagnosis::make(addresses, identity, &reason).await;
+    let rest = deadline.saturating_sub(begin.elapsed());
+    if rest.is_zero() || !diagnosis.may_pass() {
+        return Err(diagnosis);
     }
-    Err(error)
+    tracing::info!(reason, "no leader yet; trying until the deadline");
+    let reason = match ask(rest).await {
+        Ok(found) => return Ok(found),
+        Err(reason) => reason,
+    };
+    Err(Diagnosis::make(addresses, identity, &reason).await)
 }
 
 /// The failure to report when an operation on table `name` failed.
@@ -117,41 +125,14 @@ pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
     }
 }
 
-/// The failure to report when no leader answers at `addresses`. `reason` has the words of each
-/// coordinator that was tried. The try that got furthest decides the advice.
-pub(crate) fn no_answer(addresses: &str, reason: impl Display) -> Failure {
-    let reason = reason.to_string();
-    let says = |words: &[&str]| words.iter().any(|words| reason.contains(words));
-    let (kind, what, advice) = if says(&["the coordinator: ", "client lease"]) {
-        let advice = "`ramkeep status` shows more";
-        (FailureKind::Unavailable, "the cluster is not ready", advice)
-    } else if says(&[&Refusal::Busy.to_string()]) {
-        let advice = "close idle clients, or raise `ulimit -n` of the coordinators";
-        (FailureKind::Unavailable, "no connection is free", advice)
-    } else if says(&["is blocked"]) {
-        let advice = "an operator can run `ramkeep user unblock`";
-        (FailureKind::Denied, "access is refused", advice)
-    } else if says(&["does not lead", "leader that was replaced"]) {
-        let advice = "a majority of the coordinators must run and be reachable";
-        (
-            FailureKind::NoQuorum,
-            "no leader with a quorum answers",
-            advice,
-        )
-    } else if says(&["cluster's key", " certificate"]) {
-        let advice = "give the cluster's --key-file or a --certificate of its authority";
-        (FailureKind::Credentials, "authentication fails", advice)
-    } else if says(&["protocol version"]) {
-        let advice = "use the same build of ramkeep as the cluster";
-        (FailureKind::Usage, "another version runs", advice)
-    } else if says(&["Connection refused", "No such file"]) && !says(&["in time", "no answer"]) {
-        let advice = "`ramkeep up` starts one, --coordinators names another";
-        (FailureKind::NoCluster, "no cluster answers", advice)
-    } else {
-        let advice = "check --coordinators, the network, and that the coordinators run";
-        (FailureKind::NoCluster, "no cluster answers", advice)
-    };
-    kind.saying(format_args!("{what} at {addresses}: {reason} ({advice})"))
+/// Parses the addresses of `--coordinators`.
+pub(crate) fn parse(addresses: &[String]) -> Result<Vec<Address>, Failure> {
+    let parsed: Result<Vec<Address>, _> = addresses.iter().map(|text| text.parse()).collect();
+    match parsed {
+        Ok(addresses) if !addresses.is_empty() => Ok(addresses),
+        Ok(_) => Err(Failure::usage("--coordinators names no address")),
+        Err(error) => Err(Failure::usage(error)),
+    }
 }
 
 /// Connects to a server. A server accepts only processes of its own cluster. If this process knows

@@ -8,7 +8,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::MapVersion;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
 
-use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, no_answer, operation_failed};
+use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
 use crate::failure::{Failure, FailureKind};
 use crate::servers::update_figures;
 use crate::units::Size;
@@ -17,17 +17,19 @@ use crate::units::Size;
 #[derive(Debug)]
 pub(crate) struct CoordinatorClient {
     group: Group,
-    addresses: String,
+    addresses: Vec<Address>,
+    identity: Identity,
     deadline: Duration,
 }
 
 impl CoordinatorClient {
     /// A client for the coordinators at these addresses.
     pub(crate) fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
-        let group = Group::new(&parse(addresses)?, identity);
+        let addresses = parse(addresses)?;
         Ok(Self {
-            group,
-            addresses: addresses.join(","),
+            group: Group::new(&addresses, identity.clone()),
+            addresses,
+            identity,
             deadline: CONNECT_PATIENCE,
         })
     }
@@ -57,9 +59,11 @@ impl CoordinatorClient {
 
     /// Returns the leader's answer, which may be a refusal.
     pub(crate) async fn answer(&self, request: &Request) -> Result<Response, Failure> {
-        let ask = |time| self.group.call_within(request, time);
-        let answered = find_leader(self.deadline, ask).await;
-        answered.map_err(|error| no_answer(&self.addresses, error.0))
+        let ask = |time| async move {
+            let answered = self.group.call_within(request, time).await;
+            answered.map_err(|error| error.0)
+        };
+        Ok(find_leader(&self.addresses, &self.identity, self.deadline, ask).await?)
     }
 
     /// Returns the leader's answer, waiting through an election. A refusal becomes a failure.
@@ -159,14 +163,4 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     Some(format!(
         "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
     ))
-}
-
-/// Parses the addresses of `--coordinators`.
-pub(crate) fn parse(addresses: &[String]) -> Result<Vec<Address>, Failure> {
-    let parsed: Result<Vec<Address>, _> = addresses.iter().map(|text| text.parse()).collect();
-    match parsed {
-        Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-        Ok(_) => Err(Failure::usage("--coordinators names no address")),
-        Err(error) => Err(Failure::usage(error)),
-    }
 }

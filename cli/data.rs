@@ -14,7 +14,7 @@ use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::write_failed;
 use crate::failure::{Failure, FailureKind};
 use crate::output::{Printer, counter_json, escaped, object_json, put_bytes, ttl_ms, value_text};
-use crate::units::duration;
+use crate::units::time_to_live;
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
@@ -82,7 +82,7 @@ pub(crate) struct PutArgs {
     #[arg(long)]
     if_exists: bool,
     /// Let the object expire after this time, such as 30s; without it the object stays
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
     ttl: Option<Duration>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -139,7 +139,7 @@ pub(crate) struct ExpireArgs {
     #[command(flatten)]
     place: ObjectArgs,
     /// How long the object lives from now on, such as 30s
-    #[arg(value_parser = duration)]
+    #[arg(value_parser = time_to_live)]
     ttl: Duration,
     #[command(flatten)]
     connect: ConnectArgs,

@@ -4,12 +4,15 @@ use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
+use clap::error::ContextKind;
+use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
 use ramkeep_client::Error;
+use ramkeep_cluster::ClusterError;
 use ramkeep_rpc::BindError;
 use ramkeep_wire::coordinator::Answer;
 use serde_json::{Value, json};
 
-use crate::output::{Printer, printable};
+use crate::output::{Printer, parent_reports, printable};
 
 /// The kinds of failure that a script can tell apart. `docs/errors.md` lists their causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +76,7 @@ pub(crate) enum Failure {
     Failed(FailureKind, String),
     /// The command was used wrongly. Exit code 2.
     Usage(String),
-    /// A message of the argument parser: wrong usage, or `--help`.
+    /// The help or the version, from the argument parser.
     Parser(Box<clap::Error>),
     /// Standard output is closed. Nothing is printed. Exit code 5.
     NoReader,
@@ -121,6 +124,7 @@ impl Failure {
                 // Printing fails only when the output is closed.
                 let _ = error.print();
             }
+            failure if parent_reports() => drop(Printer::new(true).line("", &failure.json())),
             failure if output.is_json() => eprintln!("{}", failure.json()),
             failure => eprintln!("ramkeep: {failure}"),
         }
@@ -198,6 +202,30 @@ impl From<BindError> for Failure {
             BindError::NotLoopback(_) | BindError::Resolve { .. } => Self::usage(error),
             _ => Self::new(error),
         }
+    }
+}
+
+/// A child gets its flags from this command, so its wrong usage is this command's.
+impl From<ClusterError> for Failure {
+    fn from(error: ClusterError) -> Self {
+        let mut own = [FailureKind::Usage, FailureKind::Credentials].into_iter();
+        let kind = own.find(|kind| error.kind.as_deref() == Some(kind.code_and_name().1));
+        kind.unwrap_or(FailureKind::Other).saying(error)
+    }
+}
+
+/// Keeps what is wrong and the parser's tips. The usage is left to `--help`.
+impl From<clap::Error> for Failure {
+    fn from(mut error: clap::Error) -> Self {
+        if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
+            return Self::Parser(Box::new(error));
+        }
+        error.remove(ContextKind::Usage);
+        let text = error.to_string();
+        let text = text.trim_start_matches("error: ");
+        // The last paragraph points to `--help`.
+        let what = text.rsplit_once("\n\n").map_or(text, |(what, _)| what);
+        Self::usage(what.replace("\n\n", "; ")).because("see --help")
     }
 }
 

@@ -20,6 +20,7 @@ mod coordinator;
 mod coordinators;
 mod credentials;
 mod data;
+mod diagnosis;
 mod drill;
 mod failure;
 mod global;
@@ -64,11 +65,11 @@ fn main() -> ExitCode {
         }
     };
     trace::start(cli.global.trace.as_deref(), cli.global.verbose);
-    layers.warn_of_unknown_variables();
+    let output = Printer::new(cli.global.json && !cli.global.text_errors);
+    layers.warn_of_unknown_variables(output);
     if !cli.global.core_dumps {
         process::leave_no_core();
     }
-    let output = Printer::new(cli.global.json && !cli.global.text_errors);
     match run(cli, &layers) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => layers.explain(failure).report(output),

@@ -4,18 +4,28 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ramkeep_client::Object;
-use serde_json::{Map, Value};
+use ramkeep_cluster::PARENT_REPORTS;
+use serde_json::{Map, Value, json};
 
 /// The largest integer that every reader of JSON keeps exact.
 const MAX_JSON_INTEGER: u64 = 1 << 53;
 
 /// Whether standard output is a terminal. A scan asks for each key and value.
 static ON_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
+/// Whether this process has printed a result. That of a server or coordinator is its announcement.
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a parent waits for this process's first line, and reports a failure that it finds there.
+pub(crate) fn parent_reports() -> bool {
+    std::env::var_os(PARENT_REPORTS).is_some() && !HAS_PRINTED.load(Relaxed)
+}
 
 /// Standard output, with errors that name it.
 pub(crate) struct StandardOutput(io::StdoutLock<'static>);
@@ -61,6 +71,7 @@ impl Printer {
 
     /// Writes one result, as `json` or as `text`, and flushes it.
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
+        HAS_PRINTED.store(true, Relaxed);
         let mut out = StandardOutput::lock();
         if self.json {
             writeln!(out, "{}", json_text(json))?;
@@ -68,6 +79,14 @@ impl Printer {
             writeln!(out, "{}", printable(&text.to_string()))?;
         }
         out.flush()
+    }
+
+    /// Writes a warning to standard error. `kind` names it in JSON.
+    pub(crate) fn warn(self, kind: &str, message: &str) {
+        match self.json {
+            true => eprintln!("{}", json!({ "warning": kind, "message": message })),
+            false => eprintln!("ramkeep: warning: {}", printable(message)),
+        }
     }
 
     /// Writes a value, with a newline only on a terminal. For text output only.

@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use ramkeep_cluster::PARENT_REPORTS;
 pub(crate) use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
 use rustix::process::{
@@ -94,7 +95,7 @@ pub(crate) fn begin_again() -> Failure {
     if let Some(name) = arguments.next() {
         again.arg0(name);
     }
-    let error = again.args(arguments).exec();
+    let error = again.args(arguments).env_remove(PARENT_REPORTS).exec();
     Failure::new(format_args!("cannot start again: {error}"))
 }
 

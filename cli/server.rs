@@ -19,8 +19,7 @@ use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
 use crate::addresses;
-use crate::connect::DEFAULT_COORDINATORS;
-use crate::coordinators;
+use crate::connect::{self, DEFAULT_COORDINATORS};
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::machine;
@@ -134,7 +133,7 @@ impl ServerArgs {
 
     fn coordinators(&self) -> Result<Vec<Address>, Failure> {
         let usual = || DEFAULT_COORDINATORS.map(str::to_owned).to_vec();
-        coordinators::parse(&self.coordinators.clone().unwrap_or_else(usual))
+        connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
 
     /// Warns if this server would not fit when it is full. A parent checks for all its children.

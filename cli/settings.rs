@@ -15,7 +15,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, value_parser};
 use toml::{Table, Value};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
+use crate::output::Printer;
 
 const PREFIX: &str = "RAMKEEP_";
 const CONFIG_FLAG: &str = "--config";
@@ -107,21 +108,15 @@ impl Layers {
     pub(crate) fn parse<T: FromArgMatches>(&self) -> Result<T, Failure> {
         let matches = self.command.clone().try_get_matches_from(&self.arguments);
         let parsed = matches.and_then(|matches| T::from_arg_matches(&matches));
-        parsed.map_err(|error| {
-            let text = error.to_string();
-            let what = text
-                .split("\n\n")
-                .next()
-                .and_then(|first| first.strip_prefix("error: "));
-            match what.and_then(|what| Some((what, self.origins(what)?))) {
-                Some((what, origins)) => Failure::usage(format_args!("{what}; {origins}")),
-                None => Failure::Parser(Box::new(error)),
-            }
-        })
+        parsed.map_err(|error| self.explain(error.into()))
     }
 
     /// Adds to a failure which variables and keys of the file gave the settings that it names.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
+        // A coordinator has answered, so the settings are not at fault.
+        if matches!(failure, Failure::Failed(FailureKind::NoQuorum, _)) {
+            return failure;
+        }
         match self.origins(&failure.to_string()) {
             Some(origins) => failure.because(origins),
             None => failure,
@@ -144,7 +139,7 @@ impl Layers {
     }
 
     /// Warns of each `RAMKEEP_*` variable that no command reads.
-    pub(crate) fn warn_of_unknown_variables(&self) {
+    pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
         for (name, value) in std::env::vars_os() {
             let is_known = self.file.variables.contains(&name);
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
@@ -153,7 +148,9 @@ impl Layers {
                 || name.contains("_PORT_")
                 || value.starts_with("tcp://");
             if name.starts_with(PREFIX) && !is_known && !is_of_service {
-                tracing::warn!("{name} is ignored: no flag has this variable; --help lists them");
+                let text =
+                    format!("{name} is ignored: no flag has this variable; --help lists them");
+                output.warn("unknown_variable", &text);
             }
         }
     }
@@ -170,8 +167,7 @@ impl Layers {
     /// The settings that another command would get. `words` are its name and its flags.
     pub(crate) fn of_command(&self, words: &[OsString]) -> Result<Vec<Setting>, Failure> {
         let arguments = self.arguments.iter().take(1).chain(words);
-        let matches = lenient(self.command.clone()).try_get_matches_from(arguments);
-        let matches = matches.map_err(|error| Failure::Parser(Box::new(error)))?;
+        let matches = lenient(self.command.clone()).try_get_matches_from(arguments)?;
         Ok(self.settings(&self.command, &matches, ""))
     }
 

@@ -5,7 +5,7 @@ use ramkeep_client::{Error, TableInfo};
 use serde_json::{Value, json};
 
 use crate::columns::Columns;
-use crate::connect::ConnectArgs;
+use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::with_shortage;
 use crate::failure::{Failure, FailureKind};
 use crate::output::Printer;
@@ -50,14 +50,10 @@ async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
     let client = connect.client().await?;
     let before = match client.table(name).await {
-        Ok(table) => Some(table.id()),
         Err(Error::TableNotFound) => None,
-        Err(error) => return Err(explained(connect, name, &error).await),
+        found => Some(explained(connect, name, found).await?.id()),
     };
-    let table = match client.create_table(name).await {
-        Ok(table) => table,
-        Err(error) => return Err(explained(connect, name, &error).await),
-    };
+    let table = explained(connect, name, client.create_table(name).await).await?;
     let created = before != Some(table.id());
     let text = match created {
         true => format!("table {name} is created"),
@@ -68,29 +64,33 @@ async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
 }
 
 /// Explains a timeout by a shortage, if there is one: table changes need masters and backups.
-async fn explained(connect: &ConnectArgs, name: &str, error: &Error) -> Failure {
-    let failure = connect.failure(name, error);
-    match error {
-        Error::Timeout { .. } => with_shortage(connect, failure).await,
-        Error::TableNotFound => FailureKind::NoTable.saying(format_args!(
+async fn explained<T>(
+    connect: &ConnectArgs,
+    name: &str,
+    result: Result<T, Error>,
+) -> Result<T, Failure> {
+    match result {
+        Err(late @ Error::Timeout { .. }) => {
+            Err(with_shortage(connect, operation_failed(name, &late)).await)
+        }
+        Err(Error::TableNotFound) => Err(FailureKind::NoTable.saying(format_args!(
             "there is no table {name}; `ramkeep table list` shows the tables"
-        )),
-        _ => failure,
+        ))),
+        result => connect.explain(name, result).await,
     }
 }
 
 async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
-    if let Err(error) = connect.client().await?.drop_table(name).await {
-        return Err(explained(connect, name, &error).await);
-    }
+    let dropped = connect.client().await?.drop_table(name).await;
+    explained(connect, name, dropped).await?;
     let text = format!("table {name} is dropped");
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }
 
 async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let tables = connect.client().await?.tables().await;
-    let tables = tables.map_err(|error| connect.failure("", &error))?;
+    let tables = connect.explain("", tables).await?;
     let mut columns = Columns::new([">id", ">tablets", "name"]);
     for TableInfo { id, name, tablets } in &tables {
         columns.row([id.to_string(), tablets.to_string(), name.clone()]);

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use ramkeep_wire::limits::{LEAST_SEGMENT_SIZE, SEGMENT_SIZE};
 
+/// The longest time to live: 100 years. Masters would shorten one that overflows their clock.
+const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
+
 const UNITS: [(&str, u64); 9] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
@@ -71,6 +74,13 @@ impl fmt::Display for Size {
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
         .map_err(|error| format!("write a duration as 200ms, 10s or 5min ({error})"))
+}
+
+/// Parses a time to live, for clap.
+pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
+    let (ttl, most) = (duration(text)?, humantime::format_duration(MAX_TTL));
+    let advice = || format!("at most {most} are allowed; an object without a time to live stays");
+    (ttl <= MAX_TTL).then_some(ttl).ok_or_else(advice)
 }
 
 #[cfg(test)]

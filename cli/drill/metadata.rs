@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::background::{Background, Stop, until};
 use super::ledger::{Ledger, PREFIX};
 use super::workload::ClusterAccess;
-use crate::coordinators::parse;
+use crate::connect::parse;
 use crate::failure::Failure;
 
 /// This many answered commands count as progress.

@@ -68,7 +68,7 @@ impl LoadArgs {
         let table = client.create_table(&self.table).await?;
         let start = Instant::now();
         let mut loaded = Loaded::default();
-        let ended = loaded.store(&table, rows, &bar).await;
+        let ended = loaded.store(&self.connect, &table, rows, &bar).await;
         bar.finish_and_clear();
         ended?;
         report(output, &self.table, &loaded, start.elapsed())
@@ -103,10 +103,7 @@ fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> R
              {line}; to keep all rows, use --key COLUMN,COLUMN or --key :line",
             loaded.rows
         );
-        match output.is_json() {
-            true => eprintln!("{}", json!({ "warning": "replaced", "message": message })),
-            false => eprintln!("ramkeep: warning: {message}"),
-        }
+        output.warn("replaced", &message);
     }
     let rate = loaded.rows as f64 / elapsed.as_secs_f64().max(1e-9);
     let text = format!(

@@ -12,7 +12,8 @@ use ramkeep_client::Table;
 
 use super::row::Row;
 use super::rows::Rows;
-use crate::connect::operation_failed;
+use crate::connect::ConnectArgs;
+use crate::coordinators::write_failed;
 use crate::failure::Failure;
 
 /// Rows in one batch.
@@ -40,6 +41,7 @@ impl Loaded {
     /// Stores rows up to the end or the first failure.
     pub(super) async fn store(
         &mut self,
+        connect: &ConnectArgs,
         table: &Table,
         rows: Rows,
         bar: &ProgressBar,
@@ -49,18 +51,23 @@ impl Loaded {
             bytes += row.size();
             batch.push(row);
             if batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES {
-                self.write(table, &batch).await?;
+                self.write(connect, table, &batch).await?;
                 bar.set_message(format!("{} rows", self.rows));
                 batch.clear();
                 bytes = 0;
             }
         }
-        self.write(table, &batch).await?;
+        self.write(connect, table, &batch).await?;
         let stored = format!("rows stored: {}, all before this line", self.rows);
         end.map_err(|why| Failure::new(why).because(stored))
     }
 
-    async fn write(&mut self, table: &Table, batch: &[Row]) -> Result<(), Failure> {
+    async fn write(
+        &mut self,
+        connect: &ConnectArgs,
+        table: &Table,
+        batch: &[Row],
+    ) -> Result<(), Failure> {
         // The writes of a batch run in any order, so each key is sent once, with its last value.
         let (mut places, mut items) = (HashMap::new(), Vec::new());
         for row in batch {
@@ -83,7 +90,7 @@ impl Loaded {
         };
         let after = self.rows - before;
         let stored = format!("rows stored: all {before} before this line, and {after} after it");
-        let failure = operation_failed(table.name(), error);
+        let failure = write_failed(connect, table.name(), error).await;
         Err(failure.within(format_args!("line {line}")).because(stored))
     }
 

@@ -27,7 +27,9 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Result<T
             return Ok(answer);
         }
         if begin.elapsed() > PATIENCE {
-            return Err(ClusterError(format!("waited {PATIENCE:?} for: {what}")));
+            return Err(ClusterError::new(format!(
+                "waited {PATIENCE:?} for: {what}"
+            )));
         }
         std::thread::sleep(POLL_EVERY);
     }
@@ -71,7 +73,7 @@ impl Supervised {
             match serde_json::from_str(&self.line()?).map_err(ClusterError::new)? {
                 ClusterEvent::Process(member) => members.push(member),
                 ClusterEvent::Ready { coordinators } => return Ok((members, coordinators)),
-                event => return Err(ClusterError(format!("the start failed: {event:?}"))),
+                event => return Err(ClusterError::new(format!("the start failed: {event:?}"))),
             }
         }
     }

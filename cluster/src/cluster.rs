@@ -105,14 +105,14 @@ impl Cluster {
                 return Ok(());
             };
             if Instant::now() > patience {
-                return Err(ClusterError(format!(
+                return Err(ClusterError::new(format!(
                     "server {} is not in service after {PATIENCE:?}; RAMKEEP_TRACE=debug shows more",
                     waiting.announcement.id
                 )));
             }
             for member in self.coordinators.iter_mut().chain(&mut self.servers) {
                 if let Some(status) = member.ended() {
-                    return Err(ClusterError(format!(
+                    return Err(ClusterError::new(format!(
                         "{} {} ended ({status}) before the cluster was ready",
                         member.announcement.role.name(),
                         member.announcement.id
@@ -198,7 +198,7 @@ impl Cluster {
     pub fn coordinator(&mut self, id: u32) -> Result<&mut ChildProcess, ClusterError> {
         let mut members = self.coordinators.iter_mut();
         let found = members.find(|member| member.announcement.id == u64::from(id));
-        found.ok_or_else(|| ClusterError(format!("coordinator {id} is not in this cluster")))
+        found.ok_or_else(|| ClusterError::new(format!("coordinator {id} is not in this cluster")))
     }
 
     /// Starts all coordinators that were killed.
@@ -213,7 +213,7 @@ impl Cluster {
     /// Waits for a leader, and returns its status.
     pub async fn leader(&self) -> Result<LeaderStatus, ClusterError> {
         let led = self.leader_within(PATIENCE, None).await?;
-        led.ok_or_else(|| ClusterError(format!("no coordinator leads for {PATIENCE:?}")))
+        led.ok_or_else(|| ClusterError::new(format!("no coordinator leads for {PATIENCE:?}")))
     }
 
     /// Asks all coordinators except `but`, and returns the first answer of a leader. Returns `None`
@@ -251,7 +251,7 @@ impl Cluster {
                 return Ok(status);
             }
             if Instant::now() > patience {
-                return Err(ClusterError(format!(
+                return Err(ClusterError::new(format!(
                     "timed out after {PATIENCE:?} waiting until {what}"
                 )));
             }

@@ -40,7 +40,7 @@ impl ClusterDirectory {
         };
         opened.map_err(|error| {
             let shown = data.map_or("a temporary directory".into(), Path::to_string_lossy);
-            ClusterError(format!(
+            ClusterError::new(format!(
                 "cannot use {shown} for the cluster's files: {error}"
             ))
         })
@@ -49,8 +49,9 @@ impl ClusterDirectory {
     /// The directory of one process, made if it is not there yet.
     pub fn directory(&self, name: &str) -> Result<PathBuf, ClusterError> {
         let path = self.root.join(name);
-        take_directory(&path)
-            .map_err(|error| ClusterError(format!("cannot make {}: {error}", path.display())))?;
+        take_directory(&path).map_err(|error| {
+            ClusterError::new(format!("cannot make {}: {error}", path.display()))
+        })?;
         Ok(path)
     }
 

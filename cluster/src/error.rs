@@ -1,13 +1,28 @@
 //! The error of this crate.
 
-/// Why a cluster or one of its processes could not be controlled, as a message for a person.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ClusterError(pub String);
+use serde::Deserialize;
+
+/// A child that has this variable prints a failure to start on standard output, in place of its
+/// announcement. The parent then reports the failure as its own.
+pub const PARENT_REPORTS: &str = "_RAMKEEP_PARENT_REPORTS";
+
+/// Why a cluster or one of its processes could not be controlled.
+#[derive(Debug, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct ClusterError {
+    /// For a person.
+    pub message: String,
+    /// The kind of failure that a child has named, as `docs/errors.md` lists them.
+    #[serde(rename = "error")]
+    pub kind: Option<String>,
+}
 
 impl ClusterError {
-    /// Keeps the message of another error.
-    pub fn new(error: impl std::fmt::Display) -> Self {
-        Self(error.to_string())
+    /// An error of no particular kind.
+    pub fn new(message: impl std::fmt::Display) -> Self {
+        Self {
+            message: message.to_string(),
+            kind: None,
+        }
     }
 }

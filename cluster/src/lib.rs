@@ -15,7 +15,7 @@ pub mod watch;
 
 pub use cluster::{Cluster, ClusterPlan};
 pub use directory::ClusterDirectory;
-pub use error::ClusterError;
+pub use error::{ClusterError, PARENT_REPORTS};
 pub use event::{Announcement, ClusterEvent, ProcessRole};
 pub use member::{ChildProcess, Planned};
 pub use namespace::Namespace;

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, PARENT_REPORTS};
 use crate::event::{Announcement, ClusterEvent, ProcessRole};
 use crate::namespace::Namespace;
 
@@ -79,28 +79,29 @@ impl ChildProcess {
             Some(namespace) => namespace.within(|| command.spawn())?,
             None => command.spawn(),
         };
-        let mut process =
-            spawned.map_err(|error| ClusterError(format!("cannot start a process: {error}")))?;
+        let mut process = spawned
+            .map_err(|error| ClusterError::new(format!("cannot start a process: {error}")))?;
         let name = planned.arguments[0].to_string_lossy();
         let stdout = process.stdout.take().expect("standard output is piped");
         let mut lines = BufReader::new(stdout).lines();
-        match tokio::time::timeout(START_PATIENCE, announcement(&mut lines)).await {
-            Ok(Some(announcement)) => Ok(Self {
-                planned,
-                process,
-                lines,
-                announcement,
-            }),
-            Ok(None) => {
-                let status = process.wait().await.map(describe).unwrap_or_default();
-                Err(ClusterError(format!(
-                    "a {name} did not start ({status}); see its error message above"
-                )))
-            }
-            Err(_) => Err(ClusterError(format!(
+        let Ok(line) = tokio::time::timeout(START_PATIENCE, lines.next_line()).await else {
+            return Err(ClusterError::new(format!(
                 "a {name} is not in service after {START_PATIENCE:?}; RAMKEEP_TRACE=debug shows more"
-            ))),
-        }
+            )));
+        };
+        let line = line.ok().flatten().unwrap_or_default();
+        let Some(announcement) = Announcement::parse(&line) else {
+            let status = process.wait().await.map(describe).unwrap_or_default();
+            let said = serde_json::from_str(&line).unwrap_or_else(|_| ClusterError::new(status));
+            let message = format!("a {name} did not start: {said}");
+            return Err(ClusterError { message, ..said });
+        };
+        Ok(Self {
+            planned,
+            process,
+            lines,
+            announcement,
+        })
     }
 
     /// Starts the process again with the same arguments.
@@ -160,9 +161,10 @@ impl ChildProcess {
     pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let process = self.announcement.text();
         let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let pid = pid.ok_or_else(|| ClusterError(format!("{process} has ended")))?;
-        kill_process(pid, signal)
-            .map_err(|error| ClusterError(format!("no signal can be sent to {process}: {error}")))
+        let pid = pid.ok_or_else(|| ClusterError::new(format!("{process} has ended")))?;
+        kill_process(pid, signal).map_err(|error| {
+            ClusterError::new(format!("no signal can be sent to {process}: {error}"))
+        })
     }
 
     /// Kills the process, if it runs, and waits until it has ended.
@@ -172,7 +174,7 @@ impl ChildProcess {
         }
         self.process.kill().await.map_err(|error| {
             let process = self.announcement.text();
-            ClusterError(format!("{process} cannot be killed: {error}"))
+            ClusterError::new(format!("{process} cannot be killed: {error}"))
         })
     }
 
@@ -201,12 +203,13 @@ impl ChildProcess {
 
 fn command(arguments: &[OsString]) -> Result<Command, ClusterError> {
     let program = std::env::current_exe()
-        .map_err(|error| ClusterError(format!("cannot find this program's file: {error}")))?;
+        .map_err(|error| ClusterError::new(format!("cannot find this program's file: {error}")))?;
     let mut command = Command::new(program);
     command
         .args(arguments)
         .arg("--parent")
         .arg(std::process::id().to_string())
+        .env(PARENT_REPORTS, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         // Ctrl-C in a terminal is for the parent alone, which stops its children in order.
@@ -218,11 +221,6 @@ fn command(arguments: &[OsString]) -> Result<Command, ClusterError> {
         }
     }
     Ok(command)
-}
-
-async fn announcement(lines: &mut Lines<BufReader<ChildStdout>>) -> Option<Announcement> {
-    let line = lines.next_line().await.ok()??;
-    Announcement::parse(&line)
 }
 
 fn describe(status: ExitStatus) -> String {

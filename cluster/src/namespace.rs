@@ -21,7 +21,7 @@ pub struct Namespace(Arc<File>);
 impl Namespace {
     /// Creates a namespace that has only a loopback interface, which is down.
     pub fn make() -> Result<Self, ClusterError> {
-        let why = |error| ClusterError(format!("cannot make a network namespace: {error}"));
+        let why = |error| ClusterError::new(format!("cannot make a network namespace: {error}"));
         // A `cat` process keeps the namespace alive until this process has opened it.
         let mut holder = Command::new("unshare")
             .args(["--net", "cat"])
@@ -54,7 +54,9 @@ impl Namespace {
     pub fn enter(&self) -> Result<(), ClusterError> {
         let kind = Some(LinkNameSpaceType::Network);
         let moved = move_into_link_name_space(self.0.as_fd(), kind);
-        moved.map_err(|error| ClusterError(format!("cannot enter a network namespace: {error}")))
+        moved.map_err(|error| {
+            ClusterError::new(format!("cannot enter a network namespace: {error}"))
+        })
     }
 
     /// Runs `action` in the namespace. Processes and sockets that it creates stay there.

@@ -14,6 +14,8 @@ use tempfile::TempDir;
 use crate::harness::{Apart, Cluster, Done, await_that};
 
 const DOCUMENT: &str = include_str!("../../docs/errors.md");
+/// Bytes of an error in JSON.
+const MAX_LINE: usize = 400;
 
 /// A shell in an empty directory, in which `ramkeep` prints JSON.
 struct ExampleShell {
@@ -91,6 +93,8 @@ impl ExampleShell {
                 told.is_ok_and(|told| told["error"] == error.trim_matches('`'))
                     && done.code() == code.parse::<i32>().unwrap()
                     && said.contains(text)
+                    && said.matches("\"error\":").count() == 1
+                    && said.lines().all(|line| line.len() <= MAX_LINE)
                     && said.contains("ramkeep up") == text.contains("ramkeep up")
             });
         }

@@ -64,9 +64,7 @@ impl Done {
         assert_eq!(self.code(), code, "{self:?}");
         assert!(self.0.stdout.is_empty(), "{self:?}");
         assert!(self.stderr().contains(words), "{self:?}");
-        if code != 2 {
-            assert_eq!(self.stderr().lines().count(), 1, "{self:?}");
-        }
+        assert_eq!(self.stderr().lines().count(), 1, "{self:?}");
     }
 }
 

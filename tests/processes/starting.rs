@@ -97,7 +97,15 @@ fn config_show_names_each_source_and_a_misspelt_variable_is_reported() {
         assert_eq!(setting(&done.json(), name), expected);
     }
     assert!(done.stderr().contains("RAMKEEP_REPLICSA is ignored"));
-    assert_eq!(done.stderr().lines().count(), 1, "{done:?}");
+    let warning: Value = done.stderr().parse().unwrap();
+    assert_eq!(warning["warning"], "unknown_variable");
+}
+
+#[test]
+fn wrong_usage_takes_one_line_and_keeps_the_tip() {
+    run(&["up", "--replica", "1"]).assert_failed(2, "'--replicas'; see --help");
+    run(&["get", "t"]).assert_failed(2, "<KEY>; see --help");
+    run(&["up", "--port", "x"]).assert_failed(2, "invalid value 'x'");
 }
 
 #[test]

@@ -1,0 +1,199 @@
+//! Finds out why no leader answers, by asking each coordinator once. The try that gets furthest
+//! decides the exit code and the advice.
+
+use std::io::ErrorKind;
+
+use ramkeep_control::peers::PATIENCE;
+use ramkeep_rpc::{Address, Caller, ConnectError, HandshakeError, Identity, Link, PollMode};
+use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::{Party, postcards};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::failure::{Failure, FailureKind};
+
+/// What a try met. A later variant says more about the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    NobodyListens,
+    Unreachable,
+    Silence,
+    Version,
+    Credentials,
+    NoLeader,
+    /// The coordinator also says why, and what to do.
+    NoElection,
+    Blocked,
+    Busy,
+    /// A leader answers, so the request itself was held up.
+    NotReady,
+}
+
+impl Obstacle {
+    fn of(error: &ConnectError) -> Self {
+        let refusal = match error {
+            ConnectError::Io { error, .. } => {
+                return match error.kind() {
+                    ErrorKind::ConnectionRefused | ErrorKind::NotFound => Self::NobodyListens,
+                    _ => Self::Unreachable,
+                };
+            }
+            ConnectError::Handshake { error, .. } => match error {
+                HandshakeError::Tls(_) | HandshakeError::NoCredentials => return Self::Credentials,
+                HandshakeError::Io(error) => error.get_ref().and_then(|why| why.downcast_ref()),
+                error => error.refusal(),
+            },
+        };
+        match refusal {
+            Some(Refusal::Version(_)) => Self::Version,
+            Some(Refusal::Key | Refusal::Stranger | Refusal::Role(_)) => Self::Credentials,
+            Some(Refusal::Blocked(_)) => Self::Blocked,
+            Some(Refusal::Busy) => Self::Busy,
+            _ => Self::Unreachable,
+        }
+    }
+
+    fn kind_and_words(self) -> (FailureKind, &'static str) {
+        use FailureKind::{Credentials, Denied, NoCluster, NoQuorum, Unavailable, Usage};
+        match self {
+            Self::NobodyListens | Self::Unreachable | Self::Silence => {
+                (NoCluster, "no cluster answers")
+            }
+            Self::Version => (Usage, "another version runs"),
+            Self::Credentials => (Credentials, "authentication fails"),
+            Self::NoLeader | Self::NoElection => (NoQuorum, "no leader with a quorum answers"),
+            Self::Blocked => (Denied, "access is refused"),
+            Self::Busy => (Unavailable, "no connection is free"),
+            Self::NotReady => (Unavailable, "the cluster is not ready"),
+        }
+    }
+
+    fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Self::NobodyListens => "`ramkeep up` starts one, --coordinators names another",
+            Self::Unreachable | Self::Silence => {
+                "check --coordinators, the network, and that the coordinators run"
+            }
+            Self::Version => "use the same build of ramkeep as the cluster",
+            Self::Credentials => {
+                "give the cluster's --key-file or a --certificate of its authority"
+            }
+            Self::NoLeader => "a majority of the coordinators must run and be reachable",
+            Self::NoElection => return None,
+            Self::Blocked => "an operator can run `ramkeep user unblock`",
+            Self::Busy => "close idle clients, or raise `ulimit -n` of the coordinators",
+            Self::NotReady => "`ramkeep status` shows more",
+        })
+    }
+}
+
+/// Why a request to the coordinators got no answer.
+#[derive(Debug)]
+pub(crate) struct Diagnosis {
+    obstacle: Obstacle,
+    /// The coordinators that met the obstacle.
+    at: Vec<String>,
+    detail: String,
+}
+
+impl Diagnosis {
+    /// Asks the coordinators for at most [`PATIENCE`], and as long again a leader that one names.
+    /// `reason` is what the failed request itself reported.
+    pub(crate) async fn make(addresses: &[Address], identity: &Identity, reason: &str) -> Self {
+        let mut tries = JoinSet::new();
+        for address in addresses {
+            let (address, identity) = (address.clone(), identity.clone());
+            tries.spawn(async move { (examine(&address, &identity).await, address.to_string()) });
+        }
+        let mut tries = tries.join_all().await;
+        // Of several explanations, the longest is that of the coordinator that knows most.
+        tries.sort_by_key(|((obstacle, detail), at)| (*obstacle, detail.len(), at.clone()));
+        let furthest = tries.last().map(|(met, _)| met.clone());
+        tries.retain(|(met, _)| Some(met) == furthest.as_ref());
+        let (obstacle, detail) = match furthest {
+            Some((Obstacle::NotReady, _)) | None => (Obstacle::NotReady, reason.to_owned()),
+            Some(met) => met,
+        };
+        let at = tries.into_iter().map(|(_, address)| address).collect();
+        Self {
+            obstacle,
+            at,
+            detail,
+        }
+    }
+
+    /// Whether a coordinator may be there that is only slow, or waits for an election.
+    pub(crate) fn may_pass(&self) -> bool {
+        use Obstacle::{NoElection, NoLeader, NotReady, Silence};
+        matches!(self.obstacle, Silence | NoLeader | NoElection | NotReady)
+    }
+}
+
+impl From<Diagnosis> for Failure {
+    fn from(found: Diagnosis) -> Self {
+        let (kind, what) = found.obstacle.kind_and_words();
+        let failure = kind.saying(format_args!(
+            "{what} at {}: {}",
+            found.at.join(","),
+            found.detail
+        ));
+        match found.obstacle.advice() {
+            Some(advice) => failure.because(advice),
+            None => failure,
+        }
+    }
+}
+
+/// What stands between this process and the leader, by way of one coordinator.
+async fn examine(address: &Address, identity: &Identity) -> (Obstacle, String) {
+    let leader = match ask(address, identity).await {
+        Ok(Answer::Refused(Refused::NotLeader { leader, why, .. })) => match (leader, why) {
+            (_, Some(why)) => return (Obstacle::NoElection, why),
+            (None, None) => return (Obstacle::NoLeader, "none is elected yet".to_owned()),
+            (Some(leader), None) => leader,
+        },
+        Ok(_) => return (Obstacle::NotReady, String::new()),
+        Err(met) => return met,
+    };
+    let answer = match leader.parse() {
+        Ok(address) => ask(&address, identity).await,
+        Err(error) => Err((Obstacle::Unreachable, format!("{error}"))),
+    };
+    let (obstacle, detail) = match answer {
+        Ok(Answer::Refused(Refused::NotLeader { .. })) => {
+            (Obstacle::NoLeader, "it does not lead".to_owned())
+        }
+        Ok(_) => return (Obstacle::NotReady, String::new()),
+        Err(met) => met,
+    };
+    (
+        obstacle.max(Obstacle::NoLeader),
+        format!("the last leader is at {leader}: {detail}"),
+    )
+}
+
+async fn ask(address: &Address, identity: &Identity) -> Result<Answer, (Obstacle, String)> {
+    let asked = timeout(PATIENCE, async {
+        let link = Link::connect(address, identity, Party::NONE, PollMode::Never).await;
+        let caller = Caller::new(link.map_err(|error| (Obstacle::of(&error), cause(&error)))?);
+        let request = postcards::encode(&Request::Status);
+        let answer = caller
+            .call(Kind::CoordinatorRequest, &request, PATIENCE)
+            .await;
+        let answer = answer.map_err(|error| (Obstacle::Silence, error.to_string()))?;
+        let response = postcards::decode::<Response>(&answer);
+        response.map_err(|error| (Obstacle::Version, error.to_string()))
+    });
+    let late = |_| (Obstacle::Silence, "no answer in time".to_owned());
+    Ok(asked.await.map_err(late)??.answer)
+}
+
+/// The error without the address, so that several coordinators can share it.
+fn cause(error: &ConnectError) -> String {
+    match error {
+        ConnectError::Io { error, .. } => error.to_string(),
+        ConnectError::Handshake { error, .. } => error.to_string(),
+    }
+}
