@@ -8,25 +8,28 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::MapVersion;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
 
-use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, no_answer, operation_failed};
+use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
 use crate::failure::{Failure, FailureKind};
+use crate::servers::update_figures;
 use crate::units::Size;
 
 /// The coordinators of a cluster.
 #[derive(Debug)]
 pub(crate) struct CoordinatorClient {
     group: Group,
-    addresses: String,
+    addresses: Vec<Address>,
+    identity: Identity,
     deadline: Duration,
 }
 
 impl CoordinatorClient {
     /// A client for the coordinators at these addresses.
     pub(crate) fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
-        let group = Group::new(&parse(addresses)?, identity);
+        let addresses = parse(addresses)?;
         Ok(Self {
-            group,
-            addresses: addresses.join(","),
+            group: Group::new(&addresses, identity.clone()),
+            addresses,
+            identity,
             deadline: CONNECT_PATIENCE,
         })
     }
@@ -56,9 +59,11 @@ impl CoordinatorClient {
 
     /// Returns the leader's answer, which may be a refusal.
     pub(crate) async fn answer(&self, request: &Request) -> Result<Response, Failure> {
-        let ask = |time| self.group.call_within(request, time);
-        let answered = find_leader(self.deadline, ask).await;
-        answered.map_err(|error| no_answer(&self.addresses, error.0))
+        let ask = |time| async move {
+            let answered = self.group.call_within(request, time).await;
+            answered.map_err(|error| error.0)
+        };
+        Ok(find_leader(&self.addresses, &self.identity, self.deadline, ask).await?)
     }
 
     /// Returns the leader's answer, waiting through an election. A refusal becomes a failure.
@@ -90,20 +95,23 @@ pub(crate) async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failu
     }
 }
 
-/// The failure for a write to table `name`. If memory is full, it says what uses the memory.
+/// The failure for a write to table `name`. If something is full, it says what.
 pub(crate) async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) -> Failure {
     let failure = operation_failed(name, error);
-    let status = match error {
-        Error::OutOfMemory => status(args).await,
-        Error::NotEnoughBackups | Error::Timeout { .. } => {
-            return with_shortage(args, failure).await;
-        }
-        _ => None,
-    };
-    match status.and_then(|status| shortage(&status).or_else(|| fullest(&status))) {
-        Some(text) => failure.because(text),
-        None => failure,
+    match error {
+        Error::OutOfMemory => match what_is_full(args).await {
+            Some(text) => FailureKind::OutOfMemory.saying(text),
+            None => failure,
+        },
+        Error::NotEnoughBackups | Error::Timeout { .. } => with_shortage(args, failure).await,
+        _ => failure,
     }
+}
+
+async fn what_is_full(args: &ConnectArgs) -> Option<String> {
+    let mut status = status(args).await?;
+    update_figures(&mut status, &args.credentials.identity().ok()?).await;
+    full_backup(&status).or_else(|| fullest(&status))
 }
 
 fn shortage(status: &ClusterStatus) -> Option<String> {
@@ -111,7 +119,8 @@ fn shortage(status: &ClusterStatus) -> Option<String> {
     now.map(|short| short.text.clone())
 }
 
-async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
+/// The status of the cluster, if the leader gives it soon.
+pub(crate) async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     let asked =
         CoordinatorClient::new(&args.addresses(), args.credentials.identity().ok()?).ok()?;
     match asked.ask(&Request::Status).await.ok()?.answer {
@@ -120,8 +129,29 @@ async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     }
 }
 
-/// Describes the memory use of the master with the least room. If even that master has plenty,
-/// the backups are what is full.
+/// Describes a full backup, if some master has too few others for its log.
+fn full_backup(status: &ClusterStatus) -> Option<String> {
+    let living = || (status.servers.iter()).filter_map(|report| report.heartbeat.as_ref());
+    let mut masters = living().filter(|one| one.master.is_some());
+    let (server, stats) = masters.find_map(|master| {
+        let others = living().filter(|one| one.server != master.server);
+        let backups = others.filter_map(|one| Some((one.server, one.backup?)));
+        let (full, spare): (Vec<_>, Vec<_>) = backups.partition(|(_, stats)| stats.nearly_full);
+        let worst = full.into_iter().max_by_key(|(_, stats)| stats.lacks_room);
+        worst.filter(|_| spare.len() < status.settings.replicas.into())
+    })?;
+    let (what, advice) = match stats.lacks_room {
+        true => ("a data disk is full", "make room below its --data"),
+        false => ("the backups are full", "restart it with more --frames"),
+    };
+    let (used, frames) = (stats.used, stats.frames);
+    Some(format!(
+        "{what}: server {server} uses {used} of the {frames} frames that it has room for, and \
+         keeps the rest for cleaning and recovery; {advice}, remove objects or add servers"
+    ))
+}
+
+/// Describes the memory use of the master with the least room.
 fn fullest(status: &ClusterStatus) -> Option<String> {
     let masters = status.servers.iter().filter_map(|report| {
         let stats = report.heartbeat.as_ref()?.master?;
@@ -129,24 +159,8 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     });
     let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
     let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
-    if stats.room > stats.memory / 4 {
-        return Some(format!(
-            "the fullest master has only {live} of {memory}, so the backups lack frames: make room \
-             on the disk of their --data, or give them more --frames"
-        ));
-    }
-    let objects = stats.objects;
+    let (error, objects) = (Error::OutOfMemory, stats.objects);
     Some(format!(
-        "server {server} has {live} in {objects} objects and {index} of index, of {memory}"
+        "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
     ))
-}
-
-/// Parses the addresses of `--coordinators`.
-pub(crate) fn parse(addresses: &[String]) -> Result<Vec<Address>, Failure> {
-    let parsed: Result<Vec<Address>, _> = addresses.iter().map(|text| text.parse()).collect();
-    match parsed {
-        Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-        Ok(_) => Err(Failure::usage("--coordinators names no address")),
-        Err(error) => Err(Failure::usage(error)),
-    }
 }

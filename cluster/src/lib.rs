@@ -17,7 +17,7 @@ pub mod watch;
 pub use cluster::{Cluster, ClusterPlan};
 pub use cpu::cpu_time;
 pub use directory::ClusterDirectory;
-pub use error::ClusterError;
+pub use error::{ClusterError, PARENT_REPORTS};
 pub use event::{Announcement, ClusterEvent, ProcessRole};
 pub use member::{ChildProcess, Planned};
 pub use namespace::Namespace;

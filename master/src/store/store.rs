@@ -84,6 +84,8 @@ pub enum Gate {
     NotReady = 1,
     /// No: fewer than k backups are available.
     NotEnoughBackups = 2,
+    /// No: k backups are there, but too few of them have a frame for the head.
+    NoFrames = 3,
 }
 
 /// The objects of one master: many lock-free readers, one writer at a time.
@@ -241,6 +243,12 @@ impl Store {
         self.writer().stats()
     }
 
+    /// The bytes of keys and values here that count against a table's quota.
+    #[must_use]
+    pub fn table_bytes(&self, table: TableId) -> u64 {
+        self.writer().quotas.used(table)
+    }
+
     /// Opens or closes the gate for mutations. Those that got through before go on.
     pub fn set_write_gate(&self, gate: Gate) {
         self.gate.store(gate as u8, Ordering::Release);
@@ -253,6 +261,7 @@ impl Store {
         match self.gate.load(Ordering::Acquire) {
             0 => None,
             2 => Some(Status::NotEnoughBackups),
+            3 => Some(Status::OutOfMemory),
             _ => Some(Status::RetryLater),
         }
     }
