@@ -59,7 +59,7 @@ impl<C> Default for BackupLinks<C> {
 
 impl<C: LinkCarrier> BackupLinks<C> {
     /// Adds a connection, which replaces any earlier one to `server`.
-    pub(super) fn add(&self, master: &Master, server: ServerId, number: u64, carrier: C) {
+    pub fn add(&self, master: &Master, server: ServerId, number: u64, carrier: C) {
         let _one = self.changes.lock();
         self.take_out(master, |link| link.server == server);
         let mut links = Vec::clone(&self.links.load());
