@@ -21,10 +21,12 @@ impl Guard {
         Self { epoch, retirements }
     }
 
+    #[inline]
     pub(crate) fn retirements(&self) -> u64 {
         self.retirements
     }
 
+    #[inline]
     pub(crate) fn belongs_to(&self, collector: &Collector) -> bool {
         self.epoch.collector() == Some(collector)
     }

@@ -39,11 +39,13 @@ impl Mapping {
         })
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// A pointer to the first byte. The caller must justify each access through it.
+    #[inline]
     pub(crate) fn base(&self) -> *mut u8 {
         self.raw.as_mut_ptr()
     }

@@ -107,6 +107,8 @@ pub struct Batch<'a> {
     bytes: &'a [u8],
     at: usize,
     needed: usize,
+    /// The header at `at`, once it is parsed and its envelope is whole.
+    next: Option<Header>,
     expect: Option<Expect>,
     /// Only kinds for which this table names this service.
     only: Option<(&'a [u8; KIND_CODES], u8)>,
@@ -125,8 +127,6 @@ const _: () = {
         at += 1;
     }
 };
-/// Where a header has the kind's code.
-const KIND_OFFSET: usize = 6;
 
 impl<'a> Batch<'a> {
     /// The envelopes in `bytes`, from and to anyone: for tests and benchmarks of sessions.
@@ -136,6 +136,7 @@ impl<'a> Batch<'a> {
             bytes,
             at: 0,
             needed: 0,
+            next: None,
             expect: None,
             only: None,
             failure: None,
@@ -195,15 +196,24 @@ impl<'a> Batch<'a> {
 
     /// The kind of the next whole envelope.
     #[must_use]
+    #[inline]
     pub fn peek(&mut self) -> Option<Kind> {
         self.header().map(|header| header.kind)
     }
 
     /// Checks the next header; `None` unless its envelope is whole.
+    #[inline]
     fn header(&mut self) -> Option<Header> {
         if self.failure.is_some() || self.at >= self.turn {
             return None;
         }
+        if self.next.is_none() {
+            self.next = self.parse_header();
+        }
+        self.next
+    }
+
+    fn parse_header(&mut self) -> Option<Header> {
         match envelope::parse_header(&self.bytes[self.at..]) {
             Ok(Some(header)) => {
                 self.needed = HEADER_LEN + header.len as usize;
@@ -229,30 +239,21 @@ impl<'a> Iterator for Batch<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Envelope<'a>> {
-        if let Some((table, service)) = self.only {
-            // Whatever else is wrong with the header is judged below, or by the next `peek`.
-            let code = self.bytes[self.at..].get(KIND_OFFSET..KIND_OFFSET + 2);
-            let code = code.map_or(0, |code| {
-                usize::from(u16::from_le_bytes([code[0], code[1]]))
-            });
-            if code >= KIND_CODES || table[code] != service {
-                return None;
-            }
-        }
-        if self.failure.is_some() || self.at >= self.turn {
+        let header = self.header()?;
+        if self
+            .only
+            .is_some_and(|(table, service)| table[header.kind as usize] != service)
+        {
             return None;
         }
-        match envelope::parse(&self.bytes[self.at..]) {
-            Ok(Some((envelope, len))) => {
-                if let Some(Err(refusal)) = self.expect.map(|e| e.judge(&envelope.header)) {
+        match envelope::verify(header, &self.bytes[self.at..][..self.needed]) {
+            Ok(envelope) => {
+                if let Some(Err(refusal)) = self.expect.map(|e| e.judge(&header)) {
                     return self.fail(refusal);
                 }
-                self.at += len;
+                self.at += self.needed;
+                self.next = None;
                 Some(envelope)
-            }
-            Ok(None) => {
-                self.header();
-                None
             }
             Err(error) => self.fail(refusal_of(error)),
         }

@@ -294,6 +294,7 @@ pub fn completion_len(counter: bool) -> usize {
 impl NewEntry<'_> {
     /// Bytes that [`NewEntry::write`] fills.
     #[must_use]
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         match self {
             Self::Object(o) => o.entry_len(),

@@ -9,6 +9,7 @@
 //! [`Party`]s: a server refuses what is meant for another ServerId (SAFETY 6).
 
 use crate::bytes::{FieldWriter, Reader};
+use crate::checksum::{TailSum, byte_shares, followed_by};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
 
@@ -45,6 +46,7 @@ macro_rules! kinds {
 
             /// The kind with this code.
             #[must_use]
+            #[inline]
             pub fn from_code(code: u16) -> Option<Self> {
                 match code { $($code => Some(Self::$name),)+ _ => None }
             }
@@ -192,25 +194,26 @@ pub fn parse(input: &[u8]) -> Result<Option<(Envelope<'_>, usize)>, EnvelopeErro
     if input.len() < end {
         return Ok(None);
     }
-    let expected = u32::from_le_bytes([input[12], input[13], input[14], input[15]]);
-    if checksum(&input[..HEADER_LEN], &input[HEADER_LEN..end]) != expected {
-        return Err(EnvelopeError::Checksum);
+    Ok(Some((verify(header, &input[..end])?, end)))
+}
+
+/// Checks the bytes of one whole envelope, from which [`parse_header`] has read `header`.
+#[inline]
+pub fn verify(header: Header, bytes: &[u8]) -> Result<Envelope<'_>, EnvelopeError> {
+    let payload = &bytes[HEADER_LEN..];
+    match checksum(bytes).to_le_bytes() == bytes[12..16] {
+        true => Ok(Envelope { header, payload }),
+        false => Err(EnvelopeError::Checksum),
     }
-    Ok(Some((
-        Envelope {
-            header,
-            payload: &input[HEADER_LEN..end],
-        },
-        end,
-    )))
 }
 
 /// Parses a header alone; `Ok(None)`: more bytes are needed. Refuses what can be refused early.
+#[inline]
 pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
     let mut reader = Reader(input);
     let Ok(magic) = reader.u32() else {
         let seen = input.len();
-        return if input == &MAGIC.to_le_bytes()[..seen] {
+        return if seen == 0 || input == &MAGIC.to_le_bytes()[..seen] {
             Ok(None)
         } else {
             Err(EnvelopeError::Magic(
@@ -254,10 +257,11 @@ pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
 
 /// Starts an envelope at the end of `out` and returns where. The payload is appended by the
 /// caller, then [`seal`] finishes it. Nothing else may be appended in between.
+#[inline]
 pub fn begin(out: &mut Vec<u8>, header: Header) -> usize {
     let start = out.len();
-    out.resize(start + HEADER_LEN, 0);
-    let mut writer = FieldWriter::new(&mut out[start..]);
+    out.extend_from_slice(&[0; HEADER_LEN]);
+    let mut writer = FieldWriter::new(&mut out[start..][..HEADER_LEN]);
     writer.u32(MAGIC);
     writer.u16(PROTOCOL_VERSION);
     writer.u16(header.kind as u16);
@@ -271,16 +275,21 @@ pub fn begin(out: &mut Vec<u8>, header: Header) -> usize {
 
 /// Finishes the envelope begun at `start`: everything after its header is its payload.
 pub fn seal(out: &mut [u8], start: usize) {
-    let len = out.len() - start - HEADER_LEN;
+    seal_front(&mut out[start..], None);
+}
+
+/// Finishes the envelope that begins with `front`. The sender adds the bytes of `tail` after it.
+#[inline]
+pub fn seal_front(front: &mut [u8], tail: Option<TailSum>) {
+    let len = front.len() - HEADER_LEN + tail.map_or(0, |tail| tail.len);
     assert!(
         len <= MAX_PAYLOAD,
         "payload of {len} bytes was built over the limit"
     );
-    let envelope = &mut out[start..];
-    envelope[8..12].copy_from_slice(&(len as u32).to_le_bytes());
-    let (header, payload) = envelope.split_at(HEADER_LEN);
-    let sum = checksum(header, payload);
-    envelope[12..16].copy_from_slice(&sum.to_le_bytes());
+    front[8..12].copy_from_slice(&(len as u32).to_le_bytes());
+    let sum = checksum(front);
+    let sum = tail.map_or(sum, |tail| tail.after(sum));
+    front[12..16].copy_from_slice(&sum.to_le_bytes());
 }
 
 /// Appends a whole envelope to `out`.
@@ -290,9 +299,37 @@ pub fn append(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
     seal(out, start);
 }
 
+/// The checksum of an envelope with our magic and version. Tables give the share of kind and
+/// length, because a call of the library costs as much as a hundred bytes.
 #[inline]
-fn checksum(header: &[u8], payload: &[u8]) -> u32 {
-    let sum = crc32c::crc32c(&header[..12]);
-    let sum = crc32c::crc32c_append(sum, &header[16..HEADER_LEN]);
-    crc32c::crc32c_append(sum, payload)
+fn checksum(envelope: &[u8]) -> u32 {
+    const OF_CONSTANTS: u32 = !followed_by(followed_by(!MAGIC, 4) ^ PROTOCOL_VERSION as u32, 8);
+    static SHARES: [[u32; 256]; 6] = byte_shares();
+    let bytes = envelope[6..12].iter().zip(&SHARES);
+    let front = bytes.fold(OF_CONSTANTS, |sum, (byte, shares)| {
+        sum ^ shares[usize::from(*byte)]
+    });
+    crc32c::crc32c_append(front, &envelope[16..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_is_crc_32c_also_with_a_tail_that_was_summed_before() {
+        let payload: Vec<u8> = (0..MAX_PAYLOAD).map(|at| (at % 251) as u8).collect();
+        let lens = [0, 1, 255, 256, 4_097, 65_535, 70_000, MAX_PAYLOAD];
+        for (kind, len) in Kind::ALL.iter().zip(lens.into_iter().cycle()) {
+            let header = Header::new(*kind, 7, Party(8), Party(9));
+            let (mut whole, mut front) = (Vec::new(), Vec::new());
+            append(&mut whole, header, &payload[..len]);
+            let plain = crc32c::crc32c(&[&whole[..12], &whole[16..]].concat());
+            assert_eq!(whole[12..16], plain.to_le_bytes(), "{len}");
+            begin(&mut front, header);
+            front.extend_from_slice(&payload[..len / 3]);
+            seal_front(&mut front, Some(TailSum::of(&payload[len / 3..len])));
+            assert!(whole.starts_with(&front), "{len}");
+        }
+    }
 }

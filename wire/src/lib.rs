@@ -9,6 +9,7 @@ pub mod access;
 pub mod backup;
 pub mod bytes;
 pub mod certificate;
+pub mod checksum;
 pub mod clients;
 pub mod coordinator;
 pub mod data;

@@ -65,19 +65,26 @@ impl<'a> Replicate<'a> {
 
     /// Whether `flag` is set.
     #[must_use]
+    #[inline]
     pub fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// Appends the message to an envelope being built.
     pub fn write(&self, out: &mut Vec<u8>) {
+        self.write_header(out);
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// Appends the message without its `bytes`.
+    pub fn write_header(&self, out: &mut Vec<u8>) {
         debug_assert_eq!(
             self.offset as usize + self.bytes.len(),
             self.length as usize
         );
         let start = out.len();
         out.resize(start + Self::HEADER_LEN, 0);
-        let mut writer = FieldWriter::new(&mut out[start..]);
+        let mut writer = FieldWriter::new(&mut out[start..][..Self::HEADER_LEN]);
         writer.u64(self.segment.0);
         writer.u32(self.epoch.0);
         writer.u32(self.offset);
@@ -86,7 +93,6 @@ impl<'a> Replicate<'a> {
         writer.u8(self.flags);
         writer.u16(0);
         self.certificate.write(&mut writer);
-        out.extend_from_slice(self.bytes);
     }
 
     /// Reads the message from a payload.

@@ -15,6 +15,7 @@ pub struct Micros(pub u64);
 impl Micros {
     /// The time from `earlier` to `self`; zero when `earlier` is later.
     #[must_use]
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -22,6 +23,7 @@ impl Micros {
 
 impl Add<Duration> for Micros {
     type Output = Self;
+    #[inline]
     fn add(self, rhs: Duration) -> Self {
         Self(
             self.0
@@ -54,6 +56,7 @@ impl WallTime {
 
 impl Add<Duration> for WallTime {
     type Output = Self;
+    #[inline]
     fn add(self, rhs: Duration) -> Self {
         Self((Micros(self.0) + rhs).0)
     }

@@ -180,6 +180,18 @@ impl<'a> Items<'a> {
     /// The next item, `Ok(None)` after the last.
     #[inline(always)]
     pub fn next_item(&mut self) -> Result<Option<Item<'a>>, DataError> {
+        let mut item = None;
+        self.next_into(&mut item)?;
+        Ok(item)
+    }
+
+    /// Reads the next item into `place`, and lends it out. Moving an item that was just parsed
+    /// stalls the processor for longer than the parsing takes.
+    #[inline(always)]
+    pub fn next_into<'p>(
+        &mut self,
+        place: &'p mut Option<Item<'a>>,
+    ) -> Result<Option<&'p Item<'a>>, DataError> {
         if self.remaining == 0 {
             return if self.reader.is_empty() {
                 Ok(None)
@@ -188,7 +200,7 @@ impl<'a> Items<'a> {
             };
         }
         self.remaining -= 1;
-        Item::read(&mut self.reader).map(Some)
+        Item::read_into(&mut self.reader, place).map(Some)
     }
 }
 
@@ -237,6 +249,14 @@ impl<'a> Item<'a> {
     /// If the bytes are not a valid item.
     #[inline(always)]
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, DataError> {
+        Self::read_into(reader, &mut None).copied()
+    }
+
+    #[inline(always)]
+    fn read_into<'p>(
+        reader: &mut Reader<'a>,
+        place: &'p mut Option<Self>,
+    ) -> Result<&'p Self, DataError> {
         let header = reader.array::<ITEM_HEADER_LEN>()?;
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
@@ -274,7 +294,7 @@ impl<'a> Item<'a> {
         };
         let attributes = Attributes::read(flags, reader)?;
         let (key, value) = (reader.take(key_len)?, reader.take(value_len)?);
-        Ok(Self {
+        Ok(place.insert(Self {
             op,
             id: field(4),
             table: TableId(field(8)),
@@ -283,7 +303,7 @@ impl<'a> Item<'a> {
             key,
             value,
             attributes,
-        })
+        }))
     }
 
     /// Appends the item to a request being built. Key and value must be within their limits.

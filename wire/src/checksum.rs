@@ -1,0 +1,73 @@
+//! Arithmetic on CRC-32C, which saves passes over bytes.
+//!
+//! A CRC is the remainder of a polynomial, so it is linear: each part of a message adds its own
+//! remainder, times x to the number of bits that follow. The highest bit of a word stands for x^0.
+
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+const ONE: u32 = 1 << 31;
+
+/// The factors for 1, 2, 4, ... bytes that follow.
+const FACTORS: [u32; usize::BITS as usize] = {
+    let mut factors = [ONE >> 8; _];
+    let mut at = 1;
+    while at < factors.len() {
+        factors[at] = times(factors[at - 1], factors[at - 1]);
+        at += 1;
+    }
+    factors
+};
+
+/// The checksum of bytes with which several envelopes end.
+#[derive(Clone, Copy, Debug)]
+pub struct TailSum {
+    pub(crate) len: usize,
+    sum: u32,
+    factor: u32,
+}
+
+impl TailSum {
+    /// Reads `bytes` once.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        Self {
+            len: bytes.len(),
+            sum: crc32c::crc32c(bytes),
+            factor: followed_by(ONE, bytes.len()),
+        }
+    }
+
+    /// The checksum of some bytes and this tail, given the checksum of those bytes.
+    pub(crate) fn after(self, front: u32) -> u32 {
+        times(front, self.factor) ^ self.sum
+    }
+}
+
+/// What a remainder becomes when `bytes` zero bytes follow.
+pub(crate) const fn followed_by(mut remainder: u32, mut bytes: usize) -> u32 {
+    while bytes > 0 {
+        remainder = times(remainder, FACTORS[bytes.trailing_zeros() as usize]);
+        bytes &= bytes - 1;
+    }
+    remainder
+}
+
+/// For each of the last `N` bytes of a message: what each of its values adds to the checksum.
+pub(crate) const fn byte_shares<const N: usize>() -> [[u32; 256]; N] {
+    let (mut shares, mut next) = ([[0; 256]; N], 0);
+    while next < N * 256 {
+        let (at, value) = (next / 256, next % 256);
+        shares[at][value] = followed_by(value as u32, N - at);
+        next += 1;
+    }
+    shares
+}
+
+const fn times(mut left: u32, mut right: u32) -> u32 {
+    let mut product = 0;
+    while left != 0 {
+        product ^= right * (left >> 31);
+        right = (right >> 1) ^ (POLYNOMIAL * (right & 1));
+        left <<= 1;
+    }
+    product
+}
