@@ -1,4 +1,5 @@
-//! The backup as an RPC service. It takes its lock once for each batch of envelopes.
+//! The backup as an RPC service. It takes its lock for each envelope, after the envelope's
+//! checksum is verified.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -109,17 +110,17 @@ impl Session for BackupSession {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let mut core = self.shared.core.lock();
-        let (free, lacked) = (core.free_frames(), core.lacks_room());
         while out.len() <= MAX_UNSENT {
             let Some(envelope) = batch.next() else { break };
+            let mut core = self.shared.core.lock();
+            let (free, lacked) = (core.free_frames(), core.lacks_room());
             core.answer(now, self.link, &envelope, out)?;
-        }
-        if core.lacks_room() && !lacked {
-            warn_of_room(&core);
-        }
-        if core.free_frames() < free {
-            self.shared.keeper.wake();
+            if core.lacks_room() && !lacked {
+                warn_of_room(&core);
+            }
+            if core.free_frames() < free {
+                self.shared.keeper.wake();
+            }
         }
         Ok(())
     }
