@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
 use ramkeep_benches::store::{CLUSTER, whole};
 use ramkeep_master::core::{Master, MasterConfig};
-use ramkeep_master::store::{DataSession, MasterLease, WallClock, Writer};
+use ramkeep_master::store::{DataSession, MasterLease, WallClock};
 use ramkeep_rpc::Batch;
 use ramkeep_server::core::{DataPlane, LinkCarrier};
 use ramkeep_wire::coordinator::{Answer, Request, Response, Settings};
@@ -102,9 +102,9 @@ impl MasterRig {
             let next = batch.next().unwrap();
             operations.envelope(&next.header, next.payload).unwrap();
         }
-        let mutated = operations.writer().map(Writer::owes_help).is_some();
+        let mutated = operations.owes_help().is_some();
         operations.end(|| MasterLease::Held);
-        if mutated {
+        if mutated && self.master().has_backups() {
             self.0.pump(NOW);
         }
         while session.holds() {

@@ -4,6 +4,7 @@
 pub mod core;
 pub mod index;
 mod lease;
+mod locks;
 pub mod mutants;
 pub mod recovery;
 pub mod replication;

@@ -1,9 +1,9 @@
 //! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
-//! 1. Lock order: control, then recoveries, then the store's writer. Messages to one backup leave
-//!    in the order in which replication derived them, because they are handed over under the
-//!    control lock.
+//! 1. Lock order: control, recoveries, the store's writer, the head's certifier. Messages to one
+//!    backup leave in the order in which replication derived them, because they are handed over
+//!    under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
 //! 3. Once fenced, always fenced: nothing is replicated, granted or recorded any more.
 //! 4. The end of the lease is published before the messages that shorten it are sent.
@@ -13,6 +13,7 @@
 mod config;
 mod copies;
 mod orders;
+mod pump;
 mod replicated_log;
 mod reports;
 mod scrub;
@@ -34,6 +35,7 @@ pub use scrub::ScrubAsk;
 pub use scrub_state::CHUNK;
 
 use crate::lease::LeaseEnd;
+use crate::locks::lock_soon;
 use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
@@ -207,76 +209,10 @@ impl Master {
         self.control.lock().replication.is_healing()
     }
 
-    /// Sends what is due to backups. Returns whether more has become durable: held replies may go.
-    pub fn pump(&self, now: Micros, sink: &mut impl Sink) -> bool {
-        if self.is_fenced() {
-            return false;
-        }
-        let mut control = self.control.lock();
-        let control = &mut *control;
-        let mut writer = self.store.writer();
-        let (outputs, requests) = (&mut control.outputs, &mut control.requests);
-        let log = writer.log_mut();
-        let without_backups = self.config.settings.replicas == 0;
-        let moved = {
-            let mut collect = |output| outputs.push((output, Slot(0)));
-            control.replication.pump(now, log, &mut collect)
-        };
-        for (output, slot) in outputs.iter_mut() {
-            if let ReplicationOutput::Replicate { message, .. } = output
-                && let Some(found) = log.info(message.segment)
-            {
-                *slot = found.slot;
-            }
-        }
-        // Pin before unlocking the writer, so that the slots found above cannot be freed.
-        let guard = self.store.pin();
-        let (replication, copies) = (&control.replication, &mut control.copies);
-        writer.follow_frames(
-            replication.runs_short_of_frames(),
-            replication.frees_frames_soon(),
-        );
-        drop(writer);
-        let until = if without_backups {
-            control.granted
-        } else {
-            control.replication.lease_until()
-        };
-        self.publish(now, until);
-        for (output, slot) in outputs.drain(..) {
-            match output {
-                ReplicationOutput::Replicate { to, message } => {
-                    let range = message.offset as usize..message.length as usize;
-                    let bytes = self
-                        .store
-                        .memory()
-                        .slice(&guard, slot, range)
-                        .expect("replication sends only what was appended");
-                    let mut message = Replicate { bytes, ..message };
-                    if !copies.prove(&self.config, to, &mut message) {
-                        self.store.set_rotten(message.segment);
-                    }
-                    sink.replicate(to, &message);
-                }
-                ReplicationOutput::Free { to, segments } => sink.free(to, segments),
-                ReplicationOutput::Keep { to, segments } => sink.keep(to, segments),
-                ReplicationOutput::RecordEpoch {
-                    segment,
-                    epoch,
-                    backups,
-                } => {
-                    let master = self.config.me;
-                    requests.push(Request::RecordEpoch {
-                        master,
-                        segment,
-                        epoch,
-                        backups,
-                    });
-                }
-            }
-        }
-        self.set_gate(now, control);
-        moved
+    /// Whether writes must be sent to backups.
+    #[must_use]
+    pub fn has_backups(&self) -> bool {
+        self.config.settings.replicas > 0
     }
 
     /// Publishes the lease's end. After that end, replies wait one lease length for a renewal.
@@ -315,7 +251,7 @@ impl Master {
         ack: &ReplicateAck,
         is_current: impl FnOnce() -> bool,
     ) {
-        let mut control = self.control.lock();
+        let mut control = lock_soon(&self.control);
         if is_current() {
             control.replication.handle_ack(now, from, ack);
         }

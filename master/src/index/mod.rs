@@ -30,10 +30,12 @@ mod loom_tests;
 #[cfg(all(test, not(loom)))]
 mod tests;
 
+use std::hint::select_unpredictable;
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
+use crossbeam_utils::CachePadded;
 use ramkeep_memory::{AtomicArray, CacheLine, WORDS_PER_LINE};
 use ramkeep_wire::{KeyHash, Spot};
 
@@ -53,6 +55,8 @@ pub fn bytes_for(entries: u64) -> u64 {
 
 /// Words of a bucket that hold references.
 const ENTRIES: usize = WORDS_PER_LINE - 1;
+/// Nearly all keys are in this many buckets of their chains.
+const LIKELY_BUCKETS: usize = 2;
 /// Bytes of a bucket.
 const BUCKET_BYTES: u64 = 64;
 /// Bytes that [`Index::populate_ahead`] keeps resident ahead of growth, a quarter of a second's
@@ -84,10 +88,11 @@ pub struct Index {
     levels: [OnceLock<AtomicArray>; MAX_LEVEL as usize + 1],
     overflow: OverflowBuckets,
     max_level: u32,
-    entries: Statistic,
-    overflow_in_use: Statistic,
+    /// Each insert stores the figures, so they share no cache line with what readers load.
+    entries: CachePadded<Statistic>,
+    overflow_in_use: CachePadded<Statistic>,
     /// Overflow buckets that were ever used.
-    overflow_touched: Statistic,
+    overflow_touched: CachePadded<Statistic>,
 }
 
 impl Index {
@@ -106,9 +111,9 @@ impl Index {
             levels,
             overflow: OverflowBuckets::new(max_buckets)?,
             max_level: max_buckets.next_power_of_two().ilog2(),
-            entries: Statistic::new(0),
-            overflow_in_use: Statistic::new(0),
-            overflow_touched: Statistic::new(0),
+            entries: Statistic::new(0).into(),
+            overflow_in_use: Statistic::new(0).into(),
+            overflow_touched: Statistic::new(0).into(),
         });
         Ok((Arc::clone(&index), IndexWriter::new(index)))
     }
@@ -137,6 +142,27 @@ impl Index {
             }
             pause();
         }
+    }
+
+    /// A reference with the tag of `hash`, from the first buckets of its chain. It is
+    /// nearly always that of the key, and found without a branch on its place in the bucket. Only
+    /// [`lookup`](Self::lookup) can tell that a key is absent.
+    #[inline(always)]
+    pub(crate) fn likely(&self, hash: KeyHash) -> Option<Reference> {
+        let chain = self.chain(hash);
+        let (tag, mut line) = (chain.place.tag(hash), chain.first);
+        for _ in 0..LIKELY_BUCKETS {
+            let found = line[..ENTRIES].iter().rfold(0, |found, word| {
+                let word = word.load(Ordering::Acquire);
+                select_unpredictable(word >> REFERENCE_BITS == tag, word, found)
+            });
+            if found != 0 {
+                return Reference::of_word(found);
+            }
+            let next = Overflow::linked(line[META].load(Ordering::Acquire))?;
+            line = self.overflow.line(next);
+        }
+        None
     }
 
     /// All references in the bucket of a spot, put into `references` (emptied before), and the
@@ -242,6 +268,7 @@ impl Index {
         self.bytes() * 20 > self.len() * writer::TENTHS_OF_BYTES_PER_ENTRY * halves
     }
 
+    #[inline]
     fn level(&self, level: u32) -> &AtomicArray {
         // Acquiring the state that names a level makes its reservation visible.
         self.levels[level as usize]

@@ -54,6 +54,11 @@ impl DamagedReplicas {
         self.due.retain(&kept);
     }
 
+    /// Whether a backup must still be told to free a replica.
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
     /// Tells backups to free what is damaged.
     pub(super) fn free(
         &mut self,

@@ -45,18 +45,20 @@ pub(super) struct Leases(BTreeMap<ServerId, BackupGrant>);
 impl Leases {
     /// A message goes out that asks for a grant.
     pub(super) fn asked(&mut self, now: Micros, backup: ServerId) {
-        if !self.0.contains_key(&backup) {
-            // Drop expired grants.
-            self.0
-                .retain(|_, grant| grant.until > now || grant.asked >= now);
+        if let Some(grant) = self.0.get_mut(&backup) {
+            grant.asked = now;
+            return;
         }
+        // Drop expired grants.
+        self.0
+            .retain(|_, grant| grant.until > now || grant.asked >= now);
         self.0.entry(backup).or_default().asked = now;
     }
 
     /// Whether a backup was not asked for `every` microseconds.
     pub(super) fn due(&self, now: Micros, backup: ServerId, every: u64) -> bool {
         let grant = self.0.get(&backup).copied().unwrap_or_default();
-        now.since(grant.asked) >= Duration::from_micros(every)
+        now.0.saturating_sub(grant.asked.0) >= every
     }
 
     /// A backup granted `lease_us` in answer to what was sent at `sent`.

@@ -227,10 +227,8 @@ impl Replication {
             } else {
                 self.config.slow_backup_us
             };
-            let replica = segment.replicas.iter().find(|replica| {
-                let waits = now.since(replica.waiting_since);
-                !replica.in_flight.is_empty() && waits > Duration::from_micros(limit)
-            })?;
+            let mut replicas = segment.replicas.iter();
+            let replica = replicas.find(|replica| replica.has_waited(now, limit))?;
             self.has_spare(now, segment).then_some(replica.backup)
         })
     }

@@ -30,6 +30,7 @@ mod output;
 pub mod placement;
 pub mod replica;
 mod segment;
+mod steady;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -74,7 +75,7 @@ pub trait ReplicatedLog {
     fn open_heads(&self) -> [Option<SegmentId>; 2];
     /// Describes a segment, if it is in the log.
     fn segment(&self, id: SegmentId) -> Option<LogSegment>;
-    /// Length and certificate of an open or sealed head at its appended length, under `epoch`.
+    /// Length and certificate of a sealed head whose replicas are still open, under `epoch`.
     fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate);
     /// Publishes that the first `length` bytes of a segment are durable.
     fn set_durable(&mut self, id: SegmentId, length: u32);
@@ -204,6 +205,9 @@ impl Replication {
             return self.pump_without_backups(log);
         }
         self.take_cleaner_changes(log);
+        if let Some(moved) = self.pump_steady(now, log, send) {
+            return moved;
+        }
         self.greet(log, send);
         for head in log.open_heads().into_iter().flatten() {
             if let Entry::Vacant(vacant) = self.segments.entry(head) {
@@ -410,16 +414,22 @@ impl Replication {
     /// The master may answer reads before this time; [`Micros`] 0: it may not. For k > 0.
     #[must_use]
     pub fn lease_until(&self) -> Micros {
+        let of = |head: &Replicated| {
+            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
+            let witnesses = head.witnesses.iter().filter(|backup| !gone(**backup));
+            witnesses.map(|backup| self.leases.until(*backup)).min()
+        };
+        // A head is always active. So this is the only head, and no search is needed.
+        if let Some((_, head)) = self.segments.last_key_value()
+            && !head.closed_everywhere
+            && self.active.len() == 1
+        {
+            return of(head).unwrap_or_default();
+        }
         let newest = self.active.last().copied();
         let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
         let heads = self.heads().filter(|(id, _)| !old(*id));
-        let until = heads.flat_map(|(_, head)| {
-            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
-            let witnesses = head.witnesses.iter().copied();
-            witnesses
-                .filter(move |backup| !gone(*backup))
-                .map(|backup| self.leases.until(backup))
-        });
+        let until = heads.filter_map(|(_, head)| of(head));
         until.min().unwrap_or_default()
     }
 

@@ -10,7 +10,8 @@ pub enum ReplicationOutput {
     Replicate {
         /// To which backup.
         to: ServerId,
-        /// The message, without its bytes.
+        /// The message, without its bytes. A complete message of the newest head also lacks its
+        /// certificate, which the caller makes after it has unlocked the log.
         message: Replicate<'static>,
     },
     /// Tell a backup that this master has no use for its replicas of these segments any more.

@@ -4,6 +4,7 @@
 //! that holds the segment already (RAMCloud, TOCS'15, 3.2). The random numbers come from a seed
 //! given by the shell, so that a simulated run repeats.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{Micros, ServerId};
@@ -60,6 +61,8 @@ pub struct Backups {
     health: BTreeMap<ServerId, Health>,
     /// Backups whose last acknowledgement reported few free frames.
     nearly_full: BTreeSet<ServerId>,
+    /// How many backups are connected, and how many of them are nearly full. Each pump asks.
+    counts: OnceCell<(usize, usize)>,
     random: Random,
 }
 
@@ -70,6 +73,7 @@ impl Backups {
         Self {
             health: BTreeMap::new(),
             nearly_full: BTreeSet::new(),
+            counts: OnceCell::new(),
             random: Random::new(seed),
         }
     }
@@ -80,6 +84,7 @@ impl Backups {
         let new = *health == Health::Away;
         if new {
             *health = Health::Good;
+            self.counts.take();
         }
         new
     }
@@ -90,6 +95,7 @@ impl Backups {
             && *known != Health::Crashed
         {
             *known = health;
+            self.counts.take();
         }
     }
 
@@ -109,10 +115,12 @@ impl Backups {
     /// A backup says whether few of its frames are left.
     #[inline]
     pub fn has_few_frames(&mut self, server: ServerId, has_few: bool) {
-        if has_few {
-            self.nearly_full.insert(server);
-        } else if !self.nearly_full.is_empty() {
-            self.nearly_full.remove(&server);
+        let has_changed = match has_few {
+            true => self.nearly_full.insert(server),
+            false => !self.nearly_full.is_empty() && self.nearly_full.remove(&server),
+        };
+        if has_changed {
+            self.counts.take();
         }
     }
 
@@ -123,8 +131,10 @@ impl Backups {
             return false;
         }
         let connected = |server: &&ServerId| self.is_connected(**server);
-        let few = self.nearly_full.iter().filter(connected).count();
-        let all = self.health.keys().filter(connected).count();
+        let (all, few) = *self.counts.get_or_init(|| {
+            let all = self.health.keys().filter(connected).count();
+            (all, self.nearly_full.iter().filter(connected).count())
+        });
         few > 0 && all >= replicas && all - few < replicas
     }
 
@@ -172,6 +182,22 @@ impl Backups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shortage_of_frames_follows_every_change_of_a_backup() {
+        let mut backups = Backups::new(7);
+        assert!((1..=2).all(|id| backups.connected(ServerId(id))));
+        backups.has_few_frames(ServerId(1), true);
+        assert!(backups.run_short_of_frames(2));
+        backups.connected(ServerId(3));
+        assert!(!backups.run_short_of_frames(2));
+        for has_few in [true, false] {
+            backups.has_few_frames(ServerId(2), has_few);
+            assert_eq!(backups.run_short_of_frames(2), has_few);
+        }
+        backups.set(ServerId(3), Health::Away);
+        assert!(backups.run_short_of_frames(2));
+    }
 
     #[test]
     fn replicas_spread_over_all_that_are_well() {

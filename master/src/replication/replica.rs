@@ -103,6 +103,7 @@ impl Replica {
 
     /// The next message, if one is needed and may be sent now.
     #[must_use]
+    #[inline]
     pub fn next_step(&self, wanted: &ReplicaGoal) -> Option<NextMessage> {
         let sent = &self.sent;
         let up_to_date = sent.opened
@@ -160,6 +161,7 @@ impl Replica {
     /// An empty message that only renews the lease. `None` if the replica is not open, or a message
     /// in flight renews the lease anyway.
     #[must_use]
+    #[inline]
     pub fn renewal(&self) -> Option<NextMessage> {
         let idle = self.sent.opened && self.in_flight.is_empty();
         idle.then_some(NextMessage {
@@ -175,6 +177,13 @@ impl Replica {
             self.waiting_since = now;
         }
         self.in_flight.push_back(now);
+    }
+
+    /// Whether a message has waited for an answer for more than `limit` microseconds.
+    #[must_use]
+    #[inline]
+    pub fn has_waited(&self, now: Micros, limit: u64) -> bool {
+        !self.in_flight.is_empty() && now.0.saturating_sub(self.waiting_since.0) > limit
     }
 
     /// Notes a positive acknowledgement.

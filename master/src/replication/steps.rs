@@ -3,10 +3,21 @@
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
 
+use super::lease::Leases;
 use super::replica::{NextMessage, ReplicaGoal};
 use super::segment::Replicated;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
 use crate::mutants;
+
+/// A segment, and what may be sent for it now.
+pub(super) struct StepRules {
+    pub(super) id: SegmentId,
+    pub(super) info: LogSegment,
+    pub(super) may_close: bool,
+    /// Whether a paced copy may send one message.
+    pub(super) may_copy: bool,
+    pub(super) renew_us: u64,
+}
 
 impl Replication {
     pub(super) fn send_steps(
@@ -20,54 +31,18 @@ impl Replication {
         let may_close = info.sealed.is_some() && self.may_close(id);
         let paced = self.segments.get(&id).is_some_and(Replicated::is_paced);
         // Heads are never paced, because clients wait for them.
-        let mut may_copy = paced && self.may_copy(now);
+        let may_copy = paced && self.may_copy(now);
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
         };
-        let wanted = ReplicaGoal {
-            length: info.length,
-            epoch: segment.wanted_epoch(),
-            close: may_close,
-            lease: !segment.closed_everywhere,
+        let rules = StepRules {
+            id,
+            info: *info,
+            may_close,
+            may_copy,
+            renew_us: self.config.renew_us,
         };
-        // All complete steps are to the same length and epoch: one certificate serves them.
-        let mut complete = info.sealed.filter(|_| wanted.close);
-        // Healing must not use the frames that backups reserve for cleaning.
-        let cleans = segment.young || (!segment.closed_everywhere && log.opens_for_cleaner());
-        for replica in &mut segment.replicas {
-            let to = replica.backup;
-            while let Some(step) = replica.next_step(&wanted) {
-                if paced && !std::mem::take(&mut may_copy) {
-                    break;
-                }
-                let certificate = if step.flags & flags::COMPLETE == 0 {
-                    Certificate::NONE
-                } else {
-                    *complete.get_or_insert_with(|| log.certify(id, wanted.epoch).1)
-                };
-                segment.told = segment.told.max(step.length);
-                if wanted.lease {
-                    self.leases.asked(now, to);
-                    let whole = step.flags & flags::COMPLETE != 0;
-                    if whole && !segment.witnesses.contains(&to) {
-                        segment.witnesses.push(to);
-                    }
-                }
-                let mut message = message(id, info, &step, wanted.epoch, certificate);
-                if cleans && message.has(flags::OPEN) {
-                    message.flags |= flags::CLEANS;
-                }
-                send(ReplicationOutput::Replicate { to, message });
-                replica.sent(now, &step, wanted.epoch);
-            }
-            let due = wanted.lease && self.leases.due(now, to, self.config.renew_us);
-            if let Some(step) = replica.renewal().filter(|_| due) {
-                self.leases.asked(now, to);
-                let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);
-                send(ReplicationOutput::Replicate { to, message });
-                replica.waits_from(now);
-            }
-        }
+        segment.send_steps(now, &rules, &mut self.leases, log, send);
     }
 
     /// Whether a sealed segment's replicas may be closed now (invariant 3 of replication).
@@ -83,6 +58,64 @@ impl Replication {
             && next.is_some_and(|(_, next)| {
                 next.open_on_all(self.config.replicas) || mutants::CLOSE_BEFORE_OPEN.is_planted()
             })
+    }
+}
+
+impl Replicated {
+    pub(super) fn send_steps(
+        &mut self,
+        now: Micros,
+        rules: &StepRules,
+        leases: &mut Leases,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        let (id, info) = (rules.id, &rules.info);
+        let (paced, mut may_copy) = (self.is_paced(), rules.may_copy);
+        let wanted = ReplicaGoal {
+            length: info.length,
+            epoch: self.wanted_epoch(),
+            close: rules.may_close,
+            lease: !self.closed_everywhere,
+        };
+        // All complete steps are to the same length and epoch: one certificate serves them.
+        let mut complete = info.sealed.filter(|_| wanted.close);
+        // Healing must not use the frames that backups reserve for cleaning.
+        let cleans = self.young || (!self.closed_everywhere && log.opens_for_cleaner());
+        for replica in &mut self.replicas {
+            let to = replica.backup;
+            while let Some(step) = replica.next_step(&wanted) {
+                if paced && !std::mem::take(&mut may_copy) {
+                    break;
+                }
+                let certificate = if step.flags & flags::COMPLETE == 0 || info.sealed.is_none() {
+                    Certificate::NONE
+                } else {
+                    *complete.get_or_insert_with(|| log.certify(id, wanted.epoch).1)
+                };
+                self.told = self.told.max(step.length);
+                if wanted.lease {
+                    leases.asked(now, to);
+                    let whole = step.flags & flags::COMPLETE != 0;
+                    if whole && !self.witnesses.contains(&to) {
+                        self.witnesses.push(to);
+                    }
+                }
+                let mut message = message(id, info, &step, wanted.epoch, certificate);
+                if cleans && message.has(flags::OPEN) {
+                    message.flags |= flags::CLEANS;
+                }
+                send(ReplicationOutput::Replicate { to, message });
+                replica.sent(now, &step, wanted.epoch);
+            }
+            let is_due = |_: &_| wanted.lease && leases.due(now, to, rules.renew_us);
+            if let Some(step) = replica.renewal().filter(is_due) {
+                leases.asked(now, to);
+                let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);
+                send(ReplicationOutput::Replicate { to, message });
+                replica.waits_from(now);
+            }
+        }
     }
 }
 

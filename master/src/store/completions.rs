@@ -278,6 +278,7 @@ impl Completions {
         );
     }
 
+    #[inline]
     fn put(&mut self, client: ClientId, saved: SavedResult) {
         let Ok(place) = self.enter(client, usize::MAX) else {
             return;
@@ -288,6 +289,7 @@ impl Completions {
             Ok(at) => self
                 .kept
                 .remove(&std::mem::replace(&mut calls.saved[at], saved)),
+            Err(at) if at == calls.saved.len() => calls.saved.push_back(saved),
             Err(at) => calls.saved.insert(at, saved),
         }
     }

@@ -48,7 +48,7 @@ struct DurableLength {
 /// have their own cache lines.
 #[derive(Debug)]
 pub struct Durability {
-    slots: Box<[DurableLength]>,
+    slots: Box<[CachePadded<DurableLength>]>,
     /// A [`LogPosition`]: the log is durable up to here.
     position: CachePadded<AtomicU64>,
     /// Where the newest removal ends. A miss may be the effect of that removal (SAFETY 2).
@@ -58,7 +58,7 @@ pub struct Durability {
 impl Durability {
     pub(super) fn new(slots: usize) -> Self {
         Self {
-            slots: (0..slots).map(|_| DurableLength::default()).collect(),
+            slots: (0..slots).map(|_| CachePadded::default()).collect(),
             position: CachePadded::new(AtomicU64::new(0)),
             last_removal: CachePadded::new(AtomicU64::new(0)),
         }

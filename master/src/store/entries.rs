@@ -46,7 +46,7 @@ impl<'g> Entries<'g> {
     }
 
     /// The object at `reference`; none if another entry stands there or the guard came too late.
-    #[inline]
+    #[inline(always)]
     pub(super) fn object(self, reference: Reference) -> Option<Object<'g>> {
         let bytes = self
             .memory
@@ -55,25 +55,56 @@ impl<'g> Entries<'g> {
     }
 
     /// The object of a key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(self, index: &Index, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
+        if let Some(likely) = index.likely(owned.hash())
+            && let Some(found) = self.of_key(likely, owned)
+        {
+            return Some(found);
+        }
+        self.search(index, owned)
+    }
+
+    #[inline(always)]
+    fn of_key(self, reference: Reference, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
+        let object = self.object(reference)?;
+        let is_it = object.table == owned.table() && object.key == owned.key();
+        is_it.then_some(LocatedObject { object, reference })
+    }
+
+    #[inline(never)]
+    fn search(self, index: &Index, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
         let mut found = None;
-        let reference = index.lookup(owned.hash(), |reference| {
-            found = self
-                .object(reference)
-                .filter(|object| object.table == owned.table() && object.key == owned.key());
+        index.lookup(owned.hash(), |reference| {
+            found = self.of_key(reference, owned);
             found.is_some()
         })?;
-        found.map(|object| LocatedObject { object, reference })
+        found
+    }
+
+    /// Fills in where the object of each hash likely is, and prefetches its first line. More lines
+    /// for all objects at once are more than a core fetches.
+    pub(super) fn locate(
+        self,
+        index: &Index,
+        hashes: &[KeyHash],
+        likely: &mut [Option<Reference>],
+    ) {
+        hashes.iter().for_each(|hash| index.prefetch(*hash));
+        for (likely, hash) in likely.iter_mut().zip(hashes) {
+            *likely = index.likely(*hash);
+            if let Some(reference) = likely {
+                self.memory.prefetch(reference.slot(), reference.offset());
+            }
+        }
     }
 
     /// Prefetches the first object whose tag matches `hash`.
     #[inline]
     pub(super) fn prefetch_likely(self, index: &Index, hash: KeyHash) {
-        let _ = index.lookup(hash, |reference| {
+        if let Some(reference) = index.likely(hash) {
             self.prefetch(reference);
-            true
-        });
+        }
     }
 }
 

@@ -8,7 +8,6 @@
 //! 3. Only a client's mutation that adds bytes is refused. Replay and cleaning do not ask.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
@@ -63,21 +62,14 @@ impl Quotas {
         fits(0) || fits(replayed.filter(|one| one.table == table).map(width).sum())
     }
 
-    /// Counts the key and value of a new object.
+    /// Counts an object whose key and value `had` some bytes and `have` others; 0 for no object.
     #[inline]
-    pub(super) fn added(&mut self, table: TableId, bytes: usize) {
-        *self.used.entry(table).or_default() += bytes as u64;
-    }
-
-    /// Stops counting the key and value of an object.
-    #[inline]
-    pub(super) fn removed(&mut self, table: TableId, bytes: usize) {
-        if let Entry::Occupied(mut used) = self.used.entry(table) {
-            // Corrupt memory can make an object look longer than it was.
-            match used.get().saturating_sub(bytes as u64) {
-                0 => used.remove(),
-                left => used.insert(left),
-            };
+    pub(super) fn changed(&mut self, table: TableId, had: usize, have: usize) {
+        let used = self.used.entry(table).or_default();
+        // Corrupt memory can make an object look longer than it was.
+        *used = used.saturating_sub(had as u64) + have as u64;
+        if *used == 0 {
+            self.used.remove(&table);
         }
     }
 }

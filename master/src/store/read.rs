@@ -20,7 +20,7 @@ impl Store {
     /// Looks up a key. `guard` keeps the object's memory from being freed. The object may be
     /// overdue: the caller judges that.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn read<'g>(&'g self, guard: &'g Guard, owned: Owned<'_>) -> ReadAnswer<'g> {
         match self.entries(guard).find(self.index(), owned) {
             Some(found) => ReadAnswer {

@@ -43,7 +43,7 @@ impl<'o> Replies<'o> {
     }
 
     /// Adds an item to an envelope with this header.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, _: Durable, header: &Header, item: &ResponseItem<'_>) {
         let len = item.encoded_len();
         self.make_room(header, len);
@@ -55,7 +55,7 @@ impl<'o> Replies<'o> {
         item.write(self.out);
     }
 
-    /// Adds an item's bytes to an envelope with this header.
+    /// Adds the bytes of items to an envelope with this header.
     #[inline]
     fn push_bytes(&mut self, _: Durable, header: &Header, item: &[u8]) {
         self.make_room(header, item.len());
@@ -97,17 +97,24 @@ impl<'o> Replies<'o> {
         {
             return;
         }
+        self.begin(header);
+    }
+
+    #[inline(never)]
+    fn begin(&mut self, header: &Header) {
         self.seal();
         self.open = Some((envelope::begin(self.out, *header), *header));
     }
 }
 
-/// A reply that waits.
+/// A reply that waits, or a run of replies to mutations that wait together.
 #[derive(Debug)]
 struct HeldReply {
     /// Until the log is durable up to here.
     position: LogPosition,
     len: usize,
+    /// How many replies it counts as.
+    count: usize,
     /// The header of the reply's envelope; `None` if the bytes are whole envelopes.
     header: Option<Header>,
     claim: ReplyClaim,
@@ -132,6 +139,10 @@ pub(super) struct HeldReplies {
     bytes: Vec<u8>,
     /// Bytes before this are sent.
     sent: usize,
+    /// How many replies wait.
+    count: usize,
+    /// Whether the last run may grow. It ends with its batch, so later writes never delay it.
+    is_running: bool,
 }
 
 impl HeldReplies {
@@ -145,7 +156,7 @@ impl HeldReplies {
     }
 
     pub(super) fn is_full(&self, room: usize) -> bool {
-        self.replies.len() >= MAX_IN_FLIGHT_ITEMS || self.len() > room
+        self.count >= MAX_IN_FLIGHT_ITEMS || self.len() > room
     }
 
     #[inline]
@@ -158,9 +169,23 @@ impl HeldReplies {
     ) {
         let len = item.encoded_len();
         item.write(&mut self.bytes);
+        self.count += 1;
+        if std::mem::replace(&mut self.is_running, appended)
+            && appended
+            && let Some(run) = self.replies.back_mut()
+            && run.header.as_ref() == Some(header)
+            && run.position.segment() == position.segment()
+            && run.len + len <= RESPONSE_SPLIT
+        {
+            run.position = run.position.max(position);
+            run.len += len;
+            run.count += 1;
+            return;
+        }
         self.replies.push_back(HeldReply {
             position,
             len,
+            count: 1,
             header: Some(*header),
             claim: if appended {
                 ReplyClaim::Backed
@@ -178,11 +203,21 @@ impl HeldReplies {
             self.replies.push_back(HeldReply {
                 position,
                 len,
+                count: 1,
                 header: None,
                 claim,
             });
+            self.count += 1;
             out.truncate(start);
         }
+    }
+
+    /// Whether the first reply waits for backups, so that none can go, whatever the lease says.
+    #[inline]
+    pub(super) fn waits_for_backups(&self, durability: &Durability) -> bool {
+        self.replies.front().is_some_and(|first| {
+            first.claim == ReplyClaim::Backed && durability.reached(first.position).is_none()
+        })
     }
 
     /// Sends the replies that are durable and that the lease allows.
@@ -200,6 +235,7 @@ impl HeldReplies {
                 }
                 replies.refuse(first.header.as_ref(), bytes);
                 self.sent += first.len;
+                self.count -= first.count;
                 self.replies.pop_front();
                 continue;
             }
@@ -214,6 +250,7 @@ impl HeldReplies {
                 }
             }
             self.sent += first.len;
+            self.count -= first.count;
             self.replies.pop_front();
         }
         self.compact();
@@ -245,6 +282,7 @@ pub(super) struct ReplySink<'s> {
 
 impl<'s> ReplySink<'s> {
     pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut HeldReplies, room: usize) -> Self {
+        held.is_running = false;
         Self {
             replies: Replies::new(out),
             held,
@@ -261,7 +299,7 @@ impl<'s> ReplySink<'s> {
     }
 
     /// Sends an item or holds it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put(
         &mut self,
         shown: Shown,

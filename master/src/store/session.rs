@@ -2,8 +2,8 @@
 //! replies that wait in between.
 //!
 //! # Invariants
-//! 1. The writer's lock is taken at the first mutation or overdue object of a batch, and kept to
-//!    the batch's end.
+//! 1. The writer is locked from the first mutation of a window to its last one. Checksums, parsing,
+//!    key hashes and prefetching need no lock.
 //! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
 //!    mutations, in the state that the writer's lock keeps from changing.
 //! 3. An operation that appended nothing is answered only if the master lease was held after its
@@ -20,17 +20,21 @@ use ramkeep_wire::{ClientLease, KeyHash};
 use super::Store;
 use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::CallingClient;
+use super::cleaner::MOST_HELP;
 use super::deadlines::WallClock;
 use super::peer::DataPeer;
 use super::replies::{HeldReplies, ReplySink, response};
 use super::scan::Scans;
 use super::tablets::{Owned, Tablets};
 use super::writer::Writer;
+use crate::index::EntryHashes;
 use crate::lease::MasterLease;
 use crate::mutants;
 
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
-const WINDOW: usize = 16;
+const WINDOW: usize = 32;
+/// The rest of an object is fetched this many items before its turn.
+const AHEAD: usize = 3;
 
 /// The data operations of one connection.
 #[derive(Debug, Default)]
@@ -63,6 +67,10 @@ pub struct OperationBatch<'s> {
     guard: Guard,
     tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
+    /// See [`OperationBatch::owes_help`].
+    owes: Option<u64>,
+    /// Keeps [`Writer::rewritten`] while the writer is unlocked.
+    rewritten: usize,
     scans: &'s mut Scans,
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
@@ -111,6 +119,8 @@ impl DataSession {
             guard: store.pin(),
             tablets: store.tablets(),
             writer: None,
+            owes: None,
+            rewritten: 0,
             scans: &mut self.scans,
             lease: &mut self.lease,
             start: out.len(),
@@ -129,7 +139,8 @@ impl DataSession {
         lease: impl Fn() -> MasterLease,
         out: &mut Vec<u8>,
     ) -> bool {
-        if !self.holds() {
+        let must_wait = self.held.is_empty() || self.held.waits_for_backups(store.durability());
+        if must_wait && self.scans.is_empty() {
             return false;
         }
         self.peer.refresh(store);
@@ -205,17 +216,17 @@ impl OperationBatch<'_> {
         if items.remaining() > 1 {
             return self.many(&reply, &mut items);
         }
-        while let Some(item) = items.next_item()? {
+        while let Some(item) = items.next_into(&mut None)? {
             let hash = self.store.hasher().hash(item.table, item.key);
-            self.item(&reply, &item, hash);
+            self.item(&reply, item, hash);
+            self.unlock();
         }
         Ok(())
     }
 
-    /// Ends the batch: unlocks the writer, and sends or holds the answers. `lease` is called after
-    /// all lookups and must read the clock then.
+    /// Ends the batch: sends or holds the answers. `lease` is called after all lookups and must
+    /// read the clock then.
     pub fn end(mut self, lease: impl FnOnce() -> MasterLease) {
-        self.writer = None;
         let (early, late) = if mutants::LEASE_BEFORE_LOOKING.is_planted() {
             (Some(lease()), None)
         } else {
@@ -242,33 +253,41 @@ impl OperationBatch<'_> {
         self.output.is_over()
     }
 
-    /// The locked writer, if the batch had a mutation or read an overdue object.
-    pub fn writer(&mut self) -> Option<&mut Writer> {
-        self.writer.as_deref_mut()
+    /// The bytes that this batch should clean (see [`Writer::owes_help`]). `None` unless it had a
+    /// mutation or read an overdue object.
+    #[must_use]
+    pub fn owes_help(&self) -> Option<u64> {
+        self.owes
     }
 
     /// Does items in windows, so that the memory of all items in one is fetched at the same time.
     fn many<'a>(&mut self, reply: &Header, items: &mut Items<'a>) -> Result<(), DataError> {
-        let mut window: [Option<(Item<'a>, KeyHash)>; WINDOW] = [None; WINDOW];
+        let mut window: [Option<Item<'a>>; WINDOW] = [const { None }; WINDOW];
+        let (mut hashes, mut likely) = ([KeyHash(0); WINDOW], [None; WINDOW]);
         loop {
-            let mut filled = 0;
+            let (mut filled, mut last_mutation) = (0, 0);
             while filled < WINDOW
-                && let Some(item) = items.next_item()?
+                && let Some(item) = items.next_into(&mut window[filled])?
             {
-                let hash = self.store.hasher().hash(item.table, item.key);
-                self.store.index().prefetch(hash);
-                window[filled] = Some((item, hash));
+                hashes[filled] = self.store.hasher().hash(item.table, item.key);
+                if item.op.mutates() {
+                    last_mutation = filled;
+                }
                 filled += 1;
             }
             if filled == 0 {
                 return Ok(());
             }
             let entries = self.store.entries(&self.guard);
-            for (_, hash) in window[..filled].iter().flatten() {
-                entries.prefetch_likely(self.store.index(), *hash);
-            }
-            for (item, hash) in window[..filled].iter().flatten() {
-                self.item(reply, item, *hash);
+            entries.locate(self.store.index(), &hashes[..filled], &mut likely);
+            for (at, item) in window[..filled].iter().flatten().enumerate() {
+                if let Some(Some(next)) = likely[..filled].get(at + AHEAD) {
+                    self.store.entries(&self.guard).prefetch(*next);
+                }
+                self.item(reply, item, hashes[at]);
+                if at >= last_mutation {
+                    self.unlock();
+                }
             }
         }
     }
@@ -340,17 +359,25 @@ impl OperationBatch<'_> {
         }
     }
 
-    /// Takes the writer's lock for the rest of the batch.
+    /// Takes the writer's lock, unless this batch has it.
     #[inline]
     fn lock(&mut self) {
         if self.writer.is_none() {
-            self.writer.insert(self.store.writer()).rewritten = 0;
+            self.writer.insert(self.store.writer()).rewritten = self.rewritten;
             self.tablets = self.store.tablets();
             self.peer.refresh(self.store);
         }
     }
 
     #[inline]
+    fn unlock(&mut self) {
+        if let Some(mut writer) = self.writer.take() {
+            self.rewritten = writer.rewritten;
+            self.owes = Some(MOST_HELP.min(self.owes.unwrap_or(0) + writer.owes_help()));
+        }
+    }
+
+    #[inline(never)]
     fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");

@@ -32,6 +32,7 @@ use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
 use super::writer::Writer;
 use crate::index::Index;
+use crate::locks::lock_soon;
 
 /// The index's buckets may take `1 / INDEX_SHARE` of the memory.
 const INDEX_SHARE: u64 = 2;
@@ -209,7 +210,7 @@ impl Store {
 
     /// Locks the writer.
     pub fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock()
+        lock_soon(&self.writer)
     }
 
     /// The segments' memory: replication sends what is published in it.

@@ -371,7 +371,10 @@ impl Writer {
             }
         }
         self.account.added(key.len(), value, len);
-        self.quotas.added(owned.table(), key.len() + value);
+        let had = current.map_or(0, |old| key.len() + old.value_len);
+        if had != key.len() + value {
+            self.quotas.changed(owned.table(), had, key.len() + value);
+        }
         Ok(appended.end)
     }
 
@@ -422,7 +425,9 @@ impl Writer {
     pub(super) fn take_out(&mut self, owned: Owned<'_>, old: &CurrentObject, tombstone: Reference) {
         let removed = self.index.remove(owned.hash(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
-        self.killed(owned, old, tombstone, tombstone_len(owned.key().len()));
+        let key = owned.key().len();
+        self.killed(owned, old, tombstone, tombstone_len(key));
+        self.quotas.changed(old.table, key + old.value_len, 0);
     }
 
     /// Accounts for an object that has left the index. Its tombstone is at `told` and has `takes`
@@ -438,7 +443,6 @@ impl Writer {
             usage.add_tombstone(slot, victim, tombstone_len(key) - OPTIONAL_LEN);
         }
         self.account.removed(key, old.value_len, old.len);
-        self.quotas.removed(old.table, key + old.value_len);
     }
 
     /// Takes an object out of index and account; the log keeps it as a dead entry.
@@ -448,7 +452,7 @@ impl Writer {
         let usage = self.log.usage_mut();
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key, old.value_len, old.len);
-        self.quotas.removed(old.table, key + old.value_len);
+        self.quotas.changed(old.table, key + old.value_len, 0);
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
@@ -480,10 +484,7 @@ impl Writer {
         };
         let work = &mut self.account.cleaning;
         match &appended {
-            Ok(_) => {
-                let lens = group.iter().map(NewEntry::encoded_len);
-                work.written += lens.sum::<usize>() as u64;
-            }
+            Ok(appended) => work.written += appended.len as u64,
             Err(AppendError::Full) => work.waits += 1,
             Err(_) => {}
         }

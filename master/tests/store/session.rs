@@ -258,7 +258,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
 }
 
 #[test]
-fn several_envelopes_make_one_batch_under_one_lock() {
+fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     let store = store(false, 64 << 10, 4);
     let (mut session, mut out) = (DataSession::new(), Vec::new());
     let mut payload = Vec::new();
@@ -277,17 +277,11 @@ fn several_envelopes_make_one_batch_under_one_lock() {
     .write(&mut payload);
     data::set_count(&mut payload, start, 1);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
-    assert!(batch.writer().is_none());
+    assert!(batch.owes_help().is_none());
     batch.envelope(&header(), &payload).unwrap();
     batch.envelope(&header(), &payload).unwrap();
-    assert_eq!(
-        batch
-            .writer()
-            .expect("locked by the first write")
-            .stats()
-            .objects,
-        1
-    );
+    assert!(batch.owes_help().is_some());
+    assert_eq!(store.stats().objects, 1, "the lock is free again");
     batch.end(|| MasterLease::Held);
     let (envelope, len) = envelope::parse(&out).unwrap().unwrap();
     assert_eq!(
@@ -295,7 +289,6 @@ fn several_envelopes_make_one_batch_under_one_lock() {
         (out.len(), 2 * 20),
         "answered in one envelope"
     );
-    assert_eq!(store.stats().objects, 1, "the lock is free again");
 }
 
 #[test]
@@ -353,4 +346,22 @@ fn a_write_without_backups_is_never_sent_elsewhere_once_it_is_done() {
     );
     connection.release(&store);
     assert_eq!(connection.replies()[&ids[0]].status, Status::Ok);
+}
+
+#[test]
+fn a_run_of_replies_waits_for_its_last_write_and_for_no_later_batch() {
+    let store = store(true, 1 << 20, 8);
+    let mut connection = Connection::default();
+    let asks = [ask(Op::Write, b"a", b"v"), ask(Op::Write, b"b", b"v")];
+    let first = connection.send(&store, &asks);
+    let end = store.writer().log().appended_position();
+    connection.send(&store, &asks);
+    let make_durable = |length| store.writer().log_mut().set_durable(end.segment(), length);
+    make_durable(end.offset() - 1);
+    let lease = || panic!("a release with nothing ready reads no clock");
+    let Connection { session, out, .. } = &mut connection;
+    assert!(!session.release(&store, WallClock::STOPPED, lease, out));
+    make_durable(end.offset());
+    connection.release(&store);
+    assert!(connection.replies().into_keys().eq(first));
 }

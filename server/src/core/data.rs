@@ -1,7 +1,7 @@
 //! The data requests of one connection: runs them in batches, and holds replies that must wait.
 //!
 //! # Invariants
-//! 1. A batch runs under one hold of the writer lock. Its changes are sent to the backups before
+//! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
 //!    the batch ends.
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
 //! 3. A connection that holds replies is registered to be woken, or asks for another turn.
@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use ramkeep_master::core::Master;
-use ramkeep_master::store::{Cleaned, DataSession, MasterLease, WallClock, Writer};
+use ramkeep_master::store::{Cleaned, DataSession, MasterLease, WallClock};
 use ramkeep_rpc::{Batch, Proved, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
@@ -141,7 +141,7 @@ impl<C: LinkCarrier> DataLine<C> {
 
 /// The result of a run of data envelopes.
 struct DataTurn {
-    /// Something was changed.
+    /// Something was changed that backups must get.
     mutated: bool,
     /// See [`Writer::owes_help`](ramkeep_master::store::Writer::owes_help).
     owes: u64,
@@ -149,7 +149,7 @@ struct DataTurn {
     ended: Micros,
 }
 
-/// Runs the data envelopes at the front of a batch under one writer's lock.
+/// Runs the data envelopes at the front of a batch.
 fn run(
     master: &Master,
     data: &mut DataSession,
@@ -166,14 +166,14 @@ fn run(
             .envelope(&envelope.header, envelope.payload)
             .map_err(|error| Refusal::Malformed(error.to_string()));
     }
-    let owes = session.writer().map(Writer::owes_help);
+    let owes = session.owes_help();
     let mut ended = Micros(0);
     session.end(|| {
         ended = clock();
         master.lease(ended)
     });
     outcome.map(|()| DataTurn {
-        mutated: owes.is_some(),
+        mutated: owes.is_some() && master.has_backups(),
         owes: owes.unwrap_or(0),
         ended,
     })

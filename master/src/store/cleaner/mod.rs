@@ -40,7 +40,7 @@ const MOST_FREE: usize = 16;
 /// frees as much as was written.
 const HELP: u64 = 16;
 /// The most bytes that a writer cleans at a time: half a millisecond.
-const MOST_HELP: u64 = 256 << 10;
+pub(super) const MOST_HELP: u64 = 256 << 10;
 
 /// How a step of the cleaner went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

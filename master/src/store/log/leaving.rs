@@ -66,7 +66,7 @@ impl Log {
         let header = self.header(id, SegmentKind::Survivor);
         survivor.append(&[header], header.encoded_len());
         self.leaving.last = id;
-        self.leaving.filling = Some((id, slot));
+        self.leaving.filling = Some(id);
         Some(survivor)
     }
 
@@ -118,7 +118,7 @@ impl Log {
         left: usize,
         results: impl Fn(Slot) -> u64,
     ) -> Option<CleanableSegment> {
-        let below = self.leaving.filling.map_or(self.head.id, |(id, _)| id);
+        let below = self.leaving.filling.unwrap_or(self.head.id);
         let size = self.segment_size() as u64;
         let (mut best, mut oldest) = (None, None);
         let (mut all, mut tombstones, mut segments) = (left as u64, 0, 0);
@@ -226,7 +226,7 @@ impl Log {
     /// Counts the sources that wait to leave: all, and those that wait for the open survivor.
     pub(in crate::store) fn waiting_sources(&self) -> (usize, usize) {
         let sources = &self.leaving.sources;
-        let filling = self.leaving.filling.map(|(id, _)| id);
+        let filling = self.leaving.filling;
         let is_held = |one: &&SourceSegment| filling.is_some() && one.within == filling;
         (sources.len(), sources.iter().filter(is_held).count())
     }
@@ -235,7 +235,7 @@ impl Log {
     /// objects must be relocated.
     pub(in crate::store) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
-        let filling = leaving.filling.is_some_and(|(id, _)| id == victim);
+        let filling = leaving.filling == Some(victim);
         let is_new = filling || leaving.unsafe_yet.contains(&victim);
         if is_new && mutants::FORGET_NEW_SURVIVORS.is_planted() {
             return false;
@@ -245,10 +245,9 @@ impl Log {
     }
 
     /// The slot of a segment, or of the survivor that is being filled.
-    pub(in crate::store) fn slot_of(&self, id: SegmentId) -> Option<Slot> {
-        let filling = self.leaving.filling.filter(|(filling, _)| *filling == id);
-        let slot = filling.map(|(_, slot)| slot);
-        slot.or_else(|| Some(self.info(id)?.slot))
+    #[inline]
+    pub(crate) fn slot_of(&self, id: SegmentId) -> Option<Slot> {
+        self.slots.get(&id).copied()
     }
 
     /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
@@ -284,6 +283,7 @@ impl Log {
         for source in self.leaving.sources.drain(..count) {
             let closed = self.closed.remove(&source.id);
             let closed = closed.expect("a source is in the log until it has left");
+            self.slots.remove(&source.id);
             self.usage.left(closed.slot.slot());
             self.memory.free(closed.slot);
             self.leaving.gone.push(source.id);

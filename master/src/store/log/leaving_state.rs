@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ramkeep_memory::Slot;
 use ramkeep_wire::{LogPosition, SegmentId};
 
 use crate::mutants;
@@ -39,7 +38,7 @@ pub struct CleanerSteps {
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
     /// The survivor that is being filled.
-    pub(super) filling: Option<(SegmentId, Slot)>,
+    pub(super) filling: Option<SegmentId>,
     /// The next survivor gets the id after this one: the newest survivor or the previous head.
     pub(super) last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
@@ -75,8 +74,12 @@ impl Leaving {
 
     /// Sources that can leave by now.
     pub(super) fn ready(&self) -> usize {
-        let filling = self.filling.map(|(id, _)| id);
-        let not_safe = self.unsafe_yet.first().copied().into_iter().chain(filling);
+        let not_safe = self
+            .unsafe_yet
+            .first()
+            .copied()
+            .into_iter()
+            .chain(self.filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
             let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();

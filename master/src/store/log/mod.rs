@@ -22,12 +22,14 @@ mod leaving_state;
 mod segment;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
 use ramkeep_memory::{Guard, SegmentMemory, Slot};
-use ramkeep_wire::certificate::Claim;
+use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, Version};
@@ -56,6 +58,8 @@ pub const MAX_GROUP_ENTRIES: usize = 3;
 pub struct Appended {
     /// Where the group's last entry is.
     pub(super) last: Reference,
+    /// Bytes of the group.
+    pub(super) len: usize,
     /// The segment it is in.
     pub segment: SegmentId,
     /// Where it ends. Durable when the durable position has come this far.
@@ -105,6 +109,8 @@ pub struct Log {
     head: OpenSegment,
     previous: Option<OpenSegment>,
     closed: BTreeMap<SegmentId, ClosedSegment>,
+    /// The slots of all segments, with the survivor that is being filled. Each overwrite asks.
+    slots: HashMap<SegmentId, Slot, FixedState>,
     safe_version: Version,
     usage: Usage,
     leaving: Leaving,
@@ -147,6 +153,7 @@ impl Log {
             },
             memory,
             durability,
+            slots: HashMap::from_iter([(first, appender.slot())]),
             head: OpenSegment::new(first, SegmentKind::Head, appender, key),
             previous: None,
             closed: BTreeMap::new(),
@@ -186,6 +193,7 @@ impl Log {
         }
         Ok(Appended {
             last: Reference::new(slot, last as usize),
+            len,
             segment: self.head.id,
             end: self.appended_position(),
         })
@@ -231,6 +239,7 @@ impl Log {
 
     /// Describes a segment, if it is in the log.
     #[must_use]
+    #[inline]
     pub fn info(&self, id: SegmentId) -> Option<SegmentInfo> {
         match self.open_head(id) {
             Some(head) => Some(head.info()),
@@ -275,6 +284,12 @@ impl Log {
             closed: false,
         });
         (head.length(), certificate)
+    }
+
+    /// The running hash of the head. Lock it before the writer is unlocked, or a roll over may
+    /// hash further.
+    pub(crate) fn head_certifier(&self) -> Option<Arc<Mutex<Certifier>>> {
+        self.head.certifier.clone()
     }
 
     /// Notes that the first `length` bytes of a head are on all its backups, which makes all
@@ -424,6 +439,7 @@ impl Log {
         &self.config
     }
 
+    #[inline]
     fn open_head(&self, id: SegmentId) -> Option<&OpenSegment> {
         [Some(&self.head), self.previous.as_ref()]
             .into_iter()
@@ -470,6 +486,7 @@ impl Log {
     fn opened(&mut self, slot: Slot, id: SegmentId) {
         self.durability.opened(slot, id);
         self.usage.opened(slot);
+        self.slots.insert(id, slot);
     }
 
     /// Appends what every head begins with.

@@ -1,5 +1,8 @@
 //! The writer's view of one segment: its slot and, while it is open, the running hash of its bytes.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use ramkeep_memory::{Appender, ClosedSlot, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{CertificateKey, Certifier, Claim};
 use ramkeep_wire::entry::{DigestItem, NewEntry};
@@ -28,11 +31,9 @@ pub(in crate::store) struct OpenSegment {
     pub(in crate::store) id: SegmentId,
     kind: SegmentKind,
     appender: Appender,
-    /// Hashes the bytes as they are certified; none in a log without a key.
-    certifier: Option<Certifier>,
+    /// None in a log without a key. It has its own lock, so that appends go on during hashing.
+    pub(super) certifier: Option<Arc<Mutex<Certifier>>>,
     pub(super) sealed: Option<Certificate>,
-    /// The last certificate made, which every backup gets.
-    last: Option<(Claim, Certificate)>,
     /// Where its active mark ends, once it is appended.
     pub(super) active_end: Option<u32>,
 }
@@ -57,9 +58,8 @@ impl OpenSegment {
             id,
             kind,
             appender,
-            certifier: key.map(Certifier::new),
+            certifier: key.map(|key| Arc::new(Mutex::new(Certifier::new(key)))),
             sealed: None,
-            last: None,
             active_end: None,
         }
     }
@@ -111,7 +111,8 @@ impl OpenSegment {
     /// Hashes what was appended since the last time: a certificate has less to hash then.
     pub(in crate::store) fn hash(&mut self, memory: &SegmentMemory) {
         let (slot, length) = (self.slot(), self.appender.written());
-        if let Some(certifier) = &mut self.certifier {
+        if let Some(certifier) = &self.certifier {
+            let mut certifier = certifier.lock();
             let guard = memory.pin();
             let news = memory
                 .slice(&guard, slot, certifier.length() as usize..length)
@@ -127,16 +128,11 @@ impl OpenSegment {
         claim: impl FnOnce(u32) -> Claim,
     ) -> Certificate {
         let claim = claim(self.length());
-        if let Some((_, certificate)) = self.last.filter(|(last, _)| *last == claim) {
-            return certificate;
-        }
         self.hash(memory);
         let Some(certifier) = &self.certifier else {
             return Certificate::NONE;
         };
-        let certificate = certifier.certify(&claim);
-        self.last = Some((claim, certificate));
-        certificate
+        certifier.lock().certify(&claim)
     }
 
     /// Nothing more is appended: from now on it has the certificate of a closed segment.

@@ -1,0 +1,147 @@
+//! The pump: derives the messages to backups, certifies the head, and sends.
+//!
+//! # Invariants
+//! 1. The writer is locked only while messages are derived. Appended bytes never change, so the
+//!    pump hashes and sends them while other workers append.
+
+use parking_lot::MutexGuard;
+use ramkeep_memory::{Guard, Slot};
+use ramkeep_wire::certificate::{Certifier, Claim};
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::replicate::{Replicate, flags};
+use ramkeep_wire::{Micros, SegmentId};
+
+use super::{ControlPlane, Master, Sink};
+use crate::locks::lock_soon;
+use crate::replication::ReplicationOutput;
+use crate::store::Writer;
+
+impl Master {
+    /// Sends what is due to backups. Returns whether more has become durable: held replies may go.
+    pub fn pump(&self, now: Micros, sink: &mut impl Sink) -> bool {
+        if self.is_fenced() {
+            return false;
+        }
+        let control = &mut *lock_soon(&self.control);
+        let mut writer = self.store.writer();
+        let (replication, outputs) = (&mut control.replication, &mut control.outputs);
+        let mut collect = |output| outputs.push((output, Slot(0)));
+        let moved = replication.pump(now, writer.log_mut(), &mut collect);
+        writer.follow_frames(
+            replication.runs_short_of_frames(),
+            replication.frees_frames_soon(),
+        );
+        let guard = self.complete(writer, outputs);
+        let until = match self.has_backups() {
+            true => replication.lease_until(),
+            false => control.granted,
+        };
+        self.publish(now, until);
+        if let Some(guard) = guard {
+            self.send(&guard, control, sink);
+        }
+        self.set_gate(now, control);
+        moved
+    }
+
+    /// Unlocks the writer, and gives the messages their slots and certificates. Returns the guard
+    /// of these slots, unless there is nothing to send.
+    fn complete(
+        &self,
+        writer: MutexGuard<'_, Writer>,
+        outputs: &mut [(ReplicationOutput, Slot)],
+    ) -> Option<Guard> {
+        if outputs.is_empty() {
+            return None;
+        }
+        let log = writer.log();
+        for (output, slot) in outputs.iter_mut() {
+            if let ReplicationOutput::Replicate { message, .. } = output
+                && let Some(found) = log.slot_of(message.segment)
+            {
+                *slot = found;
+            }
+        }
+        // Before the writer is unlocked, so that no slot is freed and nobody hashes further.
+        let (guard, head) = (self.store.pin(), log.head());
+        if let Some(certifier) = log.head_certifier() {
+            let mut certifier = certifier.lock();
+            drop(writer);
+            self.certify(&guard, head, &mut certifier, outputs);
+        }
+        Some(guard)
+    }
+
+    /// Certifies the complete messages of the head. They all have the same length and epoch.
+    fn certify(
+        &self,
+        guard: &Guard,
+        head: SegmentId,
+        certifier: &mut Certifier,
+        outputs: &mut [(ReplicationOutput, Slot)],
+    ) {
+        let mut made = None;
+        for (output, slot) in outputs {
+            if let ReplicationOutput::Replicate { message, .. } = output
+                && message.segment == head
+                && message.has(flags::COMPLETE)
+            {
+                message.certificate = *made.get_or_insert_with(|| {
+                    let range = certifier.length() as usize..message.length as usize;
+                    let news = self.store.memory().slice(guard, *slot, range);
+                    certifier.update(news.expect("a complete message ends where the head did"));
+                    certifier.certify(&Claim {
+                        cluster: self.config.cluster,
+                        master: self.config.me,
+                        segment: head,
+                        kind: message.kind,
+                        epoch: message.epoch,
+                        length: message.length,
+                        closed: false,
+                    })
+                });
+            }
+        }
+    }
+
+    fn send(&self, guard: &Guard, control: &mut ControlPlane, sink: &mut impl Sink) {
+        let ControlPlane {
+            outputs,
+            requests,
+            copies,
+            ..
+        } = control;
+        for (output, slot) in outputs.drain(..) {
+            match output {
+                ReplicationOutput::Replicate { to, message } => {
+                    let range = message.offset as usize..message.length as usize;
+                    let bytes = self
+                        .store
+                        .memory()
+                        .slice(guard, slot, range)
+                        .expect("replication sends only what was appended");
+                    let mut message = Replicate { bytes, ..message };
+                    if !copies.prove(&self.config, to, &mut message) {
+                        self.store.set_rotten(message.segment);
+                    }
+                    sink.replicate(to, &message);
+                }
+                ReplicationOutput::Free { to, segments } => sink.free(to, segments),
+                ReplicationOutput::Keep { to, segments } => sink.keep(to, segments),
+                ReplicationOutput::RecordEpoch {
+                    segment,
+                    epoch,
+                    backups,
+                } => {
+                    let master = self.config.me;
+                    requests.push(Request::RecordEpoch {
+                        master,
+                        segment,
+                        epoch,
+                        backups,
+                    });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The short pump, for the usual state: one head on k backups, and nothing to repair or free.
+//!
+//! # Invariants
+//! 1. The short pump runs only where the whole pump would do the same. A new duty of
+//!    [`Replication::pump`] needs a condition here.
+
+use ramkeep_wire::Micros;
+
+use super::replica::Replica;
+use super::steps::StepRules;
+use super::{OWN_PAUSE, ReplicatedLog, Replication, ReplicationOutput};
+
+impl Replication {
+    /// Sends the head's new bytes and says whether more is durable. `None`: the state is not the
+    /// usual one, and nothing was done.
+    pub(super) fn pump_steady(
+        &mut self,
+        now: Micros,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> Option<bool> {
+        let [None, Some(id)] = log.open_heads() else {
+            return None;
+        };
+        if self.has_chores(now) || self.active.len() > 1 {
+            return None;
+        }
+        let newest = self.segments.last_entry();
+        let head = newest.filter(|newest| *newest.key() == id)?.into_mut();
+        let config = &self.config;
+        let is_slow = |replica: &Replica| replica.has_waited(now, config.slow_backup_us);
+        if head.change.is_some()
+            || head.is_short(config.replicas)
+            || head.replicas.iter().any(is_slow)
+        {
+            return None;
+        }
+        let rules = StepRules {
+            id,
+            info: log.segment(id)?,
+            may_close: false,
+            may_copy: false,
+            renew_us: config.renew_us,
+        };
+        self.pumped = now;
+        head.send_steps(now, &rules, &mut self.leases, log, send);
+        Some(head.advance(config.replicas, log.active_end(id), |length| {
+            log.set_durable(id, length);
+        }))
+    }
+
+    #[inline]
+    fn has_chores(&self, now: Micros) -> bool {
+        !self.greeted.is_empty()
+            || !self.lacking.is_empty()
+            || self.damaged.is_due()
+            || self.orphans.due
+            || self.short_since.is_some()
+            || self.change_back_off_us > 0
+            || now >= self.pumped + OWN_PAUSE
+    }
+}
