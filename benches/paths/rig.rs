@@ -116,7 +116,7 @@ impl MasterRig {
     fn take_acks(&self) {
         let links = self.0.links();
         let mut any = false;
-        for link in links.all().iter() {
+        for link in links.all().iter().filter(|link| link.is_awaited()) {
             let Some(mut acks) = link.carrier.received.try_lock() else {
                 continue;
             };

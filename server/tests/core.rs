@@ -12,13 +12,14 @@ use ramkeep_server::core::{RECONNECT, ServerEnd, WirePurpose};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::{Refused, Request, Roles, ServerState, Symptom};
+use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_JUMP, MAX_UNSENT, PROBE_INTERVAL};
 use ramkeep_wire::order::{
     LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder, ServerStatus, TabletGrant,
 };
-use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
+use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
     ClusterId, EndedClients, KeyHash, ListVersion, LogPosition, Party, ReplicationEpoch, SegmentId,
     ServerId, TableId, postcards,
@@ -341,6 +342,50 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
     assert_eq!(stage.links().len(), 1);
     assert!(stage.closed.contains(&again.wire));
     assert!(*stage.carriers[2].is_closed.lock());
+}
+
+#[test]
+fn only_links_with_a_message_are_awaited_and_messages_of_all_sizes_are_certified() {
+    let mut stage = Stage::enlisted(BOTH, 2, list(1, &[(ME.0, Up), (7, Up), (8, Up), (9, Up)]));
+    for asked in stage.take_connects(WirePurpose::Links).iter().rev() {
+        stage.up(asked.wire, asked.to);
+    }
+    let (plane, links) = (stage.core.plane().unwrap().clone(), stage.links());
+    let writer = || plane.master().store().writer();
+    let awaited = || links.iter().filter(|link| link.is_awaited()).count();
+    for len in [100, 5_000, 100, 9_001] {
+        writer()
+            .log_mut()
+            .append(&[NewEntry::Verbatim(&vec![7; len])], 1)
+            .unwrap();
+        plane.pump(stage.now);
+        assert_eq!(awaited(), 2);
+        let mut last = Vec::new();
+        for link in &links {
+            let (sent, mut state) = (std::mem::take(&mut *link.carrier.sent.lock()), None);
+            let sent = sent.iter().map(|bytes| Batch::new(bytes).next().unwrap());
+            for envelope in sent.filter(|one| one.header.kind == Kind::Replicate) {
+                let message = Replicate::read(envelope.payload).unwrap();
+                state = Some((message.length, message.certificate));
+                let ack = ReplicateAck {
+                    segment: message.segment,
+                    epoch: message.epoch,
+                    length: message.length,
+                    status: ReplicateStatus::Done,
+                    flags: message.flags,
+                    lease_us: 0,
+                };
+                let (header, mut bytes) = (envelope.header.reply(Kind::ReplicateAck), Vec::new());
+                envelope::append(&mut bytes, header, &ack.to_bytes());
+                stage.acknowledge(link, &bytes);
+            }
+            last.extend(state);
+        }
+        let head = writer()
+            .log_mut()
+            .certify(SegmentId(1), ReplicationEpoch(1));
+        assert_eq!((last, awaited()), (vec![head; 2], 0));
+    }
 }
 
 fn whole() -> TabletGrant {

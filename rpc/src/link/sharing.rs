@@ -184,6 +184,14 @@ impl Link {
         Ok(appended)
     }
 
+    /// Sends whole envelopes whose bytes lie in several places.
+    ///
+    /// # Errors
+    /// As [`Link::send`].
+    pub fn send_parts(&self, parts: &[&[u8]]) -> Result<(), SendError> {
+        self.send(|out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+    }
+
     /// Reads available bytes, gives whole envelopes to `dispatch`, and returns their number. Never
     /// waits: returns 0 while another task is receiving.
     ///

@@ -12,22 +12,33 @@
 //!    from the earlier one.
 //! 4. Lock order: `changes`, then the master's lock.
 
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use ramkeep_master::core::{Master, Sink};
 use ramkeep_wire::backup::BackupRequest;
-use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
+use ramkeep_wire::checksum::TailSum;
+use ramkeep_wire::envelope::{self, Envelope, HEADER_LEN, Header, Kind};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::{Micros, Party, SegmentId, ServerId, postcards};
 
 use crate::mutants;
 
+/// From this many bytes on, a replication message is summed once for all backups and sent from the
+/// segment's memory. Below, copying and summing again is cheaper.
+const SHARED_FROM: usize = 4 << 10;
+
 /// The transport to one backup: a socket, or a wire of the simulator. Clones share the connection.
 pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;
+    /// Sends one envelope whose bytes lie in several places.
+    fn send_parts(&self, parts: &[&[u8]]) -> bool {
+        self.send(|out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+    }
     /// Closes the connection. The transport then reports the end to the core.
     fn close(&self);
 }
@@ -37,21 +48,59 @@ pub trait LinkCarrier: Clone {
 pub struct BackupLink<C> {
     server: ServerId,
     number: u64,
+    /// Replication messages that were sent, less those that were acknowledged.
+    in_flight: Arc<AtomicIsize>,
     /// The transport.
     pub carrier: C,
+}
+
+/// The connections at one time, ordered by their numbers.
+#[derive(Debug)]
+pub struct LinkTable<C> {
+    links: Vec<BackupLink<C>>,
+    /// Each backup with its place in `links`, ordered.
+    places: Vec<(ServerId, usize)>,
+}
+
+impl<C> LinkTable<C> {
+    fn of(mut links: Vec<BackupLink<C>>) -> Arc<Self> {
+        links.sort_by_key(|link| link.number);
+        let mut places: Vec<_> = links.iter().map(|link| link.server).zip(0..).collect();
+        places.sort_unstable();
+        Arc::new(Self { links, places })
+    }
+
+    pub(super) fn numbered(&self, number: u64) -> Option<&BackupLink<C>> {
+        let found = self.links.binary_search_by_key(&number, |link| link.number);
+        self.links.get(found.ok()?)
+    }
+
+    fn to(&self, server: ServerId) -> Option<&BackupLink<C>> {
+        let first = self.places.partition_point(|(known, _)| *known < server);
+        let (known, place) = *self.places.get(first)?;
+        (known == server).then(|| &self.links[place])
+    }
+}
+
+impl<C> Deref for LinkTable<C> {
+    type Target = [BackupLink<C>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.links
+    }
 }
 
 /// All connections to backups.
 #[derive(Debug)]
 pub struct BackupLinks<C> {
-    links: ArcSwap<Vec<BackupLink<C>>>,
+    links: ArcSwap<LinkTable<C>>,
     changes: Mutex<()>,
 }
 
 impl<C> Default for BackupLinks<C> {
     fn default() -> Self {
         Self {
-            links: ArcSwap::default(),
+            links: ArcSwap::new(LinkTable::of(Vec::new())),
             changes: Mutex::default(),
         }
     }
@@ -62,13 +111,14 @@ impl<C: LinkCarrier> BackupLinks<C> {
     pub fn add(&self, master: &Master, server: ServerId, number: u64, carrier: C) {
         let _one = self.changes.lock();
         self.take_out(master, |link| link.server == server);
-        let mut links = Vec::clone(&self.links.load());
+        let mut links = self.links.load().to_vec();
         links.push(BackupLink {
             server,
             number,
+            in_flight: Arc::default(),
             carrier,
         });
-        self.links.store(Arc::new(links));
+        self.links.store(LinkTable::of(links));
         master.link_up(server);
     }
 
@@ -85,7 +135,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
             return;
         }
         let (over, left): (Vec<_>, Vec<_>) = before.iter().cloned().partition(over);
-        self.links.store(Arc::new(left));
+        self.links.store(LinkTable::of(left));
         for link in over {
             link.carrier.close();
             master.link_down(link.server);
@@ -93,12 +143,11 @@ impl<C: LinkCarrier> BackupLinks<C> {
     }
 
     fn is_current(&self, link: &BackupLink<C>) -> bool {
-        let is_link = |known: &BackupLink<C>| known.number == link.number;
-        self.links.load().iter().any(is_link)
+        self.links.load().numbered(link.number).is_some()
     }
 
     /// The connections as they are now.
-    pub fn all(&self) -> Guard<Arc<Vec<BackupLink<C>>>> {
+    pub fn all(&self) -> Guard<Arc<LinkTable<C>>> {
         self.links.load()
     }
 
@@ -115,6 +164,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         }
         match ReplicateAck::read(envelope.payload) {
             Ok(ack) => {
+                from.in_flight.fetch_sub(1, Ordering::Relaxed);
                 master.handle_ack_if(now, from.server, &ack, || self.is_current(from));
                 true
             }
@@ -135,6 +185,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
             links: self,
             current: None,
             lost: Vec::new(),
+            summed: Vec::new(),
         };
         let moved = master.pump(now, &mut sink);
         let lost = sink.lost;
@@ -151,6 +202,12 @@ impl<C> BackupLink<C> {
     pub fn number(&self) -> u64 {
         self.number
     }
+
+    /// Whether the backup owes an acknowledgement, so that polling the connection can pay off.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.in_flight.load(Ordering::Relaxed) > 0
+    }
 }
 
 /// Sends the master's messages over the connections.
@@ -159,28 +216,48 @@ struct LinkSink<'a, C> {
     links: &'a BackupLinks<C>,
     /// The connections at the time of the first send. If one ends later, the master is told and
     /// sends its messages again.
-    current: Option<Guard<Arc<Vec<BackupLink<C>>>>>,
+    current: Option<Guard<Arc<LinkTable<C>>>>,
     /// The numbers of the connections on which sending failed.
     lost: Vec<u64>,
+    /// The checksums of large messages, by segment, offset and length.
+    summed: Vec<((SegmentId, u32, u32), TailSum)>,
 }
 
 impl<C: LinkCarrier> LinkSink<'_, C> {
     fn send(&mut self, kind: Kind, to: ServerId, build: impl FnOnce(&mut Vec<u8>)) {
+        self.send_with(kind, to, |carrier, header| {
+            carrier.send(|out| {
+                let start = envelope::begin(out, header);
+                build(out);
+                envelope::seal(out, start);
+            })
+        });
+    }
+
+    fn send_with(&mut self, kind: Kind, to: ServerId, send: impl FnOnce(&C, Header) -> bool) {
         let links = self.current.get_or_insert_with(|| self.links.links.load());
         // If the connection is gone, the master is about to be told.
-        let Some(found) = links.iter().find(|known| known.server == to) else {
+        let Some(found) = links.to(to) else {
             return;
         };
         let (to, from) = (Party::server(to), Party::server(self.me));
         let header = Header::new(kind, found.number, to, from);
-        let sent = found.carrier.send(|out| {
-            let start = envelope::begin(out, header);
-            build(out);
-            envelope::seal(out, start);
-        });
-        if !sent && !self.lost.contains(&found.number) {
+        if kind == Kind::Replicate {
+            found.in_flight.fetch_add(1, Ordering::Relaxed);
+        }
+        if !send(&found.carrier, header) && !self.lost.contains(&found.number) {
             self.lost.push(found.number);
         }
+    }
+
+    fn sum(&mut self, message: &Replicate<'_>) -> TailSum {
+        let name = (message.segment, message.offset, message.length);
+        if let Some((_, sum)) = self.summed.iter().find(|(known, _)| *known == name) {
+            return *sum;
+        }
+        let sum = TailSum::of(message.bytes);
+        self.summed.push((name, sum));
+        sum
     }
 
     fn ask(&mut self, to: ServerId, request: &BackupRequest) {
@@ -192,7 +269,17 @@ impl<C: LinkCarrier> LinkSink<'_, C> {
 
 impl<C: LinkCarrier> Sink for LinkSink<'_, C> {
     fn replicate(&mut self, to: ServerId, message: &Replicate<'_>) {
-        self.send(Kind::Replicate, to, |out| message.write(out));
+        if message.bytes.len() < SHARED_FROM {
+            return self.send(Kind::Replicate, to, |out| message.write(out));
+        }
+        let sum = self.sum(message);
+        self.send_with(Kind::Replicate, to, |carrier, header| {
+            let mut front = Vec::with_capacity(HEADER_LEN + Replicate::HEADER_LEN);
+            envelope::begin(&mut front, header);
+            message.write_header(&mut front);
+            envelope::seal_front(&mut front, Some(sum));
+            carrier.send_parts(&[&front, message.bytes])
+        });
     }
 
     fn free(&mut self, to: ServerId, segments: Vec<SegmentId>) {

@@ -32,7 +32,7 @@ pub use interface::{
     CONTROL_KINDS, DATA_KINDS, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
     WirePurpose, serves,
 };
-pub use links::{BackupLink, BackupLinks, LinkCarrier};
+pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;

@@ -74,7 +74,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     /// [`DataPlane::pump`].
     pub fn handle_received(&self, now: Micros, number: u64, envelope: &Envelope<'_>) -> bool {
         let all = self.links.all();
-        let from = all.iter().find(|link| link.number() == number);
+        let from = all.numbered(number);
         let take = |from| {
             self.links
                 .handle_received(now, &self.master, from, envelope)

@@ -87,6 +87,10 @@ impl LinkCarrier for Link {
         Self::send(self, build).is_ok()
     }
 
+    fn send_parts(&self, parts: &[&[u8]]) -> bool {
+        Self::send_parts(self, parts).is_ok()
+    }
+
     fn close(&self) {
         Self::close(self);
     }
@@ -259,7 +263,7 @@ impl ServerShell {
     pub(super) fn drive(&self, plane: &DataPlane<Link>, now: Micros) -> bool {
         let (links, master) = (plane.links(), plane.master());
         let mut any = false;
-        for link in links.all().iter() {
+        for link in links.all().iter().filter(|link| link.is_awaited()) {
             let mut take = |envelope: Envelope<'_>| {
                 any |= links.handle_received(now, master, link, &envelope);
             };
