@@ -89,6 +89,10 @@ impl LinkCarrier for Link {
         Self::send(self, build).is_ok()
     }
 
+    fn send_parts(&self, parts: &[&[u8]]) -> bool {
+        Self::send_parts(self, parts).is_ok()
+    }
+
     fn close(&self) {
         Self::close(self);
     }
