@@ -89,7 +89,8 @@ struct RunArgs {
     /// How often servers report
     #[arg(long, default_value = "100ms", value_parser = units::duration)]
     heartbeat: Duration,
-    /// Silence after which a server is asked whether it is alive
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     suspect_after: Duration,
     /// Exit when the process with this id exits

@@ -63,6 +63,10 @@ pub(crate) struct UpArgs {
     /// How long a write waits for enough backups before it is refused
     #[arg(long, default_value = "5s", value_parser = units::duration)]
     pub(crate) backup_wait: Duration,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub(crate) suspect_after: Duration,
     /// Stop when the process with this pid ends
     #[arg(long, hide = true)]
     pub(crate) parent: Option<i32>,

@@ -91,6 +91,10 @@ pub(crate) fn plan_cluster(
             .flag("--replicas", args.replicas.to_string())
             .flag("--lease", format_duration(args.lease).to_string())
             .flag(
+                "--suspect-after",
+                format_duration(args.suspect_after).to_string(),
+            )
+            .flag(
                 "--backup-wait",
                 format_duration(args.backup_wait).to_string(),
             );

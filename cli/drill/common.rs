@@ -1,10 +1,11 @@
 //! The flags that drills share.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
-use crate::units::Size;
+use crate::units::{self, Size};
 
 /// Flags of every drill.
 #[derive(Clone, Debug, Args)]
@@ -24,6 +25,10 @@ pub(crate) struct Common {
     /// Memory of each master [default: what loading and writing take]
     #[arg(long)]
     pub(super) memory: Option<Size>,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub(super) suspect_after: Duration,
     /// Draw throughput, latency and what happened when into this SVG file
     #[arg(long, value_name = "FILE")]
     pub(super) svg: Option<PathBuf>,

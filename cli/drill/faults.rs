@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
+use rustix::process::Signal;
 use serde_json::{Map, Value};
 use tokio::task::JoinSet;
 
@@ -26,6 +27,8 @@ const STUCK_FOR: Duration = Duration::from_secs(5);
 pub(super) enum DrillFault {
     /// Kills the server with this index.
     Server(usize),
+    /// Stops the server with this index, so that it falls silent and closes no connection.
+    Hang(usize),
     /// Kills the coordinator that leads; it is started again when all is recovered.
     Leader,
     /// Kills every process, and starts all of them again at once.
@@ -133,6 +136,15 @@ impl Stage {
         self.inject(faults).await
     }
 
+    /// Stops the server with this index, waits for its recovery, and then kills it.
+    pub(super) async fn hang(&mut self, at: usize) -> Result<Aftermath, Failure> {
+        let mut faults = FaultBatch::default();
+        faults.at_once.push(DrillFault::Hang(at));
+        let aftermath = self.inject(faults).await;
+        self.cluster.kill_server(at).await?;
+        aftermath
+    }
+
     /// Injects the faults, and waits until all tablets are served and the workload makes progress.
     pub(super) async fn inject(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
         if !self.down.is_empty() {
@@ -196,6 +208,14 @@ impl RecoveryWatch<'_> {
                 let is_backup = self.stage.cluster.servers[at].is_backup();
                 let id = self.stage.cluster.kill_server(at).await?;
                 timeline.note(self.since, format_args!("server {id} killed"));
+                self.watch_death(id, is_backup, shared.of(id));
+            }
+            DrillFault::Hang(at) => {
+                let server = &self.stage.cluster.servers[at];
+                let (id, is_backup) = (server.announcement.id, server.is_backup());
+                server.signal(Signal::STOP)?;
+                self.stage.cluster.gone.insert(id);
+                timeline.note(self.since, format_args!("server {id} stopped"));
                 self.watch_death(id, is_backup, shared.of(id));
             }
             DrillFault::Leader => {
@@ -347,7 +367,9 @@ fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
     let mut tablets = status.tablets.iter();
     match fault {
         DrillFault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
-        DrillFault::Server(_) | DrillFault::Leader => !status.recoveries.is_empty(),
+        DrillFault::Server(_) | DrillFault::Hang(_) | DrillFault::Leader => {
+            !status.recoveries.is_empty()
+        }
     }
 }
 

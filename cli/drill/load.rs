@@ -51,6 +51,9 @@ pub(crate) struct LoadDrillArgs {
     /// Kill a server at the end, under load, and check that the crash is detected
     #[arg(long)]
     kill: bool,
+    /// As --kill, but stop the server with SIGSTOP: it falls silent, as after a power loss
+    #[arg(long, conflicts_with = "kill")]
+    hang: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -70,9 +73,12 @@ impl LoadDrillArgs {
         let seen = self.watch(&stage).await?;
         let busy = busy.zip(Busy::now()).map(|(from, to)| to.cores_since(from));
         stage.workload.progress(|_| true).await?;
-        if self.kill {
+        if self.kill || self.hang {
             let last = stage.cluster.servers.len() - 1;
-            let recovery = stage.crash(last).await?;
+            let recovery = match self.hang {
+                true => stage.hang(last).await?,
+                false => stage.crash(last).await?,
+            };
             stage.report.add(recovery.facts());
         }
         let mut load = Measured::default();

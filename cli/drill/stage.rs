@@ -72,6 +72,7 @@ impl Common {
                 replicas: self.replicas,
                 memory: self.memory.unwrap_or(Size(usual)),
                 prefault: self.prefault,
+                suspect_after: self.suspect_after,
                 ..UpArgs::default()
             },
             data: DataSet::of(self.size.0),

@@ -74,10 +74,16 @@ pub const PROBE_EVERY: Duration = Duration::from_millis(100);
 /// Probes without an answer before a suspected server can be decided crashed; and connections
 /// refused before its port counts as closed.
 pub const MIN_PROBES: u32 = 3;
-/// A suspected server that answers no probe for so long is decided crashed.
-pub const CRASH_AFTER: Duration = Duration::from_secs(2);
-/// The same for a server whose port keeps refusing connections. A slow server does not refuse, and
-/// the next process on that port is another server.
+/// A server is decided crashed when it stays silent this much longer than `Settings::suspect_us`.
+pub const LEAST_GRACE: Duration = Duration::from_millis(300);
+/// The same after long stalls of living processes, or while most servers are suspected.
+pub const MOST_GRACE: Duration = Duration::from_secs(2);
+/// After a stall of a living process, the grace is this many times as long as the stall.
+pub const GRACE_PER_STALL: u32 = 3;
+/// The grace then shrinks by one second in this many seconds.
+pub const GRACE_FADES: u32 = 30;
+/// A server whose port refuses connections for so long is decided crashed. A slow server does not
+/// refuse, and the next process on that port is another server.
 pub const CLOSED_CRASH_AFTER: Duration = Duration::from_millis(150);
 /// Between two probes of a server whose connections close.
 pub const PROBE_CLOSED_EVERY: Duration = Duration::from_millis(50);
@@ -143,7 +149,7 @@ const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + MAX_TABLES * 5 + 1_024 < 
 // The largest table fits.
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);
-const _: () = assert!(CRASH_AFTER.as_millis() < NEWCOMER_WAIT.as_millis());
+const _: () = assert!(MOST_GRACE.as_millis() < NEWCOMER_WAIT.as_millis());
 // One reply of a server fits one command.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * TABLET_BYTES + COMMAND_BYTES <= MAX_COMMAND);
 // What a request may bring fits a command, and a full batch of the longest ones fits a record.

@@ -22,6 +22,8 @@ pub(crate) fn ramkeep() -> Command {
             command.env_remove(name);
         }
     }
+    // Tests that run side by side can starve a server without warning.
+    command.env("RAMKEEP_SUSPECT_AFTER", "2s");
     command
 }
 

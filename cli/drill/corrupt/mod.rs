@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use paxos::rng::SplitMix;
 use ramkeep_cluster::Cluster;
+use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
 use ramkeep_wire::{SegmentId, ServerId};
 use rustix::process::Signal;
@@ -87,7 +88,10 @@ impl CorruptArgs {
     /// Runs the drill.
     pub(super) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
-        let mut stage = Stage::begin("corrupt", round, self.setup()?).await?;
+        let mut setup = self.setup()?;
+        // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
+        setup.cluster.suspect_after = PATIENCE;
+        let mut stage = Stage::begin("corrupt", round, setup).await?;
         let victim = stage.random.below(stage.cluster.servers.len() as u64) as usize;
         let dead = ServerId(stage.cluster.servers[victim].announcement.id);
         if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {

@@ -7,7 +7,7 @@
 //!    or a pause (SAFETY 8), and time without CPU is subtracted ([`Liveness::starved`]).
 //! 4. Another server's report only starts a suspicion, at most once per [`REPORT_SPACING`]. The
 //!    leader's own probes decide (SAFETY 10).
-//!    [`REPORT_SPACING`]: the leader's own probes decide (SAFETY 10).
+//! 5. Where living processes have stalled lately, a silent server gets more time ([`Grace`]).
 
 use std::time::Duration;
 
@@ -15,8 +15,33 @@ use ramkeep_wire::coordinator::{Heartbeat, SuspicionCounts};
 use ramkeep_wire::{ListVersion, Micros};
 
 use crate::limits::{
-    CLOSED_CRASH_AFTER, CRASH_AFTER, MIN_PROBES, PROBE_CLOSED_EVERY, PROBE_EVERY, REPORT_SPACING,
+    CLOSED_CRASH_AFTER, GRACE_FADES, GRACE_PER_STALL, LEAST_GRACE, MIN_PROBES, MOST_GRACE,
+    PROBE_CLOSED_EVERY, PROBE_EVERY, REPORT_SPACING,
 };
+
+/// How long a server may stay silent after its heartbeats are overdue.
+#[derive(Debug, Default)]
+pub(super) struct Grace {
+    /// When all stalls so far are forgotten.
+    faded: Micros,
+}
+
+impl Grace {
+    /// A living process, this one or a server, was late by `stall`.
+    pub(super) fn stalled(&mut self, now: Micros, stall: Duration) {
+        let grace = (stall * GRACE_PER_STALL).min(MOST_GRACE);
+        self.faded = self.faded.max(now + grace * GRACE_FADES);
+    }
+
+    /// The grace while `suspected` of `all` servers are suspected. If most are, the likely cause is
+    /// the leader's own network.
+    pub(super) fn at(&self, now: Micros, suspected: usize, all: usize) -> Duration {
+        match 2 * suspected > all {
+            true => MOST_GRACE,
+            false => (self.faded.since(now) / GRACE_FADES).max(LEAST_GRACE),
+        }
+    }
+}
 
 /// The leader's unreplicated knowledge of a living server.
 #[derive(Debug, Default)]
@@ -78,6 +103,18 @@ impl Liveness {
         self.suspicion = None;
     }
 
+    /// For how long the server has been silent; zero before its first report.
+    pub(super) fn silence(&self, now: Micros) -> Duration {
+        match self.heartbeat {
+            Some(_) => now.since(self.heard),
+            None => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn is_suspected(&self) -> bool {
+        self.suspicion.is_some()
+    }
+
     /// Subtracts `late` from the silence, because this coordinator did not run for that long.
     /// Refused connections still count.
     pub(super) fn starved(&mut self, late: Duration) {
@@ -136,8 +173,13 @@ impl Liveness {
         }
     }
 
-    /// Judges the server. Starts a suspicion after `suspect_after` of silence.
-    pub(super) fn judge(&mut self, now: Micros, suspect_after: Duration) -> DetectorVerdict {
+    /// Judges the server. Silence makes it suspected after `suspect_after`, and dead `grace` later.
+    pub(super) fn judge(
+        &mut self,
+        now: Micros,
+        suspect_after: Duration,
+        grace: Duration,
+    ) -> DetectorVerdict {
         if self.suspicion.is_none() && now.since(self.heard) >= suspect_after {
             self.suspect(now);
         }
@@ -147,7 +189,10 @@ impl Liveness {
         let spacing = suspicion.spacing();
         if suspicion.last_probe.is_none_or(|at| now >= at + spacing) {
             // The last probe had its time to be answered.
-            return if suspicion.is_over(now) {
+            // A server that has not reported yet may still be starting, or looking for this leader.
+            let grace = self.heartbeat.as_ref().map_or(MOST_GRACE, |_| grace);
+            let is_silent = now.since(self.heard) >= suspect_after + grace;
+            return if suspicion.probes >= MIN_PROBES && (is_silent || suspicion.is_refused(now)) {
                 DetectorVerdict::Dead
             } else {
                 DetectorVerdict::Probe
@@ -177,13 +222,9 @@ impl Suspicion {
         }
     }
 
-    fn is_over(&self, now: Micros) -> bool {
-        if self.probes < MIN_PROBES {
-            return false;
-        }
+    fn is_refused(&self, now: Micros) -> bool {
         let closed = |since: Micros| now.since(since) >= CLOSED_CRASH_AFTER;
-        let refused = self.refused >= MIN_PROBES && self.closed_since.is_some_and(closed);
-        refused || now.since(self.since) >= CRASH_AFTER
+        self.refused >= MIN_PROBES && self.closed_since.is_some_and(closed)
     }
 }
 
@@ -202,7 +243,7 @@ mod tests {
     ) -> Option<u64> {
         for ms in (from..until).step_by(10) {
             let now = Micros(ms * 1_000);
-            match watch.judge(now, SUSPECT) {
+            match watch.judge(now, SUSPECT, LEAST_GRACE) {
                 DetectorVerdict::Dead => return Some(ms),
                 DetectorVerdict::Probe => {
                     watch.probed(now);
@@ -217,10 +258,23 @@ mod tests {
     #[test]
     fn a_silent_server_is_probed_and_then_dead() {
         let mut watch = Liveness::new(Micros(0));
+        watch.heartbeat = Some(Heartbeat::of(ramkeep_wire::ServerId(1)));
         let mut probes = 0;
         let dead = run(&mut watch, 0, 10_000, |_, _| probes += 1).unwrap();
-        assert!((2_500..2_700).contains(&dead), "{dead}");
+        assert_eq!(dead, 800);
         assert!(probes >= MIN_PROBES);
+    }
+
+    #[test]
+    fn the_grace_grows_with_stalls_and_fades_again() {
+        let (mut grace, ms) = (Grace::default(), Duration::from_millis);
+        grace.stalled(Micros(0), ms(100));
+        assert_eq!(grace.at(Micros(0), 2, 4), LEAST_GRACE);
+        assert_eq!(grace.at(Micros(0), 3, 4), MOST_GRACE);
+        grace.stalled(Micros(0), ms(12_000));
+        grace.stalled(Micros(0), ms(1));
+        let after = [0, 30, 60].map(|seconds| grace.at(Micros(seconds * 1_000_000), 1, 4));
+        assert_eq!(after, [MOST_GRACE, ms(1_000), LEAST_GRACE]);
     }
 
     #[test]
@@ -301,7 +355,7 @@ mod tests {
         assert_eq!(run(&mut watch, 0, 2_000, |_, _| ()), None, "suspected only");
         watch.hear(Micros(60_000_000));
         assert_eq!(
-            watch.judge(Micros(60_000_000), SUSPECT),
+            watch.judge(Micros(60_000_000), SUSPECT, LEAST_GRACE),
             DetectorVerdict::Fine
         );
     }

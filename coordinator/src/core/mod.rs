@@ -50,7 +50,7 @@ use crate::state::State;
 use audit::Audit;
 use backlog::Backlog;
 use damaged::DamageReports;
-use detector::Liveness;
+use detector::{Grace, Liveness};
 use duties::{Duties, Duty};
 use recovery::Recoveries;
 use waiting::{Waiting, Wanted};
@@ -238,6 +238,7 @@ struct LeaderState {
     /// More than half of the servers report a higher ballot: another group leads.
     deposed: bool,
     watches: BTreeMap<ServerId, Liveness>,
+    grace: Grace,
     reported: BTreeMap<ServerId, PendingReports>,
     /// When to propose that a crashed server is fenced.
     fences: BTreeMap<ServerId, Micros>,
@@ -429,8 +430,7 @@ impl Coordinator {
         reply: OrderReply,
     ) {
         self.wake(now);
-        if let Some(watch) = self.leader.watches.get_mut(&server) {
-            watch.hear(now);
+        if self.hear(server).is_some() {
             if *command == OrderCommand::Probe {
                 self.claim_is_refused(server);
             }
@@ -499,6 +499,7 @@ impl Coordinator {
     fn wake(&mut self, now: Micros) {
         let promised = self.next_timeout().map_or(now, |due| due.max(self.now));
         let late = now.since(promised);
+        self.leader.grace.stalled(now, late);
         if now.since(self.now) >= PAUSE_SEEN {
             for watch in self.leader.watches.values_mut() {
                 watch.hear(now);

@@ -224,15 +224,29 @@ impl Coordinator {
         self.leader.duties.confirmed(self.now, owner, duty, pieces)
     }
 
+    /// Notes a sign of life of a server, and how late it came. `None`: the server is not watched.
+    pub(super) fn hear(&mut self, server: ServerId) -> Option<&mut Liveness> {
+        let watch = self.leader.watches.get_mut(&server)?;
+        let heartbeat = self.state.settings().map_or(0, |s| s.heartbeat_us);
+        let usual = Duration::from_micros(heartbeat.into());
+        let stall = watch.silence(self.now).saturating_sub(usual);
+        self.leader.grace.stalled(self.now, stall);
+        watch.hear(self.now);
+        Some(watch)
+    }
+
     fn judge(&mut self) {
         let (now, after) = (self.now, self.suspect_after());
+        let watches = &self.leader.watches;
+        let suspected = watches.values().filter(|one| one.is_suspected()).count();
+        let grace = self.leader.grace.at(now, suspected, watches.len());
         let mut asked = Vec::new();
         let mut dead = Vec::new();
         for (server, watch) in &mut self.leader.watches {
             if watch.declaring {
                 continue;
             }
-            match watch.judge(now, after) {
+            match watch.judge(now, after, grace) {
                 DetectorVerdict::Fine | DetectorVerdict::Wait => {}
                 DetectorVerdict::Probe => {
                     watch.probed(now);

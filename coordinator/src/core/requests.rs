@@ -197,8 +197,7 @@ impl Coordinator {
         self.list_confirmed(server, report.list);
         let damaged = report.damaged.iter();
         damaged.for_each(|replica| self.leader.damaged.note(*replica));
-        if let Some(watch) = self.leader.watches.get_mut(&server) {
-            watch.hear(self.now);
+        if let Some(watch) = self.hear(server) {
             watch.heartbeat = Some(report);
             self.claim_is_refused(server);
         }

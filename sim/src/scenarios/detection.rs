@@ -84,12 +84,16 @@ pub(super) fn detection_one_that_hangs_is_told_of_by_others_and_dies_by_the_lead
         is_told_of,
         "no report made the leader suspect the hanging server",
     )?;
-    stage.world.pause(process, Duration::from_millis(1_500));
-    stage.pass(3_000);
-    ensure(dead(&stage)?.is_empty(), "a 1.5 s pause counted as a crash")?;
+    // Each stall that the server survives makes the leader more patient.
+    for pause in [600, 1_500] {
+        stage.world.pause(process, Duration::from_millis(pause));
+        stage.pass(pause + 500);
+        ensure(dead(&stage)?.is_empty(), "a pause counted as a crash")?;
+    }
+    stage.pass(60_000);
     stage.world.pause(process, Duration::from_secs(10));
-    stage.pass(2_500);
-    ensure(dead(&stage)?.len() == 1, "no crash decided after 2.5 s")?;
+    stage.pass(900);
+    ensure(dead(&stage)?.len() == 1, "no crash decided after 0.9 s")?;
     stage.group_is_sound()
 }
 

@@ -328,7 +328,7 @@ fn a_silent_server_is_probed_and_decided_crashed() {
     world.create("t");
     world.obey(ALONE, is_take);
     world.alive.remove(&silent);
-    world.run(2_000);
+    world.run(650);
     assert_eq!(world.state_of(silent), ServerState::Up);
     assert!(
         world
@@ -336,7 +336,7 @@ fn a_silent_server_is_probed_and_decided_crashed() {
             .iter()
             .all(|(server, _)| *server == silent)
     );
-    world.run(1_500);
+    world.run(300);
     assert_eq!(world.state_of(silent), ServerState::Crashed);
     assert_eq!(world.state_of(other), ServerState::Up);
     assert_eq!(world.beat(silent), Answer::Refused(Refused::Crashed));
