@@ -5,6 +5,7 @@
 //! 1. The published end is never later than the grants allow. It is lowered before the master sends
 //!    a message that makes another grant necessary.
 //! 2. Once fenced, a master never holds the lease again.
+//! 3. An unused lease *rests*: it is not renewed, and runs out. The next reader waits for a grant.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,16 +34,23 @@ pub(crate) struct LeaseEnd {
     /// Without a lease, replies wait for it until this time.
     patience: AtomicU64,
     fenced: AtomicBool,
+    /// A reader has asked since [`LeaseEnd::take_used`].
+    used: AtomicBool,
+    rests: AtomicBool,
 }
 
 impl LeaseEnd {
     /// The state of the lease at `now`. Read the clock after the lookup.
     #[inline]
     pub(crate) fn at(&self, now: Micros) -> MasterLease {
+        if !self.used.load(Ordering::Relaxed) {
+            self.used.store(true, Ordering::Relaxed);
+        }
+        let may_come = || self.rests() || now.0 < self.patience.load(Ordering::Acquire);
         let held = now.0 < self.until.load(Ordering::Acquire) && !self.is_fenced();
         if held || mutants::READ_WITHOUT_LEASE.is_planted() {
             MasterLease::Held
-        } else if now.0 < self.patience.load(Ordering::Acquire) && !self.is_fenced() {
+        } else if may_come() && !self.is_fenced() {
             MasterLease::Lost
         } else {
             MasterLease::Gone
@@ -61,6 +69,27 @@ impl LeaseEnd {
             self.patience.store((ends + patience).0, Ordering::Release);
         }
         self.until.store(until.0, Ordering::Release);
+    }
+
+    /// Whether a reader has asked for the lease since the last call.
+    pub(crate) fn take_used(&self) -> bool {
+        self.used.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn rests(&self) -> bool {
+        self.rests.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn rest(&self) {
+        self.rests.store(true, Ordering::Release);
+    }
+
+    /// Ends a rest. Replies wait for the first grants until `patience`.
+    pub(crate) fn resume(&self, patience: Micros) {
+        if self.rests() {
+            self.patience.fetch_max(patience.0, Ordering::AcqRel);
+            self.rests.store(false, Ordering::Release);
+        }
     }
 
     #[inline]

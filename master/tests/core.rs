@@ -215,3 +215,37 @@ fn without_backups_the_coordinator_grants_the_lease_from_when_it_was_asked() {
     master.handle_tick(Micros(320_000));
     assert!(master.store().write_refusal().is_none());
 }
+
+#[test]
+fn an_unused_lease_runs_out_and_the_next_reader_waits_for_a_new_one() {
+    let master = master_with(1);
+    told(&master, 1, &[(1, Up), (2, Up)]);
+    master.link_up(ServerId(2));
+    let granted = ReplicateAck {
+        segment: HEAD,
+        epoch: ReplicationEpoch(1),
+        length: 0,
+        status: ReplicateStatus::Done,
+        flags: 0,
+        lease_us: 200_000,
+    };
+    let renews = |now| {
+        let mut sent = Sent::default();
+        master.pump(now, &mut sent);
+        for to in &sent.0 {
+            master.handle_ack(now, *to, &granted);
+        }
+        !sent.0.is_empty()
+    };
+    let ticks = (1..100).map(|tick| Micros(tick * 50_000));
+    let ticks = ticks.inspect(|now| master.handle_tick(*now));
+    assert_eq!(ticks.filter(|now| renews(*now)).count(), 40);
+    let now = Micros(5_000_000);
+    assert_eq!(master.lease(now), MasterLease::Lost);
+    master.resume(now);
+    assert!(renews(now));
+    assert_eq!(master.lease(now), MasterLease::Lost);
+    assert_eq!(master.lease(Micros(5_200_000)), MasterLease::Gone);
+    assert!(!renews(now));
+    assert_eq!(master.lease(now), MasterLease::Held);
+}

@@ -554,3 +554,13 @@ fn what_a_backup_answers_reaches_the_recovery() {
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
 }
+
+#[test]
+fn an_idle_server_ticks_seldom_until_an_order_comes() {
+    let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
+    stage.run(SECOND);
+    stage.run(stage.core.next_timeout().unwrap().since(stage.now));
+    assert_eq!(stage.core.next_timeout(), Some(stage.now + 5 * TICK));
+    stage.order(5, OrderCommand::DropTables(vec![TableId(1)]));
+    assert_eq!(stage.core.next_timeout(), Some(stage.now + TICK));
+}

@@ -18,7 +18,7 @@ mod reports;
 mod scrub;
 mod scrub_state;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -26,7 +26,7 @@ use ramkeep_memory::Slot;
 use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
-    Ballot, EndedRound, ListVersion, Micros, ReplicationEpoch, SegmentId, ServerId,
+    Ballot, EndedRound, ListVersion, LogPosition, Micros, ReplicationEpoch, SegmentId, ServerId,
 };
 
 pub use config::MasterConfig;
@@ -55,6 +55,9 @@ const FRESH_HEARTBEATS: u64 = 2;
 /// Heartbeats per lease length of a master without backups.
 const COORDINATOR_RENEWALS: u64 = 4;
 
+/// A master without requests for this many lease lengths stops renewing its lease.
+const REST_AFTER_LEASES: u32 = 10;
+
 /// Takes what the master sends to backups.
 pub trait Sink {
     /// A replication message with its bytes.
@@ -75,6 +78,7 @@ pub struct Master {
     recoveries: Mutex<RecoveryMaster>,
     /// Version of the latest server list. The shell polls it to find new servers to connect to.
     list_version: AtomicU64,
+    is_calm: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -92,6 +96,10 @@ struct ControlPlane {
     scrub: Scrub,
     copies: CopyHashes,
     waited: Waited,
+    /// Where the log ended at the last tick.
+    appended: LogPosition,
+    /// When the master last had requests or other work.
+    busy: Micros,
     /// Progress in learning which client leases have ended.
     clients: EndedRound,
 }
@@ -155,6 +163,8 @@ impl Master {
             scrub: Scrub::default(),
             copies: CopyHashes::default(),
             waited: Waited::default(),
+            appended: LogPosition::ZERO,
+            busy: Micros(0),
             clients: EndedRound::default(),
         };
         Ok(Self {
@@ -164,6 +174,7 @@ impl Master {
             control: Mutex::new(control),
             lease: LeaseEnd::default(),
             list_version: AtomicU64::new(0),
+            is_calm: AtomicBool::new(false),
         })
     }
 
@@ -373,8 +384,47 @@ impl Master {
                 *due > now
             });
         self.set_gate(now, control);
+        let waited = control.waited.us;
         control.waited.note(now, self.store.writer().waits());
-        self.store.sweep(SWEEP_BUCKETS);
+        let sweeps = self.store.sweep(SWEEP_BUCKETS);
+        let appended = self.store.writer().log().appended_position();
+        let is_calm = std::mem::replace(&mut control.appended, appended) == appended
+            && !sweeps
+            && control.waited.us == waited
+            && control.replication.is_calm()
+            && self.recoveries().is_idle();
+        self.is_calm.store(is_calm, Ordering::Relaxed);
+        self.follow_use(now, control);
+    }
+
+    /// Lets the lease rest if it has long been unused, and ends the rest when it is used.
+    fn follow_use(&self, now: Micros, control: &mut ControlPlane) {
+        let settings = &self.config.settings;
+        let length = Duration::from_micros(settings.lease_us.into());
+        if self.lease.take_used() || !self.is_calm() || settings.replicas == 0 {
+            control.busy = now;
+            self.lease.resume(now + length);
+        } else if now.since(control.busy) >= length * REST_AFTER_LEASES {
+            self.lease.rest();
+        }
+        control.replication.renews = !self.rests();
+    }
+
+    /// Ends the rest of a lease that a reader has asked for. Call [`Master::pump`] afterwards.
+    pub fn resume(&self, now: Micros) {
+        self.follow_use(now, &mut self.control.lock());
+    }
+
+    /// Whether the lease is not renewed. A reader that needs it then calls [`Master::resume`].
+    #[must_use]
+    pub fn rests(&self) -> bool {
+        self.lease.rests()
+    }
+
+    /// Whether the last tick found no writes and no work under way. Ticks may then be rare.
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        self.is_calm.load(Ordering::Relaxed)
     }
 
     /// Version of the latest server list.
@@ -383,7 +433,7 @@ impl Master {
         ListVersion(self.list_version.load(Ordering::Acquire))
     }
 
-    /// The living backups and their addresses. The shell keeps a connection to each.
+    /// The living backups, by id, and their addresses. The shell keeps a connection to each.
     #[must_use]
     pub fn backups(&self) -> Vec<(ServerId, Vec<String>)> {
         let control = self.control.lock();

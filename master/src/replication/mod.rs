@@ -64,9 +64,9 @@ const COPY_TRIES: usize = 16;
 const MAX_BACK_OFF_US: u64 = 30_000_000;
 /// Slow backups that are replaced at once before the master backs off (SAFETY 10).
 const MAX_SUSPECTED: usize = 2;
-/// Pumps come every few milliseconds. A gap this long means that the master itself was paused, so
+/// Pumps come at least every 50 ms. A gap this long means that the master itself was paused, so
 /// missing answers say nothing about its backups.
-const OWN_PAUSE: Duration = Duration::from_millis(50);
+const OWN_PAUSE: Duration = Duration::from_millis(60);
 
 /// What replication needs of the log. Implemented by the store's writer.
 pub trait ReplicatedLog {
@@ -159,6 +159,8 @@ pub struct Replication {
     short_since: Option<Micros>,
     /// What backups have granted.
     leases: Leases,
+    /// Whether idle replicas are asked for new grants.
+    pub(crate) renews: bool,
     /// When `pump` was called last.
     pumped: Micros,
     /// When the last answered request to the coordinator was sent; `None` if one failed since.
@@ -186,6 +188,7 @@ impl Replication {
             recovering_since: None,
             short_since: None,
             leases: Leases::default(),
+            renews: true,
             pumped: Micros(0),
             coordinator_heard: Some(Micros(0)),
             next_change_not_before: Micros(0),
@@ -421,6 +424,18 @@ impl Replication {
                 .map(|backup| self.leases.until(backup))
         });
         until.min().unwrap_or_default()
+    }
+
+    /// Whether only lease renewals are left to do: nothing lacks a replica or awaits an answer.
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        let is_settled = |segment: &Replicated| {
+            segment.change.is_none()
+                && !segment.is_short(self.config.replicas)
+                && segment.replicas.iter().all(|one| one.in_flight.is_empty())
+        };
+        let mut heads = self.heads().map(|(_, head)| head);
+        self.lacking.is_empty() && self.active.len() <= 1 && heads.all(is_settled)
     }
 
     /// Whether writes have waited too long for enough backups and are refused from now on.

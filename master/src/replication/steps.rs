@@ -61,7 +61,7 @@ impl Replication {
                 replica.sent(now, &step, wanted.epoch);
             }
             let due = wanted.lease && self.leases.due(now, to, self.config.renew_us);
-            if let Some(step) = replica.renewal().filter(|_| due) {
+            if let Some(step) = replica.renewal().filter(|_| due && self.renews) {
                 self.leases.asked(now, to);
                 let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);
                 send(ReplicationOutput::Replicate { to, message });

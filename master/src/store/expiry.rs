@@ -39,6 +39,12 @@ pub struct ExpiryStep {
 }
 
 impl Store {
+    /// Whether an object may be overdue.
+    #[must_use]
+    pub fn has_overdue(&self, now: WallTime) -> bool {
+        self.writer().deadlines.is_due(now)
+    }
+
     /// Removes some overdue objects. Does nothing before the earliest deadline.
     pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
         let mut writer = self.writer();

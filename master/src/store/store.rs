@@ -220,12 +220,15 @@ impl Store {
 
     /// Faults in the memory that is needed next, and releases log memory that the index now needs.
     /// Call from a background thread, about ten times a second.
-    pub fn populate_ahead(&self) {
+    /// Returns true if it gave memory back instead; there may be more to give.
+    pub fn populate_ahead(&self) -> bool {
         self.index.populate_ahead();
         let segments = self.writer().segments();
-        if !self.memory.release_beyond(segments) {
+        let released = self.memory.release_beyond(segments);
+        if !released {
             self.memory.populate_next();
         }
+        released
     }
 
     /// The log's durable position.

@@ -130,6 +130,10 @@ impl<C: LinkCarrier> DataLine<C> {
         }
         if lease() != MasterLease::Held {
             plane.wait_for_lease();
+            if master.rests() {
+                master.resume(clock());
+                plane.pump(clock());
+            }
             // The lease may have been renewed or given up before the wait was announced.
             released |= data.release(store, wall, lease, out);
         } else {

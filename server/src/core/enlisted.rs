@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand};
-use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
+use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, ServerId};
 
 use super::fetching::Fetches;
 use super::interface::{
@@ -27,6 +27,10 @@ use crate::mutants;
 
 /// The interval between ticks.
 const TICK: Duration = Duration::from_millis(10);
+/// The interval while nothing is under way. Waking up is most of an idle server's work.
+const CALM_TICK: Duration = Duration::from_millis(50);
+/// The fewest ticks in a lease length, because ticks renew the master lease.
+const TICKS_PER_LEASE: u32 = 4;
 /// The interval between pumps while segments are being re-replicated.
 const HEALING_TICK: Duration = Duration::from_millis(1);
 /// How long a request waits for a leader: long enough for an election.
@@ -50,6 +54,11 @@ pub(super) struct Enlisted<S, C> {
     /// The last logged reason why reports are refused.
     refused: Option<Refused>,
     next_tick: Micros,
+    calm_tick: Duration,
+    /// Set while nothing is under way: the next tick can wait until then.
+    pub(super) calm_until: Option<Micros>,
+    /// The server list to whose backups all connections are up.
+    connected: Option<ListVersion>,
     pumped: Micros,
     links: Wires<ServerId>,
     probes: Probes,
@@ -68,6 +77,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         plane: Option<Arc<DataPlane<C>>>,
     ) -> Self {
         let heartbeat = Duration::from_micros(settings.heartbeat_us.into());
+        let lease = Duration::from_micros(settings.lease_us.into());
         let renew = plane
             .as_ref()
             .and_then(|plane| plane.master().renew_every());
@@ -88,6 +98,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             is_reporting: false,
             refused: None,
             next_tick: now,
+            calm_tick: CALM_TICK.min(lease / TICKS_PER_LEASE),
+            calm_until: None,
+            connected: None,
             pumped: now,
             links: Wires::new(WirePurpose::Links as u8, links),
             probes: Probes::new(WirePurpose::Probes as u8, me, config.seed),
@@ -121,6 +134,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return;
         }
         self.list = list.clone();
+        self.calm_until = None;
         if !mutants::KNOW_BEFORE_FENCING.is_planted() {
             self.fence();
         }
@@ -154,6 +168,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     .asking
                     .ask(now, RequestPurpose::Suspicion, request, until);
             }
+            let is_calm = self.probes.is_calm() && self.master().is_none_or(|one| one.is_calm());
+            // Even the longer pause ends within a lease that a reader gets meanwhile.
+            let rests = self.master().is_none_or(|one| one.rests());
+            let pause = self.calm_tick * if rests { 2 } else { 1 };
+            self.calm_until = is_calm.then_some(now + pause);
         }
         self.report(now, outlet, resident);
         let Some(plane) = self.plane.clone() else {
@@ -180,20 +199,27 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if self.fetches.is_due() {
             return Micros(0);
         }
-        let due = self.next_tick;
+        let calm = self.calm_until.unwrap_or_default().min(self.next_report);
+        let due = self.next_tick.max(calm);
         self.next_healing().map_or(due, |healing| healing.min(due))
     }
 
     /// Keeps a connection to every living backup, and none to others.
     fn connect_backups(&mut self, now: Micros, plane: &DataPlane<C>) {
+        let version = plane.master().list_version();
+        if self.connected == Some(version) {
+            return;
+        }
         let backups = plane.master().backups();
-        let wanted = |server: &ServerId| backups.iter().any(|(known, _)| known == server);
+        let wanted = |server: &ServerId| backups.binary_search_by_key(server, |one| one.0).is_ok();
         self.links.retain(wanted);
         for (server, addresses) in &backups {
             let to = Party::server(*server);
             self.links.ensure(now, server, addresses, to);
         }
         let links = &self.links;
+        let are_up = backups.iter().all(|(server, _)| links.is_up(server));
+        self.connected = are_up.then_some(version);
         let is_current = |server: &ServerId, number| {
             let wire = links.wire(server);
             wire.is_some_and(|wire| wire.number == number)
@@ -353,6 +379,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         wire: WireId,
         end: &WireEnd,
     ) {
+        self.calm_until = None;
         match room {
             WirePurpose::Control => {}
             WirePurpose::Probes => self.probes.handle_down(now, wire, end),
@@ -374,6 +401,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let Some((server, was_up)) = self.links.handle_down(now, wire) else {
             return;
         };
+        self.connected = None;
         if !was_up {
             return;
         }

@@ -92,6 +92,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return OrderReply::StaleBallot(self.ballot);
         }
         self.ballot = self.ballot.max(order.ballot);
+        self.calm_until = None;
         if let OrderCommand::UpdateServers(list) = &order.command {
             self.take_list(list);
         }

@@ -79,7 +79,16 @@ impl Prober {
     /// Whether a server is one to be probed.
     #[must_use]
     pub fn knows(&self, server: ServerId) -> bool {
-        self.peers.iter().any(|(known, _)| *known == server)
+        // The server list is ordered by id.
+        self.peers
+            .binary_search_by_key(&server, |peer| peer.0)
+            .is_ok()
+    }
+
+    /// Whether no probe waits for its answer.
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        self.asked.is_none()
     }
 
     /// Probes the living servers of `list` from now on, if the list is newer.

@@ -45,6 +45,10 @@ impl Probes {
         &mut self.calls
     }
 
+    pub(super) fn is_calm(&self) -> bool {
+        self.prober.is_calm()
+    }
+
     /// Stops probing the servers that the list does not name as living.
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.prober.take_list(list);

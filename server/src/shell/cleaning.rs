@@ -7,7 +7,7 @@ use std::time::Duration;
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
 
-use super::threads::Threads;
+use super::threads::{CALM_WAIT, Threads};
 use crate::core::DataPlane;
 
 /// The pause of an idle cleaner. Clients write less in this time than is kept free.
@@ -16,8 +16,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(5);
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
-/// is durable.
-pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
+/// is durable, and `calm` when the master gets work.
+pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: Arc<Threads>) {
     let weak = Arc::downgrade(plane);
     let work = move || {
         let mut expires_at = clock::now();
@@ -37,6 +37,12 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>) {
                     threads.leave();
                 }
                 Cleaned::Rests if now >= expires_at => {}
+                Cleaned::Rests
+                    if master.is_calm() && !master.store().has_overdue(clock::wall()) =>
+                {
+                    drop(plane);
+                    calm.wait(CALM_WAIT);
+                }
                 Cleaned::Rests => {
                     drop(plane);
                     thread::sleep(CHECK_EVERY);

@@ -6,23 +6,33 @@ use std::time::Duration;
 
 use ramkeep_rpc::Link;
 
+use super::threads::{CALM_WAIT, Threads};
 use crate::core::DataPlane;
 
 /// The pause between two checks for memory that will be needed next.
 const POPULATE: Duration = Duration::from_millis(25);
 
 /// Starts a thread that makes memory resident ahead of its use, so that workers do not lose
-/// milliseconds to page faults. The thread ends with the server.
-pub(super) fn populate_ahead(plane: &Arc<DataPlane<Link>>, all: bool) {
+/// milliseconds to page faults. The thread ends with the server. `calm` wakes it when the master
+/// gets work, and `replays` when a replay has used up a segment.
+pub(super) fn populate_ahead(
+    plane: &Arc<DataPlane<Link>>,
+    all: bool,
+    calm: Arc<Threads>,
+    replays: Arc<Threads>,
+) {
     let weak = Arc::downgrade(plane);
     let work = move || {
         if let Some(plane) = weak.upgrade().filter(|_| all) {
             plane.master().store().populate();
         }
         while let Some(plane) = weak.upgrade() {
-            plane.master().store().populate_ahead();
+            let is_done = !plane.master().store().populate_ahead() && plane.master().is_calm();
             drop(plane);
-            std::thread::sleep(POPULATE);
+            match is_done {
+                true => calm.wait(CALM_WAIT),
+                false => replays.wait(POPULATE),
+            }
         }
     };
     let spawned = std::thread::Builder::new()

@@ -58,7 +58,7 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
             Driven::Told => {
                 shell.wake_timer();
                 // Prepare memory for the next segment.
-                store.populate_ahead();
+                shell.populating.unpark();
             }
             Driven::WaitsForBackups => {
                 wait_for_backups(shell, plane);

@@ -27,7 +27,7 @@ use crate::core::{
 };
 
 /// How often the resident memory of the process is measured.
-const RESIDENT_EVERY: Duration = Duration::from_millis(100);
+const RESIDENT_EVERY: Duration = Duration::from_secs(1);
 
 /// The options of a server.
 #[derive(Clone, Debug)]
@@ -63,6 +63,10 @@ pub struct ServerShell {
     identity: Identity,
     wiring: Wiring,
     pub(super) threads: Arc<Threads>,
+    /// The threads that sleep while the master is calm.
+    calm: Arc<Threads>,
+    /// The thread that makes memory resident.
+    pub(super) populating: Arc<Threads>,
     prefault: bool,
     /// Wakes the timer task early.
     timer: Notify,
@@ -124,6 +128,8 @@ impl ServerShell {
             wiring: Wiring::new(identity.clone(), PollMode::Never, runtime),
             identity,
             threads: Arc::default(),
+            calm: Arc::default(),
+            populating: Arc::default(),
             prefault: options.prefault,
             timer: Notify::new(),
             sleeps_until: AtomicU64::new(0),
@@ -153,6 +159,9 @@ impl ServerShell {
             });
             if let Some(end) = self.ended.lock().take() {
                 return end;
+            }
+            if self.plane().is_some_and(|plane| !plane.master().is_calm()) {
+                self.calm.unpark();
             }
             self.sleep_until(due).await;
         }
@@ -244,8 +253,13 @@ impl ServerShell {
 
     fn begin(&self, plane: &Arc<DataPlane<Link>>) {
         plane.wake_on_durable(Waker::from(self.threads.clone()));
-        memory::populate_ahead(plane, self.prefault);
-        cleaning::clean(plane, self.threads.clone());
+        memory::populate_ahead(
+            plane,
+            self.prefault,
+            self.calm.clone(),
+            self.populating.clone(),
+        );
+        cleaning::clean(plane, self.threads.clone(), self.calm.clone());
         // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));
     }

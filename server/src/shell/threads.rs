@@ -1,11 +1,15 @@
-//! Wakes the threads that wait for backups: the replay threads and the cleaner.
+//! Wakes the threads that wait: for backups, or for a calm master to get work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Wake;
 use std::thread::Thread;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+
+/// The longest sleep of a background thread while the master is calm.
+pub(super) const CALM_WAIT: Duration = Duration::from_millis(500);
 
 /// Threads that wait.
 #[derive(Debug, Default)]
@@ -21,6 +25,13 @@ impl Threads {
         if self.count.load(Ordering::Relaxed) > 0 {
             self.all.lock().iter().for_each(Thread::unpark);
         }
+    }
+
+    /// Sleeps until the threads are woken, at most for `time`.
+    pub(super) fn wait(&self, time: Duration) {
+        self.enter();
+        std::thread::park_timeout(time);
+        self.leave();
     }
 
     pub(super) fn enter(&self) {

@@ -8,6 +8,7 @@ use super::stage::{REPLICAS, ScenarioStage, ensure};
 use crate::clock::MAX_DRIFT_PPM;
 use crate::history::{Invocation, Observed};
 use crate::network::Direction::{Both, OneWay};
+use crate::node::ServerNode;
 use crate::trace::Lines;
 
 /// A cut that outlasts a scenario, in milliseconds.
@@ -324,6 +325,12 @@ impl ScenarioStage {
     ) -> Played {
         let (coordinator, id) = (self.coordinator, self.master_id());
         self.until(what, |stage| {
+            // As a reader would, keep the lease in use. A resting master has no grants to outwait.
+            let master = stage
+                .world
+                .server(stage.master)
+                .and_then(ServerNode::master);
+            let _lease = master.map(|master| master.lease(stage.now()));
             let node = stage.world.coordinator(coordinator);
             node.is_some_and(|n| n.core().state().servers().by_id(id).is_none_or(&holds))
         })

@@ -219,6 +219,12 @@ pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lin
 /// *R takes ownership, the dead master's replicas are freed, R dies: what it had replayed is
 /// durable.*
 pub(super) fn safety_17_what_a_recovery_master_owns_is_durable(lines: Lines) -> Played {
+    // At one of these speeds the leader asks between the replay's end and its replication.
+    let mut slowness = (200..=600).step_by(50);
+    slowness.try_for_each(|times| an_heir_dies_at_once(times, lines))
+}
+
+fn an_heir_dies_at_once(slowness: u64, lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let heir = stage.add_master()?;
     for number in 0..12 {
@@ -230,7 +236,10 @@ pub(super) fn safety_17_what_a_recovery_master_owns_is_durable(lines: Lines) -> 
     for machine in stage.backups.clone() {
         let until = stage.now() + std::time::Duration::from_secs(20);
         let backup = stage.process(machine);
-        stage.world.network.slow_down(process, backup, 300, until);
+        stage
+            .world
+            .network
+            .slow_down(process, backup, slowness, until);
     }
     let server = stage.server_of(heir);
     stage.until("it owns the tablets", |stage| stage.owns(server))?;

@@ -133,14 +133,18 @@ pub(super) fn safety_03_late_bytes_of_an_older_epoch_change_nothing(lines: Lines
 /// A late request to record an older epoch does not undo a newer record.
 pub(super) fn safety_03_a_record_that_comes_late_is_refused(lines: Lines) -> Played {
     // The request must arrive after the next change is recorded, but before the floor rises and
-    // refuses it anyway. One of these delays hits that window.
-    [15, 20, 25, 30, 40]
-        .into_iter()
-        .try_for_each(|late| a_record_so_late(late, lines))
+    // refuses it anyway. One of these delays hits that window, whenever heartbeats leave.
+    for wait in [0, 13, 26, 39] {
+        for late in [15, 20, 25, 30, 40] {
+            a_record_so_late(wait, late, lines)?;
+        }
+    }
+    Ok(())
 }
 
-fn a_record_so_late(late: u64, lines: Lines) -> Played {
+fn a_record_so_late(wait: u64, late: u64, lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(5, lines)?;
+    stage.pass(wait);
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
