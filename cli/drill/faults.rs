@@ -22,6 +22,10 @@ use crate::failure::Failure;
 /// How long a recovery must be reported as stuck before the drill stops waiting.
 const STUCK_FOR: Duration = Duration::from_secs(5);
 
+/// The pause between two looks at a recovery. Each look connects to all coordinators, which takes
+/// CPU time from the recovery.
+const WATCH_EVERY: Duration = Duration::from_millis(15);
+
 /// What a drill does to a cluster.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DrillFault {
@@ -296,8 +300,14 @@ impl RecoveryWatch<'_> {
                 let what = format_args!("the crash was not decided within {PATIENCE:?}");
                 return Err(Failure::new(what));
             }
+            // A fault that is still to come must not miss the recovery.
+            let pause = if next.is_empty() {
+                WATCH_EVERY
+            } else {
+                ASK_EVERY
+            };
             // A large status is expensive: use at most half of the leader's time.
-            tokio::time::sleep(ASK_EVERY.max(asked.elapsed())).await;
+            tokio::time::sleep(pause.max(asked.elapsed())).await;
         }
     }
 

@@ -1,15 +1,14 @@
 //! Fetches segments: chooses the next segment and its backup, and collects the bytes.
 //!
 //! # Invariants
-//! 1. A segment is fetched from one backup at a time. Its bytes count against the memory limit
-//!    until the replayer is done with it.
+//! 1. A segment is fetched from one backup at a time.
 
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{Aim, AskId, Fetch, FetchTarget, Fetched, Gather, Inventory, MAX_BYTES};
+use super::{Aim, AskId, Fetch, FetchTarget, Fetched, Gather, Inventory, MAX_FETCHES};
 
 /// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
 /// other requests in between.
@@ -39,14 +38,13 @@ impl Gather {
 
     /// Begins to fetch the newest segment that has a copy within reach, if there is room.
     pub(super) fn begin_fetch(&mut self, now: Micros) -> bool {
+        if self.fetches.len() + self.fetched.len() >= MAX_FETCHES {
+            return false;
+        }
         let mut chosen = None;
         for (&segment, needed) in self.needed.iter().rev() {
             if needed.taken || (needed.proved && self.aim == Aim::Prove) {
                 continue;
-            }
-            // One segment is always allowed.
-            if self.bytes > 0 && self.bytes + needed.length as usize > MAX_BYTES {
-                break;
             }
             let usable = |(server, info): &(ServerId, &ReplicaInfo)| {
                 let backup = self.inventory.backups.get(server);
@@ -69,7 +67,6 @@ impl Gather {
         self.needed
             .entry(segment)
             .and_modify(|one| one.taken = true);
-        self.bytes += length as usize;
         if let Some(backup) = self.inventory.backups.get_mut(&from) {
             backup.fetches += 1;
         }
@@ -174,10 +171,9 @@ impl Gather {
 
     /// A segment is neither being fetched nor with the replayer any more.
     pub(super) fn release(&mut self, segment: SegmentId) {
-        if let Some(needed) = self.needed.get_mut(&segment)
-            && std::mem::replace(&mut needed.taken, false)
-        {
-            self.bytes -= needed.length as usize;
+        if let Some(needed) = self.needed.get_mut(&segment) {
+            needed.taken = false;
         }
+        self.is_searched = false;
     }
 }

@@ -11,9 +11,10 @@ impl Gather {
     /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
     /// them up. A lost segment that is available again becomes needed again.
     pub(super) fn note_missing(&mut self, now: Micros) {
-        if !self.inventory.is_settled(now) {
+        if !self.inventory.is_settled(now) || (self.is_searched && self.lost.is_empty()) {
             return;
         }
+        self.is_searched = true;
         let is_missing = |(segment, needed): &(&SegmentId, &Needed)| {
             !needed.taken && !self.is_available(**segment, needed)
         };

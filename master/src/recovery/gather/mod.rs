@@ -6,8 +6,8 @@
 //! 2. A segment is done when it is replayed. A damaged replica is set aside and the next one is
 //!    fetched. If none is left, the segment is lost and the replay stops. The other segments are
 //!    still proved, so that one failure names all lost segments.
-//! 3. Bytes fetched or waiting to be replayed are at most [`MAX_BYTES`], requests in flight at most
-//!    [`MAX_ASKS`].
+//! 3. At most [`MAX_FETCHES`] segments are being fetched or wait for the replayer. At most
+//!    [`MAX_ASKS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is proved and measured first, then fetched again (SAFETY 26).
 
@@ -27,8 +27,8 @@ use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
 
 use super::inventory::Inventory;
 
-/// Bytes of segments fetched and not yet replayed, in one recovery.
-pub const MAX_BYTES: usize = 8 * SEGMENT_SIZE;
+/// Segments that one recovery fetches ahead of its replayer. Each takes a buffer of fresh memory.
+pub const MAX_FETCHES: usize = 6;
 /// Requests in flight for one recovery.
 pub const MAX_ASKS: usize = 16;
 
@@ -130,8 +130,8 @@ pub(super) struct Gather {
     last_ask: u64,
     /// Whole segments for the replayer.
     fetched: VecDeque<Fetched>,
-    /// Bytes of segments in `fetches` and with the replayer.
-    bytes: usize,
+    /// No replica was lost since the last search for missing segments.
+    is_searched: bool,
     replayed: (u32, u64),
     finishing: bool,
     /// Buffers of finished segments, kept for reuse.
@@ -167,7 +167,7 @@ impl Gather {
             asks: BTreeMap::new(),
             last_ask: 0,
             fetched: VecDeque::new(),
-            bytes: 0,
+            is_searched: false,
             replayed: (0, 0),
             finishing: false,
             spare: Vec::new(),
@@ -192,6 +192,7 @@ impl Gather {
 
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.inventory.take_list(list, self.master);
+        self.is_searched = false;
         self.give_up_where(|inventory, fetch| !inventory.backups.contains_key(&fetch.from));
         let backups = &self.inventory.backups;
         self.asks
@@ -299,6 +300,13 @@ impl Gather {
         if let FetchTarget::Inventory = asked {
             backup.asked = false;
         }
+        self.is_searched &= matches!(
+            (asked, &answer),
+            (
+                FetchTarget::Bytes(..),
+                Some((BackupResponse::Bytes { .. }, _))
+            )
+        );
         match (asked, answer) {
             (_, Some((BackupResponse::NotYet { wait_us }, _))) => {
                 backup.postponed(now, Duration::from_micros(wait_us));
@@ -352,6 +360,7 @@ impl Gather {
         admitted: bool,
     ) -> Result<(), String> {
         self.has_digest = true;
+        self.is_searched = false;
         self.end_waits = true;
         if let Some(end) = self.needed.get_mut(&self.end.segment) {
             end.proved = true;
@@ -411,7 +420,6 @@ impl Gather {
         memory.clear();
         self.spare.push(memory);
         if let Some(done) = self.needed.remove(&segment) {
-            self.bytes -= done.length as usize;
             self.replayed.0 += 1;
             self.replayed.1 += u64::from(done.length);
         }
