@@ -71,6 +71,9 @@ struct RunArgs {
     /// coordinator with an empty directory waits until its peers add it to their group
     #[arg(long)]
     new_cluster: bool,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    partition_size: units::Size,
     /// Copies of each write in addition to the master's. This flag and the durations below take
     /// effect only when the cluster is made
     #[arg(long, default_value_t = 2,
@@ -199,6 +202,7 @@ impl RunArgs {
             advertise: self.advertised(credentials)?,
             directory: self.data.clone(),
             peer: PeerId(self.id),
+            partition_bytes: self.partition_size.0,
             peers: self.group()?,
             timing: self.timing()?,
             identity,

@@ -377,6 +377,7 @@ fn order(end: LogEnd) -> RecoveryOrder {
         attempt: 1,
         tablets: vec![lost_tablet()],
         given_up: None,
+        team: Vec::new(),
         last: None,
     }
 }

@@ -67,6 +67,9 @@ pub(crate) struct UpArgs {
     /// crashed 300ms later, or up to 2s later if the machines have stalled lately
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     pub(crate) suspect_after: Duration,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    pub(crate) partition_size: Size,
     /// Stop when the process with this pid ends
     #[arg(long, hide = true)]
     pub(crate) parent: Option<i32>,

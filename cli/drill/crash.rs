@@ -82,6 +82,12 @@ pub(crate) struct CrashArgs {
     /// others. The rest stay empty
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MAX_TABLES as i64))]
     tables: u32,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    partition_size: Size,
+    /// How servers wait for requests: adaptive, always, never. With never, all CPU time is work
+    #[arg(long, default_value_t = PollMode::Adaptive)]
+    poll: PollMode,
     /// Run N loops during the drill that connect, write once and disconnect. JSON: churn_clients
     /// (all such clients), churn_failed (those that could not write)
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_024))]
@@ -149,6 +155,8 @@ impl CrashArgs {
         if self.role == Victims::Backup {
             setup.cluster.backups = self.kills + 1;
         }
+        setup.cluster.partition_size = self.partition_size;
+        setup.cluster.poll = self.poll;
         setup.data.sizes = self.value_size.clone();
         setup.data.tables = self.tables;
         setup.data.amount = Amount::Bytes(self.common.size.0 * servers);

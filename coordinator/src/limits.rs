@@ -49,8 +49,8 @@ pub const MAX_WAITING: usize = 16_384;
 pub const MAX_PLANNED_TABLETS: usize = MAX_TABLETS_PER_TABLE;
 /// Partitions of one plan of a recovery.
 pub const MAX_PARTITIONS: usize = 64;
-/// The target size of a partition. It is large, because each recovery master reads and verifies
-/// every segment that has any of its data.
+/// The default target size of a partition. Smaller ones help only where servers have their own
+/// cores, because handing extracts on is work too.
 pub const PARTITION_BYTES: u64 = 3 << 29;
 /// The target number of objects in a partition.
 pub const PARTITION_OBJECTS: u64 = 8 << 20;

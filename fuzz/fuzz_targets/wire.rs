@@ -204,7 +204,7 @@ fn control(bytes: &[u8]) {
     let Some((&which, bytes)) = bytes.split_first() else {
         return;
     };
-    match which % 9 {
+    match which % 10 {
         0 => message::<Request>(bytes),
         1 => message::<Response>(bytes),
         2 => message::<Order>(bytes),
@@ -213,6 +213,7 @@ fn control(bytes: &[u8]) {
         5 => message::<BackupRequest>(bytes),
         6 => message::<BackupResponse>(bytes),
         7 => message::<paxos::Envelope>(bytes),
+        9 => message::<ramkeep_wire::extract::ExtractPart>(bytes),
         _ => {
             if let Ok((response, rest)) = BackupResponse::read(bytes) {
                 let mut again = postcards::encode(&response);

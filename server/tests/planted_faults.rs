@@ -125,6 +125,7 @@ fn recovery() -> RecoveryOrder {
             takeover: LogPosition::ZERO,
         }],
         given_up: None,
+        team: Vec::new(),
         last: None,
     }
 }

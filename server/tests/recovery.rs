@@ -192,6 +192,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
             takeover: LogPosition::ZERO,
         }],
         given_up: None,
+        team: Vec::new(),
         last: None,
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();

@@ -15,7 +15,7 @@ use crate::limits::MAX_PAYLOAD;
 /// "RKP1", little-endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"RKP1");
 /// The protocol that this build speaks. Changed with every change of any message's layout.
-pub const PROTOCOL_VERSION: u16 = 10;
+pub const PROTOCOL_VERSION: u16 = 11;
 /// Bytes before the payload.
 pub const HEADER_LEN: usize = 40;
 
@@ -80,6 +80,10 @@ kinds! {
     BackupRequest = 22 by CLUSTER,
     /// Its answer.
     BackupResponse = 23 by SERVERS,
+    /// From one recovery master to another: [`crate::extract::ExtractPart`].
+    Extract = 24 by SERVERS,
+    /// Its answer: [`crate::extract::ExtractReply`].
+    ExtractReply = 25 by SERVERS,
     /// Asked of the coordinator: [`crate::coordinator::Request`].
     CoordinatorRequest = 30 by ANYBODY,
     /// Its answer.
@@ -109,6 +113,7 @@ impl Kind {
             Self::ReplicateAck => Some(Self::Replicate),
             Self::BackupResponse => Some(Self::BackupRequest),
             Self::CoordinatorResponse => Some(Self::CoordinatorRequest),
+            Self::ExtractReply => Some(Self::Extract),
             Self::OrderReply => Some(Self::Order),
             Self::StatusResponse => Some(Self::StatusRequest),
             Self::ProbeReply => Some(Self::Probe),

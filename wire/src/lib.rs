@@ -15,6 +15,7 @@ pub mod data;
 pub mod directory;
 pub mod entry;
 pub mod envelope;
+pub mod extract;
 pub mod hash;
 pub mod hello;
 pub mod ids;

@@ -74,9 +74,20 @@ pub struct RecoveredTablet {
     pub takeover: LogPosition,
 }
 
+/// One of the tries that replay a log at the same time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TeamMember {
+    /// Its recovery master.
+    pub by: ServerId,
+    /// Its number.
+    pub attempt: u32,
+    /// Its partition.
+    pub tablets: Vec<TabletGrant>,
+}
+
 /// One partition of a crashed master's tablets, for one recovery master. All of it but
-/// [`ended`](Self::ended) and [`last`](Self::last) is the same whenever an order names the same
-/// [`TryId`].
+/// [`ended`](Self::ended), [`last`](Self::last) and [`team`](Self::team) is the same whenever an
+/// order names the same [`TryId`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryOrder {
     /// The crashed master.
@@ -98,6 +109,9 @@ pub struct RecoveryOrder {
     pub ended: EndedClients,
     /// The crashed master's last report, if the leader has it. A change does not restart the try.
     pub last: Option<LastReport>,
+    /// The tries that share the reading of the log, this one included; empty if it reads alone. A
+    /// try keeps the team of its first order.
+    pub team: Vec<TeamMember>,
 }
 
 impl RecoveryOrder {

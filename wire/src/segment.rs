@@ -3,9 +3,11 @@
 //! # Invariants
 //! 1. The entries of a [`VerifiedSegment`] can be taken as the master wrote them.
 //! 2. Nothing but [`UnverifiedSegment::verify`] makes one, or a [`ProvedSegment`] that it proved.
+//!    An [extract](crate::extract) counts as proved by the recovery master that sent it.
 
 use crate::certificate::{Certificate, CertificateKey, Claim, verify};
 use crate::entry::{self, Entry, EntryError};
+use crate::extract::ORIGIN_LEN;
 use crate::mutants;
 
 /// Bytes that claim to be a segment's, from a backup or a file.
@@ -20,6 +22,8 @@ pub struct UnverifiedSegment<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct VerifiedSegment<'a> {
     claim: Claim,
+    /// Bytes before each entry. Only an extract has some.
+    gap: usize,
     contents: &'a [u8],
 }
 
@@ -27,6 +31,7 @@ pub struct VerifiedSegment<'a> {
 #[derive(Clone, Debug)]
 pub struct ProvedSegment {
     claim: Claim,
+    gap: usize,
     contents: Vec<u8>,
 }
 
@@ -78,6 +83,7 @@ impl<'a> UnverifiedSegment<'a> {
         }
         Ok(VerifiedSegment {
             claim: self.claim,
+            gap: 0,
             contents: self.contents,
         })
     }
@@ -104,6 +110,18 @@ impl<'a> VerifiedSegment<'a> {
         self.contents
     }
 
+    /// The offset that the entry at `offset` of these bytes has in the master's segment.
+    #[must_use]
+    #[inline]
+    pub fn origin(&self, offset: usize) -> u32 {
+        if self.gap == 0 {
+            // A segment is shorter than 16 MiB.
+            return offset as u32;
+        }
+        let before = self.contents.get(..offset).and_then(<[u8]>::last_chunk);
+        before.map_or(0, |origin| u32::from_le_bytes(*origin))
+    }
+
     /// The entries with their offsets, in the order written.
     pub fn entries(&self) -> impl Iterator<Item = (usize, Entry<'a>)> + use<'a> {
         self.entries_from(0)
@@ -114,13 +132,13 @@ impl<'a> VerifiedSegment<'a> {
         &self,
         offset: usize,
     ) -> impl Iterator<Item = (usize, Entry<'a>)> + use<'a> {
-        let contents = self.contents;
-        let mut at = offset;
+        let (contents, gap) = (self.contents, self.gap);
+        let mut at = offset.max(gap);
         std::iter::from_fn(move || {
             let rest = contents.get(at..).filter(|rest| !rest.is_empty())?;
             let (entry, len) = entry::read_again(rest).ok()?;
             let begin = at;
-            at += len;
+            at += len + gap;
             Some((begin, entry))
         })
     }
@@ -138,7 +156,26 @@ impl ProvedSegment {
             Err(SegmentError::Certificate) if mutants::NOT_PROVED.is_planted() => {}
             verified => drop(verified?),
         }
-        Ok(Self { claim, contents })
+        Ok(Self {
+            claim,
+            gap: 0,
+            contents,
+        })
+    }
+
+    /// Takes an extract from the recovery master that proved the segment. Checks only its form.
+    pub fn from_extract(claim: Claim, contents: Vec<u8>) -> Result<Self, SegmentError> {
+        let (gap, mut offset) = (ORIGIN_LEN, 0);
+        while offset < contents.len() {
+            let read = entry::read_again(contents.get(offset + gap..).unwrap_or_default());
+            let (_, len) = read.map_err(|error| SegmentError::Entry { offset, error })?;
+            offset += gap + len;
+        }
+        Ok(Self {
+            claim,
+            gap,
+            contents,
+        })
     }
 
     /// Its bytes, for their memory to be used again.
@@ -152,6 +189,7 @@ impl ProvedSegment {
     pub fn segment(&self) -> VerifiedSegment<'_> {
         VerifiedSegment {
             claim: self.claim,
+            gap: self.gap,
             contents: &self.contents,
         }
     }

@@ -63,6 +63,8 @@ pub struct ShellConfig {
     pub settings: Settings,
     /// Whether this start may create a cluster, if the directories of all peers are empty.
     pub new_cluster: bool,
+    /// The target size of a partition, while this coordinator leads.
+    pub partition_bytes: u64,
 }
 
 /// A coordinator that is running.
@@ -183,7 +185,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
             directory: config.directory.clone(),
             error,
         })?;
-    Ok((core, files))
+    Ok((core.with_partitions_of(config.partition_bytes), files))
 }
 
 /// Decodes the files' contents for `paxos`.

@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. Only proved segments are replayed. The decided certificate proves the end, and the end's
-//!    digest has the certificates of all other segments.
+//!    digest has the certificates of all other segments. In a team, one member proves each.
 //! 2. The master reports tablets as recovered only when all segments of the digest are replayed,
 //!    the appended entries are durable, and it knows all client leases that had ended when the try
 //!    began. So it runs no call that the crashed master would have refused.
@@ -25,11 +25,14 @@
 pub mod gather;
 mod inventory;
 mod replayer;
+mod sieve;
+mod team;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
+use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_TRIES_HELD};
 use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
@@ -42,6 +45,8 @@ use crate::store::{Finished, ReplayId, Store};
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
 pub use replayer::{Driven, Replayer, ReplayerOutcome};
+pub use sieve::Extracts;
+pub use team::{ExtractName, MAX_EXTRACTS, OFFER_AGAIN};
 
 /// Recoveries that one master works on at a time.
 pub const MAX_RECOVERIES: usize = 8;
@@ -239,6 +244,42 @@ impl RecoveryMaster {
         }
     }
 
+    /// The next payload for another recovery master. The shell always calls
+    /// [`RecoveryMaster::handle_part_reply`] afterwards.
+    pub fn poll_part(&mut self, now: Micros) -> Option<(RecoveryId, ExtractName, Vec<u8>)> {
+        self.active.iter_mut().find_map(|active| {
+            let (name, payload) = active.gather.team.poll_part(now)?;
+            Some((active.id, name, payload))
+        })
+    }
+
+    /// Handles the answer to a part of an extract (`None`: no answer).
+    pub fn handle_part_reply(
+        &mut self,
+        now: Micros,
+        id: RecoveryId,
+        name: ExtractName,
+        reply: Option<ExtractReply>,
+    ) {
+        if let Some(active) = self.active.iter_mut().find(|active| active.id == id) {
+            active.gather.team.handle_reply(now, name, reply);
+        }
+    }
+
+    /// Handles a part of an extract. The connection must have proved that `from` sent it.
+    pub fn handle_part(
+        &mut self,
+        from: ServerId,
+        part: &ExtractPart,
+        bytes: &[u8],
+    ) -> ExtractReply {
+        match self.active.iter_mut().find(|one| one.order.id() == part.to) {
+            Some(active) => active.gather.team.handle_part(from, part, bytes),
+            // The order may be on its way.
+            None => ExtractReply::Later,
+        }
+    }
+
     /// A recovery that has begun, with the replayer that is to be driven for it.
     pub fn poll_started(&mut self) -> Option<(RecoveryId, Replayer)> {
         self.started.pop_front()
@@ -282,6 +323,8 @@ impl RecoveryMaster {
                 gather.handle_replayed(segment, memory);
             }
             ReplayerOutcome::Bad { segment, from } => gather.handle_bad(segment, from),
+            ReplayerOutcome::Sifted(segment, extracts) => gather.team.send(segment, extracts),
+            ReplayerOutcome::BadExtract(segment, from) => gather.handle_bad_extract(segment, from),
             ReplayerOutcome::Finished(finished) => active.conclude(TryState::Finished(finished)),
             ReplayerOutcome::Failed(why) => active.fail(OrderReply::CannotRecover(why)),
         }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Proving holds no lock. Replaying holds the writer's lock for one batch at a time. The
 //!    recoveries are locked only to take a job or report its result.
-//! 2. Entries of an unproved segment are never used.
+//! 2. Entries of an unproved segment are never used, nor handed on.
 //! 3. The step that detects a failed or abandoned replay also ends it.
 //! 4. A replay runs at most twice [`MAX_AHEAD`] and one batch ahead of the durable position. Client
 //!    writes queue behind the replay, and a backup that lags far gets bytes without a certificate,
@@ -17,7 +17,8 @@ use ramkeep_wire::order::{LastReport, LostTablet, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
-use super::gather::{Fetched, ReplayJob};
+use super::gather::{Fetched, ReplayJob, Supplied};
+use super::sieve::{Extracts, Sieve};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
@@ -67,6 +68,10 @@ pub enum ReplayerOutcome {
         /// The backup that sent the replica.
         from: ServerId,
     },
+    /// The extracts of this segment are ready for the mates.
+    Sifted(SegmentId, Extracts),
+    /// The extract of this segment, from this mate, is malformed.
+    BadExtract(SegmentId, ServerId),
     /// All entries are in the log.
     Finished(Finished),
     /// The replay failed. No further outcome follows.
@@ -109,6 +114,7 @@ enum ReplayerState {
     Purge,
     Idle,
     Job(ReplayJob),
+    Measure(ProvedSegment),
     Replay { proved: ProvedSegment, at: usize },
     Over,
 }
@@ -118,6 +124,7 @@ enum ReplayerState {
 pub struct Replayer {
     key: CertificateKey,
     tablets: Vec<LostTablet>,
+    sieve: Sieve,
     /// Some of the log is lost, and with it versions that were used.
     has_losses: bool,
     replay: Option<Replay>,
@@ -139,6 +146,7 @@ impl Replayer {
         Self {
             key: order.key,
             tablets: order.tablets.clone(),
+            sieve: Sieve::new(&order.team),
             has_losses: order.given_up.is_some(),
             replay: None,
             end: None,
@@ -259,6 +267,13 @@ impl Replayer {
                 Ok(Stepped::Idle)
             }
             ReplayerState::Job(job) => self.run_job(store, job),
+            ReplayerState::Measure(proved) => {
+                self.work = ReplayerState::Idle;
+                self.measure(&proved)?;
+                let segment = proved.segment().claim().segment;
+                let memory = proved.into_contents();
+                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
+            }
             ReplayerState::Replay { proved, at } => self.replay_batch(store, proved, at),
             ReplayerState::Over => Err(ReplayError::Ended),
         }
@@ -269,16 +284,11 @@ impl Replayer {
             ReplayJob::End(fetched) => {
                 self.prove(fetched, |this, end| this.tell_digest(store, end))
             }
-            ReplayJob::Proof(fetched) => self.prove(fetched, |this, proved| {
-                this.measure(&proved)?;
-                let segment = proved.segment().claim().segment;
-                let memory = proved.into_contents();
-                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
-            }),
-            ReplayJob::Segment(fetched) => self.prove(fetched, |this, proved| {
-                this.work = ReplayerState::Replay { proved, at: 0 };
-                Ok(Stepped::Worked)
-            }),
+            ReplayJob::Proof(supplied) => self.open(store, supplied, ReplayerState::Measure),
+            ReplayJob::Segment(supplied) => {
+                let replay = |proved| ReplayerState::Replay { proved, at: 0 };
+                self.open(store, supplied, replay)
+            }
             ReplayJob::Admit => {
                 let Some(need) = self.replay()?.admit(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
@@ -305,6 +315,36 @@ impl Replayer {
 
     fn replay(&mut self) -> Result<&mut Replay, ReplayError> {
         self.replay.as_mut().ok_or(ReplayError::Ended)
+    }
+
+    /// Checks a replica or an extract, fills the mates' extracts, and goes on with `next`.
+    fn open(
+        &mut self,
+        store: &Store,
+        supplied: Supplied,
+        next: fn(ProvedSegment) -> ReplayerState,
+    ) -> Result<Stepped, ReplayError> {
+        match supplied {
+            Supplied::Replica(fetched, mut extracts) => self.prove(fetched, |this, proved| {
+                let (segment, mut stepped) = (proved.segment(), Stepped::Worked);
+                if !extracts.is_empty() {
+                    this.sieve.sift(store.hasher(), &segment, &mut extracts);
+                    let id = segment.claim().segment;
+                    stepped = Stepped::Said(ReplayerOutcome::Sifted(id, extracts));
+                }
+                this.work = next(proved);
+                Ok(stepped)
+            }),
+            Supplied::Extract(from, claim, contents) => {
+                let Ok(proved) = ProvedSegment::from_extract(claim, contents) else {
+                    self.work = ReplayerState::Idle;
+                    let bad = ReplayerOutcome::BadExtract(claim.segment, from);
+                    return Ok(Stepped::Said(bad));
+                };
+                self.work = next(proved);
+                Ok(Stepped::Worked)
+            }
+        }
     }
 
     /// Proves a segment and passes it to `then`, or reports the replica as bad.

@@ -376,7 +376,7 @@ impl Store {
 
     /// How keys are hashed.
     #[inline]
-    pub(super) fn hasher(&self) -> &KeyHasher {
+    pub(crate) fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
 

@@ -4,6 +4,7 @@
 mod admission;
 #[path = "../store/durable.rs"]
 mod durable;
+mod teams;
 mod world;
 
 use ramkeep_master::recovery::{MAX_RECOVERIES, gather};

@@ -132,6 +132,7 @@ pub(crate) fn crashed_with(
             takeover: LogPosition::ZERO,
         }],
         given_up: None,
+        team: Vec::new(),
         last: Some(last),
     };
     Some((copies, order))
@@ -240,6 +241,8 @@ pub(crate) struct World {
     pub(crate) most_in_flight: usize,
     /// How often a replay waited for what was appended.
     pub(crate) waited: usize,
+    /// The segments that were asked of backups.
+    pub(crate) fetched: BTreeSet<SegmentId>,
     replayers: Vec<(RecoveryId, Option<Replayer>)>,
     /// Requests whose answer is on its way.
     asked: VecDeque<FetchRequest>,
@@ -258,6 +261,7 @@ impl World {
             is_durable_late: false,
             most_in_flight: 0,
             waited: 0,
+            fetched: BTreeSet::new(),
             replayers: Vec::new(),
             asked: VecDeque::new(),
         }
@@ -369,6 +373,9 @@ impl World {
                 self.replayers.push((id, Some(replayer)));
             }
             while let Some(ask) = self.recoveries.poll_ask(self.now) {
+                if let BackupRequest::Fetch { segment, .. } = ask.request {
+                    self.fetched.insert(segment);
+                }
                 self.asked.push_back(ask);
             }
             self.most_in_flight = self.most_in_flight.max(self.asked.len());

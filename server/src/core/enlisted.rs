@@ -196,12 +196,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     pub(super) fn next_timeout(&self) -> Micros {
-        if self.fetches.is_due() {
-            return Micros(0);
-        }
         let calm = self.calm_until.unwrap_or_default().min(self.next_report);
         let due = self.next_tick.max(calm);
-        self.next_healing().map_or(due, |healing| healing.min(due))
+        let sooner = [self.next_healing(), self.fetches.next_timeout()];
+        sooner.into_iter().flatten().fold(due, Micros::min)
     }
 
     /// Keeps a connection to every living backup, and none to others.

@@ -1,5 +1,5 @@
 //! Fetches replicas from backups, for recovery and scrubbing. Fetches use their own connections, so
-//! that replication does not wait behind them.
+//! that replication does not wait behind them. Extracts for other recovery masters use them too.
 //!
 //! # Invariants
 //! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the
@@ -15,10 +15,13 @@ use std::time::Duration;
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_master::core::{Master, ScrubAsk};
 use ramkeep_master::recovery::gather::MAX_ASKS;
-use ramkeep_master::recovery::{AskId, FetchRequest, MAX_RECOVERIES, RecoveryId};
+use ramkeep_master::recovery::{
+    AskId, ExtractName, FetchRequest, MAX_EXTRACTS, MAX_RECOVERIES, OFFER_AGAIN, RecoveryId,
+};
 use ramkeep_rpc::wires::{CallRules, Calls, WireEnd, WireId, WireRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::mutants;
@@ -26,7 +29,7 @@ use crate::mutants;
 /// How long a backup may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Requests under way to one backup: all that recoveries may have, and one of scrubbing.
-const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * MAX_ASKS + 1;
+const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_ASKS + MAX_EXTRACTS) + 1;
 /// Requests to the backup of this server that are answered in one go, of a quarter of a MiB each.
 const OWN_AT_A_TIME: usize = 4;
 /// No pause before reconnecting: a recovery has its own delay before a retry.
@@ -43,6 +46,7 @@ const CALLS: CallRules = CallRules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchFor {
     Recovery((RecoveryId, AskId)),
+    Extract(RecoveryId, ExtractName),
     Scrub,
 }
 
@@ -53,6 +57,8 @@ pub(super) struct Fetches {
     calls: Calls<ServerId, FetchFor>,
     /// Queued requests for this server's own backup.
     own: VecDeque<(FetchFor, BackupRequest)>,
+    /// When to offer an extract again.
+    offer_at: Option<Micros>,
     scrub_every: Duration,
     next_scrub: Micros,
     is_scrubbing: bool,
@@ -66,6 +72,7 @@ impl Fetches {
             me,
             calls: Calls::new(room, WIRES, CALLS),
             own: VecDeque::new(),
+            offer_at: None,
             scrub_every,
             next_scrub: Micros(0),
             is_scrubbing: false,
@@ -77,9 +84,11 @@ impl Fetches {
         &mut self.calls
     }
 
-    /// Whether there is more to do at once.
-    pub(super) fn is_due(&self) -> bool {
-        !self.own.is_empty()
+    /// When there is more to do, if that can't wait for a tick.
+    pub(super) fn next_timeout(&self) -> Option<Micros> {
+        (!self.own.is_empty())
+            .then_some(Micros(0))
+            .or(self.offer_at)
     }
 
     /// Sends the next requests of recoveries and scrubbing. Returns whether the master needs a
@@ -92,6 +101,7 @@ impl Fetches {
     ) -> bool {
         let mut pump = self.expire(now, master);
         pump |= self.scrub(now, master);
+        self.send_extracts(now, master);
         let mut left = OWN_AT_A_TIME;
         loop {
             self.poll_asks(now, master);
@@ -145,6 +155,18 @@ impl Fetches {
         self.ask(now, master, to, FetchFor::Scrub, request)
     }
 
+    fn send_extracts(&mut self, now: Micros, master: &Master) {
+        self.offer_at = self.offer_at.filter(|at| *at > now);
+        loop {
+            let part = master.recoveries().poll_part(now);
+            let Some((id, name @ (to, _), payload)) = part else {
+                return;
+            };
+            let by = FetchFor::Extract(id, name);
+            self.call(now, master, to, by, (Kind::Extract, &payload));
+        }
+    }
+
     fn poll_asks(&mut self, now: Micros, master: &Master) {
         loop {
             let ask = master.recoveries().poll_ask(now);
@@ -167,9 +189,20 @@ impl Fetches {
             self.own.push_back((by, request));
             return false;
         }
+        let payload = postcards::encode(&request);
+        self.call(now, master, to, by, (Kind::BackupRequest, &payload))
+    }
+
+    fn call(
+        &mut self,
+        now: Micros,
+        master: &Master,
+        to: ServerId,
+        by: FetchFor,
+        (kind, payload): (Kind, &[u8]),
+    ) -> bool {
         let (addresses, party) = (master.addresses_of(to), Party::server(to));
-        let (kind, payload) = (Kind::BackupRequest, postcards::encode(&request));
-        let called = (self.calls).call(now, &to, &addresses, party, kind, &payload, by);
+        let called = (self.calls).call(now, &to, &addresses, party, kind, payload, by);
         called.is_err() && self.lose(now, master, by)
     }
 
@@ -184,6 +217,14 @@ impl Fetches {
         let Some((server, by)) = self.calls.handle_received(wire, envelope) else {
             return false;
         };
+        if let FetchFor::Extract(id, name) = by {
+            let reply = postcards::decode(envelope.payload).ok();
+            if reply == Some(ExtractReply::Later) {
+                self.offer_at = Some(now + OFFER_AGAIN);
+            }
+            master.recoveries().handle_part_reply(now, id, name, reply);
+            return false;
+        }
         match BackupResponse::read(envelope.payload) {
             Ok(read) => self.answer(now, master, by, Some(read)),
             Err(error) => {
@@ -229,6 +270,10 @@ impl Fetches {
         match by {
             FetchFor::Recovery(id) => {
                 master.recoveries().handle_answer(now, id, read);
+                false
+            }
+            FetchFor::Extract(id, name) => {
+                master.recoveries().handle_part_reply(now, id, name, None);
                 false
             }
             FetchFor::Scrub => {

@@ -23,7 +23,7 @@ pub const SCRUB_EVERY: Duration = Duration::from_millis(50);
 /// Kinds of envelopes for [`DataLine::handle`](super::DataLine::handle).
 pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
 /// Kinds of envelopes for [`ServerCore::handle_requests`](super::ServerCore::handle_requests).
-pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe];
+pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe, Kind::Extract];
 
 /// The kinds of envelopes that a server answers: data, control and, with a backup,
 /// [`ramkeep_backup::KINDS`].
@@ -34,6 +34,7 @@ pub fn serves(roles: Roles) -> &'static [Kind] {
         Kind::Order,
         Kind::StatusRequest,
         Kind::Probe,
+        Kind::Extract,
         Kind::Replicate,
         Kind::BackupRequest,
     ];

@@ -1,8 +1,9 @@
-//! Answers control requests: orders of the coordinators, status requests and probes.
+//! Answers control requests: orders of the coordinators, status requests, probes and extracts.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
+use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -59,6 +60,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 let reply = postcards::encode(&enlisted.handle_order(heard, order));
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
             }
+            Kind::Extract => {
+                let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
+                envelope::append(out, header.reply(Kind::ExtractReply), &reply);
+            }
             other => {
                 return Err(Refusal::Malformed(format!(
                     "{other:?} is not a control request"
@@ -100,6 +105,15 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             Some(plane) => plane.master().handle_order(order),
             None => without_a_master(&order.command),
         }
+    }
+
+    fn handle_extract(&self, envelope: &Envelope<'_>) -> Result<ExtractReply, Refusal> {
+        let read = ExtractPart::read(envelope.payload);
+        let (part, bytes) = read.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
+            return Ok(ExtractReply::Unwanted);
+        };
+        Ok(plane.master().recoveries().handle_part(from, &part, bytes))
     }
 
     fn status(&self) -> ServerStatus {

@@ -37,10 +37,10 @@ impl Coordinator {
         self.carry_out(acts);
     }
 
-    /// Sets the target size of a partition, for tests with small logs.
+    /// Sets the target size of a partition.
     #[must_use]
     pub fn with_partitions_of(mut self, bytes: u64) -> Self {
-        self.partition_bytes = bytes;
+        self.partition_bytes = bytes.max(1);
         self
     }
 

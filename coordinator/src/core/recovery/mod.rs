@@ -28,11 +28,11 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ramkeep_wire::coordinator::{Heartbeat, TabletState};
-use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder};
+use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder, TeamMember};
 use ramkeep_wire::{ClientId, Micros, ServerId, TryId};
 
-use crate::limits::MAX_SEARCHES;
-use crate::state::State;
+use crate::limits::{MAX_PLANNED_TABLETS, MAX_SEARCHES};
+use crate::state::{Partition, RecoveryRecord, State};
 use budget::Budget;
 use progress::{Moments, Obstacle, RecoveryProgress};
 use questions::{Questions, RecoveryEffect, RecoveryRound};
@@ -143,6 +143,7 @@ impl Recoveries {
             given_up: state.losses().of(master).map(|loss| loss.segments.clone()),
             ended: state.clients().ended_from(from),
             last: self.last_report(master),
+            team: team(state, record),
         }))
     }
 
@@ -171,20 +172,37 @@ impl Recoveries {
     }
 }
 
-/// The current tries with their recovery masters. A master replays one partition of a log at a
-/// time.
+/// The current tries with their recovery masters.
 pub(super) fn under_way(state: &State) -> Vec<(ServerId, TryId)> {
     let mut all = Vec::new();
     for (master, record) in state.recoveries().iter() {
-        let mut having = BTreeSet::new();
-        let mut parts: Vec<_> = record.partitions.iter().collect();
-        parts.sort_unstable_by_key(|part| part.attempt);
-        for part in parts {
-            if state.living(part.by).is_ok() && having.insert(part.by) {
-                let attempt = part.attempt;
-                all.push((part.by, TryId { master, attempt }));
-            }
+        for &Partition { by, attempt, .. } in running(state, record) {
+            all.push((by, TryId { master, attempt }));
         }
     }
     all
+}
+
+/// The partitions that are replayed now. A master replays one partition of a log at a time.
+fn running<'a>(state: &State, record: &'a RecoveryRecord) -> Vec<&'a Partition> {
+    let mut having = BTreeSet::new();
+    let mut parts: Vec<_> = record.partitions.iter().collect();
+    parts.sort_unstable_by_key(|part| part.attempt);
+    parts.retain(|part| state.living(part.by).is_ok() && having.insert(part.by));
+    parts
+}
+
+/// The tries that share the reading of a log. None if their tablets are too many for an order.
+fn team(state: &State, record: &RecoveryRecord) -> Vec<TeamMember> {
+    let parts = running(state, record);
+    let tablets: usize = parts.iter().map(|part| part.tablets.len()).sum();
+    if parts.len() < 2 || tablets > MAX_PLANNED_TABLETS {
+        return Vec::new();
+    }
+    let member = |part: &Partition| TeamMember {
+        by: part.by,
+        attempt: part.attempt,
+        tablets: part.tablets.iter().map(|lost| lost.range).collect(),
+    };
+    parts.into_iter().map(member).collect()
 }

@@ -38,12 +38,15 @@ impl Gather {
 
     /// Begins to fetch the newest segment that has a copy within reach, if there is room.
     pub(super) fn begin_fetch(&mut self, now: Micros) -> bool {
-        if self.fetches.len() + self.fetched.len() >= MAX_FETCHES {
+        // A member of a team replays extracts between its own segments.
+        let most = MAX_FETCHES.div_ceil(self.team.size());
+        if self.fetches.len() + self.fetched.len() >= most {
             return false;
         }
         let mut chosen = None;
         for (&segment, needed) in self.needed.iter().rev() {
-            if needed.taken || (needed.proved && self.aim == Aim::Prove) {
+            let is_done = needed.proved && self.aim == Aim::Prove;
+            if needed.taken || is_done || self.team.supplies(segment) {
                 continue;
             }
             let usable = |(server, info): &(ServerId, &ReplicaInfo)| {

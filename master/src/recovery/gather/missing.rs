@@ -29,6 +29,8 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
+            // The mates may not miss the same segments.
+            self.team.leave();
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
@@ -62,7 +64,7 @@ impl Gather {
             false => self.needed.is_empty(),
         };
         let first = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
-        if !(proved || first) {
+        if !(proved || first) || self.team.unsent() > 0 {
             return Ok(());
         }
         if self.lost.is_empty() {
@@ -70,6 +72,7 @@ impl Gather {
                 true => Aim::Replay,
                 false => Aim::Admit,
             };
+            self.begin_pass();
         } else if self.inventory.is_settled(now) {
             return Err(self.failure());
         }

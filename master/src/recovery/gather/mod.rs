@@ -10,6 +10,8 @@
 //!    [`MAX_ASKS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is proved and measured first, then fetched again (SAFETY 26).
+//! 5. A segment that a mate supplies is not fetched. A pass over the log ends only when the mates
+//!    have taken their extracts.
 
 mod fetching;
 mod missing;
@@ -19,13 +21,15 @@ use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::Claim;
-use ramkeep_wire::coordinator::{DamagedReplica, ServerList};
+use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
-use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
+use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, SegmentKind, ServerId};
 
 use super::inventory::Inventory;
+use super::sieve::Extracts;
+use super::team::{MAX_EXTRACTS, Team};
 
 /// Segments that one recovery fetches ahead of its replayer. Each takes a buffer of fresh memory.
 pub const MAX_FETCHES: usize = 6;
@@ -49,6 +53,15 @@ pub struct Fetched {
     pub contents: Vec<u8>,
 }
 
+/// The entries of a segment, as a replayer gets them.
+#[derive(Clone, Debug)]
+pub enum Supplied {
+    /// A replica to prove, and the empty extracts to fill from it.
+    Replica(Fetched, Extracts),
+    /// The extract that this mate has sent.
+    Extract(ServerId, Claim, Vec<u8>),
+}
+
 /// Work for a replayer.
 #[derive(Clone, Debug)]
 pub enum ReplayJob {
@@ -59,9 +72,9 @@ pub enum ReplayJob {
     /// Replay the end.
     ReplayEnd,
     /// Prove a segment and measure its live data.
-    Proof(Fetched),
+    Proof(Supplied),
     /// Prove a segment and replay it.
-    Segment(Fetched),
+    Segment(Supplied),
     /// All segments are replayed: finish the replay.
     Finish,
 }
@@ -112,6 +125,9 @@ pub(super) struct Gather {
     master: ServerId,
     end: LogEnd,
     inventory: Inventory,
+    pub(super) team: Team,
+    /// The segment whose extract is with the replayer.
+    extracted: Option<SegmentId>,
     aim: Aim,
     /// There is memory for what will be appended.
     admitted: bool,
@@ -155,6 +171,8 @@ impl Gather {
             master: order.master,
             end: order.end,
             inventory: Inventory::default(),
+            team: Team::new(order),
+            extracted: None,
             aim: Aim::Replay,
             admitted: nothing,
             asked_admission: false,
@@ -188,12 +206,18 @@ impl Gather {
         self.fetched.clear();
         self.spare.clear();
         self.asks.clear();
+        self.team.leave();
     }
 
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.inventory.take_list(list, self.master);
         self.is_searched = false;
         self.give_up_where(|inventory, fetch| !inventory.backups.contains_key(&fetch.from));
+        for entry in &list.servers {
+            if entry.state == ServerState::Crashed {
+                self.team.drop_mate(entry.server);
+            }
+        }
         let backups = &self.inventory.backups;
         self.asks
             .retain(|_, (server, _)| backups.contains_key(server));
@@ -213,18 +237,35 @@ impl Gather {
             return Some(ReplayJob::ReplayEnd);
         }
         let done = self.has_digest && self.needed.is_empty() && self.lost.is_empty();
-        if done && !self.finishing {
+        if done && self.team.unsent() == 0 && !self.finishing {
             self.finishing = true;
             return Some(ReplayJob::Finish);
         }
-        let fetched = self.fetched.pop_front()?;
-        Some(if fetched.claim.segment == self.end.segment {
-            ReplayJob::End(fetched)
-        } else if replays {
-            ReplayJob::Segment(fetched)
-        } else {
-            ReplayJob::Proof(fetched)
+        if !self.has_digest {
+            return self.fetched.pop_front().map(ReplayJob::End);
+        }
+        let supplied = self.next_supplied()?;
+        Some(match replays {
+            true => ReplayJob::Segment(supplied),
+            false => ReplayJob::Proof(supplied),
         })
+    }
+
+    /// The next replica or extract, whichever is newer. Replicas wait while a mate is behind.
+    fn next_supplied(&mut self) -> Option<Supplied> {
+        let next = self.fetched.front().map(|fetched| fetched.claim.segment);
+        let next = next.filter(|_| self.team.unsent() < MAX_EXTRACTS);
+        let Some((from, segment, extract)) = self.team.take_newer(next) else {
+            let blanks = self.team.blanks(next?);
+            return Some(Supplied::Replica(self.fetched.pop_front()?, blanks));
+        };
+        let needed = self.needed.get_mut(&segment)?;
+        needed.taken = true;
+        self.extracted = Some(segment);
+        // A replay does not look at the kind.
+        let (kind, length) = (SegmentKind::Head, needed.length);
+        let claim = Claim::closed(self.cluster, self.master, segment, kind, length);
+        Some(Supplied::Extract(from, claim, extract))
     }
 
     /// The next request to send; if the recovery has failed, the reply that says why.
@@ -233,6 +274,7 @@ impl Gather {
         now: Micros,
     ) -> Result<Option<(ServerId, AskId, BackupRequest)>, OrderReply> {
         self.give_up_where(|inventory, fetch| inventory.is_lost(fetch.from));
+        self.team.drop_late(now);
         self.note_missing(now);
         self.finish_proving(now)?;
         if self.asks.len() >= MAX_ASKS {
@@ -388,7 +430,14 @@ impl Gather {
             self.aim = Aim::Prove;
         }
         self.reject_misfits();
+        self.begin_pass();
         Ok(())
+    }
+
+    fn begin_pass(&mut self) {
+        let others = self.needed.keys().filter(|id| **id != self.end.segment);
+        let others: Vec<_> = others.copied().collect();
+        self.team.begin_pass(&others, self.aim != Aim::Prove);
     }
 
     /// Sets aside closed replicas that do not match the digest: they are damaged.
@@ -416,9 +465,8 @@ impl Gather {
     }
 
     /// The replayer is done with a segment, and gives its memory back.
-    pub(super) fn handle_replayed(&mut self, segment: SegmentId, mut memory: Vec<u8>) {
-        memory.clear();
-        self.spare.push(memory);
+    pub(super) fn handle_replayed(&mut self, segment: SegmentId, memory: Vec<u8>) {
+        self.recycle(segment, memory);
         if let Some(done) = self.needed.remove(&segment) {
             self.replayed.0 += 1;
             self.replayed.1 += u64::from(done.length);
@@ -426,13 +474,28 @@ impl Gather {
     }
 
     /// The replayer has proved a segment, and gives its memory back.
-    pub(super) fn handle_proved(&mut self, segment: SegmentId, mut memory: Vec<u8>) {
-        memory.clear();
-        self.spare.push(memory);
+    pub(super) fn handle_proved(&mut self, segment: SegmentId, memory: Vec<u8>) {
+        self.recycle(segment, memory);
         self.release(segment);
         if let Some(needed) = self.needed.get_mut(&segment) {
             needed.proved = true;
         }
+    }
+
+    /// Keeps a buffer for reuse. Those of extracts are smaller, and are kept apart.
+    fn recycle(&mut self, segment: SegmentId, mut memory: Vec<u8>) {
+        memory.clear();
+        match self.extracted.take() == Some(segment) {
+            true => self.team.recycle(memory),
+            false => self.spare.push(memory),
+        }
+    }
+
+    /// A mate's extract can't be read, so its segments are fetched instead.
+    pub(super) fn handle_bad_extract(&mut self, segment: SegmentId, from: ServerId) {
+        self.extracted = None;
+        self.team.drop_mate(from);
+        self.release(segment);
     }
 
     /// Sets a damaged replica aside and notes it for the next report.

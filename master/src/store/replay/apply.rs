@@ -35,7 +35,7 @@ impl Replay {
         let (tablets, chosen) = (&self.tablets, self.chosen.as_ref());
         let (id, contents) = (segment.claim().segment, segment.contents());
         self.batch.clear();
-        let mut chosen = chosen.map(|chosen| chosen.of(id, offset));
+        let mut chosen = chosen.map(|chosen| chosen.of(id, segment.origin(offset)));
         let mut bytes = 0;
         for (at, entry) in segment.entries_from(offset) {
             if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
@@ -45,8 +45,7 @@ impl Replay {
                 self.safe = self.safe.max(version);
             }
             if let Entry::Completion(completion) = &entry {
-                // A segment is shorter than 16 MiB.
-                let position = LogPosition::new(id, at as u32);
+                let position = LogPosition::new(id, segment.origin(at));
                 calls::note(&mut self.calls, tablets, completion, position);
             }
             if !matches!(entry, Entry::Object(_) | Entry::Tombstone(_)) {
@@ -61,12 +60,14 @@ impl Replay {
             if let Entry::Tombstone(dead) = entry {
                 self.safe = self.safe.max(dead.version.next());
             }
-            // A segment is shorter than 16 MiB.
-            let before = LogPosition::new(id, at as u32) < tablet.takeover;
+            let before = LogPosition::new(id, segment.origin(at)) < tablet.takeover;
             if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
                 continue;
             }
-            if chosen.as_mut().is_some_and(|chosen| !chosen.has(at)) {
+            if chosen
+                .as_mut()
+                .is_some_and(|chosen| !chosen.has(segment.origin(at)))
+            {
                 continue;
             }
             store.index().prefetch(hash);

@@ -70,8 +70,7 @@ impl Replay {
     pub(crate) fn measure(&mut self, key: &CertificateKey, segment: &VerifiedSegment<'_>) {
         let winners = self.winners.get_or_insert_with(|| Winners::new(*key));
         for (at, entry) in segment.entries() {
-            // A segment is shorter than 16 MiB.
-            let at_position = LogPosition::new(segment.claim().segment, at as u32);
+            let at_position = LogPosition::new(segment.claim().segment, segment.origin(at));
             if let Entry::Completion(completion) = &entry {
                 calls::note(&mut self.calls, &self.tablets, completion, at_position);
             }

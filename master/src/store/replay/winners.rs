@@ -97,9 +97,9 @@ pub(super) struct Chosen(BTreeMap<SegmentId, Vec<u32>>);
 
 impl Chosen {
     /// The chosen offsets in a segment, from `offset` on.
-    pub(super) fn of(&self, segment: SegmentId, offset: usize) -> ChosenOf<'_> {
+    pub(super) fn of(&self, segment: SegmentId, offset: u32) -> ChosenOf<'_> {
         let all = self.0.get(&segment).map_or(&[][..], Vec::as_slice);
-        let passed = all.partition_point(|at| (*at as usize) < offset);
+        let passed = all.partition_point(|at| *at < offset);
         ChosenOf(&all[passed..])
     }
 }
@@ -111,10 +111,10 @@ pub(super) struct ChosenOf<'a>(&'a [u32]);
 impl ChosenOf<'_> {
     /// Whether the object at `offset` is chosen. Offsets must ascend from call to call.
     #[inline]
-    pub(super) fn has(&mut self, offset: usize) -> bool {
-        let passed = self.0.iter().take_while(|at| (**at as usize) < offset);
+    pub(super) fn has(&mut self, offset: u32) -> bool {
+        let passed = self.0.iter().take_while(|at| **at < offset);
         self.0 = &self.0[passed.count()..];
-        self.0.first().is_some_and(|at| *at as usize == offset)
+        self.0.first().is_some_and(|at| *at == offset)
     }
 }
 

@@ -1,0 +1,285 @@
+//! The recovery masters of one log share its reading. Each proves every n-th segment, and sends an
+//! extract of it to each of its mates (`docs/design/016-faster-recovery.md`).
+//!
+//! # Invariants
+//! 1. An extract is taken only from the mate to which the coordinators' order gives its segment.
+//! 2. No try depends on another. A mate that fails, refuses or is slow is dropped, and this master
+//!    fetches that mate's remaining segments from the backups.
+//! 3. At most [`MAX_EXTRACTS`] extracts wait for each mate, and as many from each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ramkeep_wire::extract::{ExtractPart, ExtractReply, MAX_EXTRACT};
+use ramkeep_wire::order::RecoveryOrder;
+use ramkeep_wire::{Micros, SegmentId, ServerId, TryId, postcards};
+
+use super::sieve::Extracts;
+
+/// Extracts that wait in each direction between two mates.
+pub const MAX_EXTRACTS: usize = 4;
+/// The pause before a mate that was not ready is asked again.
+pub const OFFER_AGAIN: Duration = Duration::from_millis(2);
+/// Bytes in one part. With its header it fits a connection's buffer.
+const PART_BYTES: usize = 248 << 10;
+/// A mate that takes no whole extract for so long is dropped.
+const SEND_PATIENCE: Duration = Duration::from_secs(1);
+/// A mate that sends none for so long is dropped. The mate may first have to drop a third one.
+const RECEIVE_PATIENCE: Duration = SEND_PATIENCE.saturating_mul(2);
+
+/// Names an extract that is being sent: its receiver and its segment.
+pub type ExtractName = (ServerId, SegmentId);
+
+#[derive(Debug, Default)]
+struct OutgoingExtract {
+    bytes: Vec<u8>,
+    /// The bytes that the mate has taken.
+    taken: usize,
+    /// Where the part in flight ends.
+    in_flight: Option<usize>,
+    /// If the mate was not ready: when to ask again, with an empty part.
+    offer_at: Option<Micros>,
+}
+
+/// Another try of the team.
+#[derive(Debug, Default)]
+struct Mate {
+    attempt: u32,
+    /// The mate's segments whose extracts the replayer has not got in this pass.
+    owes: BTreeSet<SegmentId>,
+    arriving: BTreeMap<SegmentId, Vec<u8>>,
+    arrived: BTreeMap<SegmentId, Vec<u8>>,
+    outgoing: BTreeMap<SegmentId, OutgoingExtract>,
+    sends_since: Option<Micros>,
+    awaits_since: Option<Micros>,
+}
+
+impl Mate {
+    fn is_late(&mut self, now: Micros) -> bool {
+        let lasts = |since: &mut Option<Micros>, waits: bool, patience| {
+            *since = waits.then_some(since.unwrap_or(now));
+            since.is_some_and(|since| now.since(since) >= patience)
+        };
+        let awaits = self.arrived.is_empty() && !self.owes.is_empty();
+        let sends = !self.outgoing.is_empty();
+        lasts(&mut self.awaits_since, awaits, RECEIVE_PATIENCE)
+            || lasts(&mut self.sends_since, sends, SEND_PATIENCE)
+    }
+}
+
+/// One try's view of its team.
+#[derive(Debug)]
+pub(super) struct Team {
+    me: TryId,
+    attempts: Vec<u32>,
+    mates: BTreeMap<ServerId, Mate>,
+    /// The segments of which this master makes extracts.
+    own: BTreeSet<SegmentId>,
+    /// Passes over the log that have begun.
+    passes: u8,
+    is_last_pass: bool,
+    /// Empty buffers, kept for reuse.
+    spare: Vec<Vec<u8>>,
+}
+
+impl Team {
+    pub(super) fn new(order: &RecoveryOrder) -> Self {
+        let others = order.team.iter().filter(|one| one.attempt != order.attempt);
+        let mate = |attempt| Mate {
+            attempt,
+            ..Mate::default()
+        };
+        Self {
+            me: order.id(),
+            attempts: order.team.iter().map(|one| one.attempt).collect(),
+            mates: others.map(|one| (one.by, mate(one.attempt))).collect(),
+            own: BTreeSet::new(),
+            passes: 0,
+            is_last_pass: false,
+            spare: Vec::new(),
+        }
+    }
+
+    /// Deals out the segments for a pass over the log.
+    pub(super) fn begin_pass(&mut self, segments: &[SegmentId], is_last: bool) {
+        // A master without a segment would send nothing, and never hear that it is unwanted.
+        if segments.len() < self.attempts.len() {
+            self.leave();
+        }
+        let share = |attempt: u32| {
+            let dealt = segments.iter().zip(self.attempts.iter().cycle());
+            let share = dealt.filter(|(_, to)| **to == attempt);
+            share.map(|(segment, _)| *segment).collect()
+        };
+        self.own = share(self.me.attempt);
+        for mate in self.mates.values_mut() {
+            mate.owes = share(mate.attempt);
+        }
+        self.passes = self.passes.saturating_add(1);
+        self.is_last_pass = is_last;
+    }
+
+    /// Drops all mates.
+    pub(super) fn leave(&mut self) {
+        self.mates.clear();
+        self.spare.clear();
+    }
+
+    pub(super) fn drop_mate(&mut self, mate: ServerId) {
+        if self.mates.remove(&mate).is_some() {
+            tracing::info!(master = %self.me.master, %mate, "a replay goes on without a mate");
+        }
+    }
+
+    pub(super) fn drop_late(&mut self, now: Micros) {
+        let late = |(server, mate): (&ServerId, &mut Mate)| mate.is_late(now).then_some(*server);
+        while let Some(server) = self.mates.iter_mut().find_map(late) {
+            self.drop_mate(server);
+        }
+    }
+
+    /// This master and its mates.
+    pub(super) fn size(&self) -> usize {
+        1 + self.mates.len()
+    }
+
+    /// Whether a mate supplies this segment.
+    pub(super) fn supplies(&self, segment: SegmentId) -> bool {
+        self.mates.values().any(|mate| mate.owes.contains(&segment))
+    }
+
+    /// The most extracts that wait for one mate.
+    pub(super) fn unsent(&self) -> usize {
+        let each = self.mates.values().map(|mate| mate.outgoing.len());
+        each.max().unwrap_or(0)
+    }
+
+    /// An empty extract for each mate that expects this segment from this master.
+    pub(super) fn blanks(&mut self, segment: SegmentId) -> Extracts {
+        let mates = self.mates.keys().filter(|_| self.own.contains(&segment));
+        mates
+            .map(|mate| (*mate, self.spare.pop().unwrap_or_default()))
+            .collect()
+    }
+
+    pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
+        buffer.clear();
+        self.spare.push(buffer);
+    }
+
+    /// Queues the extracts of a segment.
+    pub(super) fn send(&mut self, segment: SegmentId, extracts: Extracts) {
+        for (to, bytes) in extracts {
+            if let Some(mate) = self.mates.get_mut(&to) {
+                mate.outgoing.entry(segment).or_default().bytes = bytes;
+            }
+        }
+    }
+
+    /// The payload of the next part to send.
+    pub(super) fn poll_part(&mut self, now: Micros) -> Option<(ExtractName, Vec<u8>)> {
+        self.mates.iter_mut().find_map(|(&to, mate)| {
+            let (&segment, extract) = mate.outgoing.iter_mut().rfind(|(_, extract)| {
+                extract.in_flight.is_none() && extract.offer_at.is_none_or(|at| at <= now)
+            })?;
+            let most = extract.offer_at.take().map_or(PART_BYTES, |_| 0);
+            let end = extract.bytes.len().min(extract.taken + most);
+            extract.in_flight = Some(end);
+            let mut payload = postcards::encode(&ExtractPart {
+                to: TryId {
+                    attempt: mate.attempt,
+                    ..self.me
+                },
+                team: self.attempts.clone(),
+                pass: self.passes,
+                segment,
+                offset: extract.taken as u32,
+                total: extract.bytes.len() as u32,
+            });
+            payload.extend_from_slice(&extract.bytes[extract.taken..end]);
+            Some(((to, segment), payload))
+        })
+    }
+
+    /// Handles a mate's answer to a part (`None`: no answer).
+    pub(super) fn handle_reply(
+        &mut self,
+        now: Micros,
+        (to, segment): ExtractName,
+        reply: Option<ExtractReply>,
+    ) {
+        let Some(mate) = self.mates.get_mut(&to) else {
+            return;
+        };
+        let Some(mut extract) = mate.outgoing.remove(&segment) else {
+            return;
+        };
+        match (reply, extract.in_flight.take()) {
+            (Some(ExtractReply::Taken), Some(end)) if end == extract.bytes.len() => {
+                mate.sends_since = None;
+                return self.recycle(extract.bytes);
+            }
+            (Some(ExtractReply::Taken), Some(end)) => extract.taken = end,
+            (Some(ExtractReply::Later), _) => extract.offer_at = Some(now + OFFER_AGAIN),
+            _ => return self.drop_mate(to),
+        }
+        mate.outgoing.insert(segment, extract);
+    }
+
+    /// Handles a part that the server `from` sent.
+    pub(super) fn handle_part(
+        &mut self,
+        from: ServerId,
+        part: &ExtractPart,
+        bytes: &[u8],
+    ) -> ExtractReply {
+        let Some(mate) = self.mates.get_mut(&from) else {
+            return ExtractReply::Unwanted;
+        };
+        // A mate begins a second pass after it has sent all of the first, so it is not dropped.
+        match (part.pass > self.passes, self.is_last_pass) {
+            (true, true) => return ExtractReply::Unwanted,
+            (true, false) => return ExtractReply::Later,
+            (false, _) => {}
+        }
+        let (segment, total) = (part.segment, part.total as usize);
+        let begun = mate.arriving.remove(&segment);
+        let offset = begun.as_ref().map_or(0, Vec::len);
+        let is_expected = part.team == self.attempts
+            && mate.owes.contains(&segment)
+            && part.offset as usize == offset
+            && (offset + bytes.len()..=MAX_EXTRACT).contains(&total);
+        if !is_expected {
+            self.drop_mate(from);
+            return ExtractReply::Unwanted;
+        }
+        if mate.arriving.len() + mate.arrived.len() >= MAX_EXTRACTS {
+            return ExtractReply::Later;
+        }
+        let mut extract = begun.or_else(|| self.spare.pop()).unwrap_or_default();
+        extract.reserve(total - offset);
+        extract.extend_from_slice(bytes);
+        match extract.len() == total {
+            true => mate.arrived.insert(segment, extract),
+            false => mate.arriving.insert(segment, extract),
+        };
+        ExtractReply::Taken
+    }
+
+    /// Takes the newest whole extract, with its sender, if its segment is newer than `than`.
+    pub(super) fn take_newer(
+        &mut self,
+        than: Option<SegmentId>,
+    ) -> Option<(ServerId, SegmentId, Vec<u8>)> {
+        let newest = |mate: &Mate| mate.arrived.keys().next_back().copied();
+        let newer = self
+            .mates
+            .iter_mut()
+            .filter(|(_, mate)| newest(mate) > than);
+        let (from, mate) = newer.max_by_key(|(_, mate)| newest(mate))?;
+        let (segment, extract) = mate.arrived.pop_last()?;
+        mate.owes.remove(&segment);
+        mate.awaits_since = None;
+        Some((*from, segment, extract))
+    }
+}

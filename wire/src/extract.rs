@@ -1,0 +1,61 @@
+//! Extracts: the entries of a proved segment that one partition needs. The recovery master that
+//! proved the segment hands them on to the partition's recovery master.
+//!
+//! ```text
+//! | origin u32 | entry | origin u32 | entry | ..
+//! ```
+//! An origin is the entry's offset in the segment. The origins of objects and tombstones ascend.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::SegmentId;
+use crate::limits::SEGMENT_SIZE;
+use crate::postcards::Malformed;
+use crate::tries::TryId;
+
+/// Bytes before each entry.
+pub(crate) const ORIGIN_LEN: usize = 4;
+/// Longest extract: all entries of a segment, with their origins.
+pub const MAX_EXTRACT: usize = SEGMENT_SIZE + SEGMENT_SIZE / 4;
+
+/// Appends the entry that stands at `origin` in its segment.
+#[inline]
+pub fn append(extract: &mut Vec<u8>, origin: u32, entry: &[u8]) {
+    extract.extend_from_slice(&origin.to_le_bytes());
+    extract.extend_from_slice(entry);
+}
+
+/// Describes some bytes of an extract, which follow in the payload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExtractPart {
+    /// The receiver's try.
+    pub to: TryId,
+    /// The attempts of the sender's team. Only equal teams divide the segments alike.
+    pub team: Vec<u32>,
+    /// The sender's pass over the log, from 1. A master that measures first makes two.
+    pub pass: u8,
+    /// The segment.
+    pub segment: SegmentId,
+    /// Where the bytes stand in the extract.
+    pub offset: u32,
+    /// The length of the whole extract.
+    pub total: u32,
+}
+
+impl ExtractPart {
+    /// The description in a payload, and the bytes that follow it.
+    pub fn read(payload: &[u8]) -> Result<(Self, &[u8]), Malformed> {
+        postcard::take_from_bytes(payload).map_err(|error| Malformed(error.to_string()))
+    }
+}
+
+/// The receiver's answer to a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExtractReply {
+    /// The receiver has the bytes.
+    Taken,
+    /// The receiver is not ready for this extract.
+    Later,
+    /// The receiver takes no more extracts from this sender.
+    Unwanted,
+}
