@@ -34,8 +34,8 @@ pub const MAX_UNWRITTEN_BYTES: usize = 8 << 20;
 pub const MAX_UNWRITTEN_JOBS: usize = 16_384;
 /// Client leases that one check may expire.
 pub const EXPIRED_AT_ONCE: usize = 1_024;
-/// Longest command: an owner took all tablets of the largest table.
-pub const MAX_COMMAND: usize = MAX_TABLETS_PER_TABLE * TABLET_BYTES + COMMAND_BYTES;
+/// Longest command: the largest partition is recovered.
+pub const MAX_COMMAND: usize = MAX_PLANNED_TABLETS * TABLET_BYTES + COMMAND_BYTES;
 /// Largest payload of a journal record.
 pub const MAX_RECORD: usize = 64 << 20;
 /// Largest snapshot of the state.
@@ -46,7 +46,8 @@ pub const SNAPSHOT_AFTER: usize = 4 << 20;
 pub const MAX_WAITING: usize = 16_384;
 
 /// Tablets, after cutting, that one plan of a recovery gives out; one with more takes several.
-pub const MAX_PLANNED_TABLETS: usize = MAX_TABLETS_PER_TABLE;
+/// The log is read once for each plan.
+pub const MAX_PLANNED_TABLETS: usize = 4 * MAX_TABLETS_PER_TABLE;
 /// Partitions of one plan of a recovery.
 pub const MAX_PARTITIONS: usize = 64;
 /// The default target size of a partition. Smaller ones help only where servers have their own
@@ -158,6 +159,8 @@ const _: () = assert!(MAX_TABLE_NAME + COMMAND_BYTES <= MAX_COMMAND);
 // A plan in which every partition has one tablet.
 const _: () = assert!(MAX_PLANNED_TABLETS * (25 + 13) + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_PARTITIONS <= MAX_PLANNED_TABLETS);
+// An order to recover names its own tablets and those of its team.
+const _: () = assert!(2 * MAX_COMMAND < MAX_PAYLOAD / 2);
 // A loss: ids as varints.
 const _: () = assert!((MAX_GIVEN_UP + MAX_ASSERTED_DEAD) * 10 + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_REPLICAS * 10 + COMMAND_BYTES <= MAX_COMMAND);

@@ -40,7 +40,7 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
-use crate::store::tablets::overlap;
+use crate::store::tablets::first_overlap;
 use crate::store::{Finished, ReplayId, Store};
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
@@ -466,7 +466,9 @@ fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
 }
 
 fn overlaps(one: &RecoveryOrder, other: &RecoveryOrder) -> bool {
-    let of_other = |a: &TabletGrant| other.tablets.iter().any(|b| overlap(a, &b.range));
+    let mut ranges: Vec<_> = other.tablets.iter().map(|lost| lost.range).collect();
+    ranges.sort_unstable();
+    let of_other = |a: &TabletGrant| first_overlap(&ranges, a).is_some();
     one.master == other.master && one.tablets.iter().any(|a| of_other(&a.range))
 }
 

@@ -193,6 +193,12 @@ impl Tablets {
     }
 }
 
+/// The first of the sorted, disjoint `ranges` that overlaps `range`.
+pub(crate) fn first_overlap(ranges: &[TabletGrant], range: &TabletGrant) -> Option<TabletGrant> {
+    let at = ranges.partition_point(|one| (one.table, one.last) < (range.table, range.first));
+    ranges.get(at).copied().filter(|one| overlap(one, range))
+}
+
 /// Whether two ranges have a hash in common.
 pub(crate) fn overlap(one: &TabletGrant, other: &TabletGrant) -> bool {
     one.table == other.table && one.first <= other.last && other.first <= one.last

@@ -357,10 +357,10 @@ mod tests {
 
     #[test]
     fn very_many_tablets_take_several_commands() {
-        let down: Vec<_> = (1..=3_000)
+        let down: Vec<_> = (1..=12_000)
             .map(|table| tablet(table, 0, u64::MAX))
             .collect();
-        let sizes = (1..=3_000).map(|table| (TableId(table), 1)).collect();
+        let sizes = (1..=12_000).map(|table| (TableId(table), 1)).collect();
         let plans = plan(&down, &shares(&[1, 2]), &sizes, 1_000);
         assert!(plans.len() > 3);
         let per: Vec<usize> = plans
@@ -373,7 +373,7 @@ mod tests {
         );
         assert_eq!(
             per.iter().sum::<usize>(),
-            4_000,
+            13_000,
             "as many cuts as there is room for"
         );
     }

@@ -9,11 +9,11 @@ use super::ReplayError;
 use super::registry::{RegisteredReplay, ReplayId, ReplayPhase};
 use crate::mutants;
 use crate::store::need::Need;
-use crate::store::tablets::{Tablets, overlap};
+use crate::store::tablets::{Tablets, first_overlap};
 use crate::store::writer::Writer;
 
 impl Writer {
-    /// Registers a replay. Others with ranges that overlap are ended.
+    /// Registers a replay of sorted ranges. Others with ranges that overlap are ended.
     pub(super) fn register_replay(
         &mut self,
         ranges: &[TabletGrant],
@@ -25,7 +25,7 @@ impl Writer {
             }
         }
         let overlapping = |known: &&RegisteredReplay| {
-            let mine = |one: &TabletGrant| ranges.iter().any(|range| overlap(one, range));
+            let mine = |one: &TabletGrant| first_overlap(ranges, one).is_some();
             known.ranges.iter().any(mine)
         };
         let ended: Vec<ReplayId> = self
@@ -59,10 +59,13 @@ impl Writer {
         table: TableId,
         hash: KeyHash,
     ) -> Option<LogPosition> {
-        let of_range =
-            |one: &TabletGrant| one.table == table && (one.first..=one.last).contains(&hash);
+        let (first, last) = (hash, hash);
+        let place = TabletGrant { table, first, last };
         let mut known = self.replays.known.iter();
-        match known.find(|known| known.ranges.iter().any(of_range))?.phase {
+        match known
+            .find(|known| first_overlap(&known.ranges, &place).is_some())?
+            .phase
+        {
             ReplayPhase::Purging => None,
             ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => Some(takeover),
         }
@@ -216,7 +219,9 @@ impl Writer {
         let finished =
             |known: &&mut RegisteredReplay| matches!(known.phase, ReplayPhase::Finished(_));
         for known in self.replays.known.iter_mut().filter(finished) {
-            known.ranges.retain(|one| one != range);
+            if let Ok(at) = known.ranges.binary_search(range) {
+                known.ranges.remove(at);
+            }
         }
         self.replays.known.retain(|known| !known.ranges.is_empty());
     }

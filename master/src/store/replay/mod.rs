@@ -109,13 +109,13 @@ impl Store {
     /// If a tablet overlaps one that is served here, or another of the tablets.
     pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
         let mut tablets = Tablets::new(*self.hasher());
-        let mut ranges = Vec::with_capacity(lost.len());
         for one in lost {
             let taken = tablets.take(one.range, one.takeover);
-            if taken.is_err() || ranges.contains(&one.range) {
-                return Err(ReplayError::Ranges);
-            }
-            ranges.push(one.range);
+            taken.map_err(|_| ReplayError::Ranges)?;
+        }
+        let ranges: Vec<_> = tablets.iter().map(|tablet| tablet.range).collect();
+        if ranges.len() < lost.len() {
+            return Err(ReplayError::Ranges);
         }
         let mut writer = self.writer();
         let id = writer.register_replay(&ranges, &self.tablets())?;

@@ -11,7 +11,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{LogPosition, TableId};
 
 use crate::store::need::Need;
-use crate::store::tablets::{Overlap, overlap};
+use crate::store::tablets::{Overlap, first_overlap};
 
 /// Names a replay of this store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,7 @@ pub(super) enum ReplayPhase {
 #[derive(Debug)]
 pub(super) struct RegisteredReplay {
     pub(super) id: ReplayId,
+    /// Sorted.
     pub(super) ranges: Vec<TabletGrant>,
     /// Tables dropped during the replay. Their objects are swept when it finishes.
     pub(super) dropped: BTreeSet<TableId>,
@@ -56,15 +57,14 @@ impl Replays {
         &self,
         grant: &TabletGrant,
     ) -> Result<Option<LogPosition>, Overlap> {
-        let overlapping =
-            |known: &&RegisteredReplay| known.ranges.iter().any(|one| overlap(one, grant));
+        let overlapping = |known: &&RegisteredReplay| first_overlap(&known.ranges, grant).is_some();
         match self.known.iter().find(overlapping) {
             None => Ok(None),
             Some(RegisteredReplay {
                 phase: ReplayPhase::Finished(at),
                 ranges,
                 ..
-            }) if ranges.contains(grant) => Ok(Some(*at)),
+            }) if ranges.binary_search(grant).is_ok() => Ok(Some(*at)),
             Some(_) => Err(Overlap { grant: *grant }),
         }
     }
