@@ -71,6 +71,9 @@ struct RunArgs {
     /// coordinator with an empty directory waits until its peers add it to their group
     #[arg(long)]
     new_cluster: bool,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    partition_size: units::Size,
     /// Copies of each write in addition to the master's. This flag and the durations below take
     /// effect only when the cluster is made
     #[arg(long, default_value_t = 2,
@@ -89,7 +92,8 @@ struct RunArgs {
     /// How often servers report
     #[arg(long, default_value = "100ms", value_parser = units::duration)]
     heartbeat: Duration,
-    /// Silence after which a server is asked whether it is alive
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     suspect_after: Duration,
     /// Exit when the process with this id exits
@@ -198,6 +202,7 @@ impl RunArgs {
             advertise: self.advertised(credentials)?,
             directory: self.data.clone(),
             peer: PeerId(self.id),
+            partition_bytes: self.partition_size.0,
             peers: self.group()?,
             timing: self.timing()?,
             identity,

@@ -66,6 +66,13 @@ pub(crate) struct UpArgs {
     /// How long a write waits for enough backups before it is refused
     #[arg(long, default_value = "5s", value_parser = units::duration)]
     pub(crate) backup_wait: Duration,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub(crate) suspect_after: Duration,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    pub(crate) partition_size: Size,
     /// Stop when the process with this pid ends
     #[arg(long, hide = true)]
     pub(crate) parent: Option<i32>,

@@ -83,8 +83,13 @@ pub(crate) fn plan_cluster(
             .flag("--listen", format!("{}:{port}", host.ip))
             .flag("--id", id.to_string())
             .flag("--peers", &peers)
+            .flag("--partition-size", args.partition_size.0.to_string())
             .flag("--replicas", args.replicas.to_string())
             .flag("--lease", format_duration(args.lease).to_string())
+            .flag(
+                "--suspect-after",
+                format_duration(args.suspect_after).to_string(),
+            )
             .flag(
                 "--backup-wait",
                 format_duration(args.backup_wait).to_string(),

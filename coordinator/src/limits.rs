@@ -34,8 +34,8 @@ pub const MAX_UNWRITTEN_BYTES: usize = 8 << 20;
 pub const MAX_UNWRITTEN_JOBS: usize = 16_384;
 /// Client leases that one check may expire.
 pub const EXPIRED_AT_ONCE: usize = 1_024;
-/// Longest command: an owner took all tablets of the largest table.
-pub const MAX_COMMAND: usize = MAX_TABLETS_PER_TABLE * TABLET_BYTES + COMMAND_BYTES;
+/// Longest command: the largest partition is recovered.
+pub const MAX_COMMAND: usize = MAX_PLANNED_TABLETS * TABLET_BYTES + COMMAND_BYTES;
 /// Largest payload of a journal record.
 pub const MAX_RECORD: usize = 64 << 20;
 /// Largest snapshot of the state.
@@ -46,11 +46,12 @@ pub const SNAPSHOT_AFTER: usize = 4 << 20;
 pub const MAX_WAITING: usize = 16_384;
 
 /// Tablets, after cutting, that one plan of a recovery gives out; one with more takes several.
-pub const MAX_PLANNED_TABLETS: usize = MAX_TABLETS_PER_TABLE;
+/// The log is read once for each plan.
+pub const MAX_PLANNED_TABLETS: usize = 4 * MAX_TABLETS_PER_TABLE;
 /// Partitions of one plan of a recovery.
 pub const MAX_PARTITIONS: usize = 64;
-/// The target size of a partition. It is large, because each recovery master reads and verifies
-/// every segment that has any of its data.
+/// The default target size of a partition. Smaller ones help only where servers have their own
+/// cores, because handing extracts on is work too.
 pub const PARTITION_BYTES: u64 = 3 << 29;
 /// The target number of objects in a partition.
 pub const PARTITION_OBJECTS: u64 = 8 << 20;
@@ -74,10 +75,16 @@ pub const PROBE_EVERY: Duration = Duration::from_millis(100);
 /// Probes without an answer before a suspected server can be decided crashed; and connections
 /// refused before its port counts as closed.
 pub const MIN_PROBES: u32 = 3;
-/// A suspected server that answers no probe for so long is decided crashed.
-pub const CRASH_AFTER: Duration = Duration::from_secs(2);
-/// The same for a server whose port keeps refusing connections. A slow server does not refuse, and
-/// the next process on that port is another server.
+/// A server is decided crashed when it stays silent this much longer than `Settings::suspect_us`.
+pub const LEAST_GRACE: Duration = Duration::from_millis(300);
+/// The same after long stalls of living processes, or while most servers are suspected.
+pub const MOST_GRACE: Duration = Duration::from_secs(2);
+/// After a stall of a living process, the grace is this many times as long as the stall.
+pub const GRACE_PER_STALL: u32 = 3;
+/// The grace then shrinks by one second in this many seconds.
+pub const GRACE_FADES: u32 = 30;
+/// A server whose port refuses connections for so long is decided crashed. A slow server does not
+/// refuse, and the next process on that port is another server.
 pub const CLOSED_CRASH_AFTER: Duration = Duration::from_millis(150);
 /// Between two probes of a server whose connections close.
 pub const PROBE_CLOSED_EVERY: Duration = Duration::from_millis(50);
@@ -143,7 +150,7 @@ const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + MAX_TABLES * 5 + 1_024 < 
 // The largest table fits.
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);
-const _: () = assert!(CRASH_AFTER.as_millis() < NEWCOMER_WAIT.as_millis());
+const _: () = assert!(MOST_GRACE.as_millis() < NEWCOMER_WAIT.as_millis());
 // One reply of a server fits one command.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * TABLET_BYTES + COMMAND_BYTES <= MAX_COMMAND);
 // What a request may bring fits a command, and a full batch of the longest ones fits a record.
@@ -152,6 +159,8 @@ const _: () = assert!(MAX_TABLE_NAME + COMMAND_BYTES <= MAX_COMMAND);
 // A plan in which every partition has one tablet.
 const _: () = assert!(MAX_PLANNED_TABLETS * (25 + 13) + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_PARTITIONS <= MAX_PLANNED_TABLETS);
+// An order to recover names its own tablets and those of its team.
+const _: () = assert!(2 * MAX_COMMAND < MAX_PAYLOAD / 2);
 // A loss: ids as varints.
 const _: () = assert!((MAX_GIVEN_UP + MAX_ASSERTED_DEAD) * 10 + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_REPLICAS * 10 + COMMAND_BYTES <= MAX_COMMAND);

@@ -40,7 +40,7 @@ impl Replication {
             info: log.segment(id)?,
             may_close: false,
             may_copy: false,
-            renew_us: config.renew_us,
+            renew_us: self.renews.then_some(config.renew_us),
         };
         self.pumped = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);

@@ -16,7 +16,8 @@ pub(super) struct StepRules {
     pub(super) may_close: bool,
     /// Whether a paced copy may send one message.
     pub(super) may_copy: bool,
-    pub(super) renew_us: u64,
+    /// `None` while the lease rests.
+    pub(super) renew_us: Option<u64>,
 }
 
 impl Replication {
@@ -40,7 +41,7 @@ impl Replication {
             info: *info,
             may_close,
             may_copy,
-            renew_us: self.config.renew_us,
+            renew_us: self.renews.then_some(self.config.renew_us),
         };
         segment.send_steps(now, &rules, &mut self.leases, log, send);
     }
@@ -108,7 +109,12 @@ impl Replicated {
                 send(ReplicationOutput::Replicate { to, message });
                 replica.sent(now, &step, wanted.epoch);
             }
-            let is_due = |_: &_| wanted.lease && leases.due(now, to, rules.renew_us);
+            let is_due = |_: &_| {
+                wanted.lease
+                    && rules
+                        .renew_us
+                        .is_some_and(|every| leases.due(now, to, every))
+            };
             if let Some(step) = replica.renewal().filter(is_due) {
                 leases.asked(now, to);
                 let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);

@@ -1,8 +1,9 @@
-//! Answers control requests: orders of the coordinators, status requests and probes.
+//! Answers control requests: orders of the coordinators, status requests, probes and extracts.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
+use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -60,6 +61,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 let reply = postcards::encode(&enlisted.handle_order(heard, order));
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
             }
+            Kind::Extract => {
+                let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
+                envelope::append(out, header.reply(Kind::ExtractReply), &reply);
+            }
             other => {
                 return Err(Refusal::Malformed(format!(
                     "{other:?} is not a control request"
@@ -93,6 +98,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return OrderReply::StaleBallot(self.ballot);
         }
         self.ballot = self.ballot.max(order.ballot);
+        self.calm_until = None;
         if let OrderCommand::UpdateServers(list) = &order.command {
             self.take_list(list);
         }
@@ -100,6 +106,15 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             Some(plane) => plane.master().handle_order(order),
             None => without_a_master(&order.command),
         }
+    }
+
+    fn handle_extract(&self, envelope: &Envelope<'_>) -> Result<ExtractReply, Refusal> {
+        let read = ExtractPart::read(envelope.payload);
+        let (part, bytes) = read.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
+            return Ok(ExtractReply::Unwanted);
+        };
+        Ok(plane.master().recoveries().handle_part(from, &part, bytes))
     }
 
     fn status(&self, table: Option<TableId>) -> ServerStatus {

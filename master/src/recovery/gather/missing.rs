@@ -11,9 +11,10 @@ impl Gather {
     /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
     /// them up. A lost segment that is available again becomes needed again.
     pub(super) fn note_missing(&mut self, now: Micros) {
-        if !self.inventory.is_settled(now) {
+        if !self.inventory.is_settled(now) || (self.is_searched && self.lost.is_empty()) {
             return;
         }
+        self.is_searched = true;
         let is_missing = |(segment, needed): &(&SegmentId, &Needed)| {
             !needed.taken && !self.is_available(**segment, needed)
         };
@@ -28,6 +29,8 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
+            // The mates may not miss the same segments.
+            self.team.leave();
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
@@ -61,7 +64,7 @@ impl Gather {
             false => self.needed.is_empty(),
         };
         let first = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
-        if !(proved || first) {
+        if !(proved || first) || self.team.unsent() > 0 {
             return Ok(());
         }
         if self.lost.is_empty() {
@@ -69,6 +72,7 @@ impl Gather {
                 true => Aim::Replay,
                 false => Aim::Admit,
             };
+            self.begin_pass();
         } else if self.inventory.is_settled(now) {
             return Err(self.failure());
         }
