@@ -1,6 +1,7 @@
 //! A master and its links in one process. Buffers stand in for the sockets.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
@@ -26,6 +27,8 @@ const MEMORY: u64 = 192 << 20;
 #[derive(Clone, Default)]
 struct Loopback {
     far: Arc<Mutex<LoopbackBuffers>>,
+    /// Stands in for the readiness of a socket.
+    is_ready: Arc<AtomicBool>,
     /// The acknowledgements that a worker is handling.
     received: Arc<Mutex<Vec<u8>>>,
 }
@@ -44,6 +47,7 @@ impl LinkCarrier for Loopback {
         sent.clear();
         build(sent);
         backup_turn(backup.as_mut(), sent, acks);
+        self.is_ready.store(true, Ordering::Release);
         true
     }
 
@@ -116,10 +120,15 @@ impl MasterRig {
     fn take_acks(&self) {
         let links = self.0.links();
         let mut any = false;
-        for link in links.all().iter().filter(|link| link.is_awaited()) {
+        for link in links
+            .all()
+            .iter()
+            .filter(|link| link.carrier.is_ready.load(Ordering::Acquire))
+        {
             let Some(mut acks) = link.carrier.received.try_lock() else {
                 continue;
             };
+            link.carrier.is_ready.store(false, Ordering::Release);
             acks.clear();
             std::mem::swap(&mut *acks, &mut link.carrier.far.lock().acks);
             for ack in Batch::new(&acks) {

@@ -8,8 +8,8 @@ use crate::dispatch::Outbox;
 use crate::socket::{Socket, Transferred};
 use crate::spare::{self, SENDING};
 
-/// The capacity that an empty send buffer keeps.
-pub(crate) const SEND_BUFFER: usize = 1 << 20;
+/// The capacity that an empty send buffer keeps: enough for the largest object.
+pub(crate) const SEND_BUFFER: usize = (1 << 20) + (128 << 10);
 
 /// Sent bytes are removed from the front when they reach this number or half of the buffer. So
 /// moving the rest costs little beside sending.

@@ -132,16 +132,20 @@ impl ShmStream {
         }
     }
 
-    /// Like `send` on a socket that does not block.
+    /// Like `sendmsg` on a socket that does not block.
     #[inline]
-    pub(crate) fn send(&self, bytes: &[u8]) -> Result<usize, Errno> {
+    pub(crate) fn send(&self, front: &[u8], back: &[u8]) -> Result<usize, Errno> {
         let state = &self.0;
         if state.ended.load(Ordering::Acquire) {
             return Err(Errno::PIPE);
         }
         let sending = state.sending.lock();
         let had_grown = state.rings.has_grown();
-        let count = state.rings.send(bytes).map_err(|_| Errno::PROTO)?;
+        let send = |bytes| state.rings.send(bytes).map_err(|_| Errno::PROTO);
+        let mut count = send(front)?;
+        if count == front.len() && !back.is_empty() {
+            count += send(back)?;
+        }
         if !had_grown && state.rings.has_grown() {
             state.runtime.spawn(trim_when_idle(Arc::downgrade(state)));
         }

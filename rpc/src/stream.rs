@@ -7,7 +7,7 @@
 //! 2. A read that does not fill its buffer has emptied the socket. So one arrival costs one read.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream as StdUnix;
@@ -236,8 +236,18 @@ impl Stream {
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         nonblocking(|| match &self.medium {
-            Medium::Shm(rings) => rings.send(bytes),
+            Medium::Shm(rings) => rings.send(bytes, &[]),
             _ => rustix::net::send(self.fd(), bytes, flags),
+        })
+    }
+
+    /// Writes what the stream takes of `front` and then `back`, with at most one system call.
+    pub(crate) fn send_both(&self, front: &[u8], back: &[u8]) -> io::Result<Transferred> {
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        let parts = [front, back].map(IoSlice::new);
+        nonblocking(|| match &self.medium {
+            Medium::Shm(rings) => rings.send(front, back),
+            _ => rustix::net::sendmsg(self.fd(), &parts, &mut Default::default(), flags),
         })
     }
 

@@ -197,7 +197,10 @@ async fn a_link_outgrown_by_its_sender_is_full_until_the_peer_reads() {
         let refused = loop {
             let header = link.header(Kind::StatusRequest, sent);
             // Nobody receives the answers, so that at some point the server reads no more.
-            match link.send(|out| envelope::append(out, header, &payload)) {
+            let mut bytes = Vec::new();
+            envelope::append(&mut bytes, header, &payload);
+            let (front, back) = bytes.split_at(99);
+            match link.send_parts(front, back) {
                 Ok(()) => sent += 1,
                 Err(error) => break error,
             }

@@ -345,21 +345,19 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
 }
 
 #[test]
-fn only_links_with_a_message_are_awaited_and_messages_of_all_sizes_are_certified() {
+fn messages_of_all_sizes_are_certified() {
     let mut stage = Stage::enlisted(BOTH, 2, list(1, &[(ME.0, Up), (7, Up), (8, Up), (9, Up)]));
     for asked in stage.take_connects(WirePurpose::Links).iter().rev() {
         stage.up(asked.wire, asked.to);
     }
     let (plane, links) = (stage.core.plane().unwrap().clone(), stage.links());
     let writer = || plane.master().store().writer();
-    let awaited = || links.iter().filter(|link| link.is_awaited()).count();
     for len in [100, 5_000, 100, 9_001] {
         writer()
             .log_mut()
             .append(&[NewEntry::Verbatim(&vec![7; len])], 1)
             .unwrap();
         plane.pump(stage.now);
-        assert_eq!(awaited(), 2);
         let mut last = Vec::new();
         for link in &links {
             let (sent, mut state) = (std::mem::take(&mut *link.carrier.sent.lock()), None);
@@ -384,7 +382,7 @@ fn only_links_with_a_message_are_awaited_and_messages_of_all_sizes_are_certified
         let head = writer()
             .log_mut()
             .certify(SegmentId(1), ReplicationEpoch(1));
-        assert_eq!((last, awaited()), (vec![head; 2], 0));
+        assert_eq!(last, vec![head; 2]);
     }
 }
 

@@ -201,12 +201,26 @@ impl Link {
         Ok(appended)
     }
 
-    /// Sends whole envelopes whose bytes lie in several places.
+    /// Sends an envelope whose bytes lie in two places. Copies only what the stream does not take
+    /// at once.
     ///
     /// # Errors
     /// As [`Link::send`].
-    pub fn send_parts(&self, parts: &[&[u8]]) -> Result<(), SendError> {
-        self.send(|out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+    pub fn send_parts(&self, mut front: &[u8], mut back: &[u8]) -> Result<(), SendError> {
+        let socket = &self.inner().socket;
+        self.send(|out| {
+            // The flush of the rest meets any error again.
+            while out.is_empty()
+                && socket.channel().is_none()
+                && !back.is_empty()
+                && let Ok(Transferred::Bytes(count @ 1..)) = socket.stream().send_both(front, back)
+            {
+                let of_front = count.min(front.len());
+                (front, back) = (&front[of_front..], &back[count - of_front..]);
+            }
+            out.extend_from_slice(front);
+            out.extend_from_slice(back);
+        })
     }
 
     /// Reads available bytes, gives whole envelopes to `dispatch`, and returns their number. Never

@@ -1,6 +1,6 @@
 //! The connections over which a master replicates, and how the master learns of their changes.
 //!
-//! All workers share them: any worker that polls sends messages and handles acknowledgements.
+//! All workers share them: any worker sends messages, and worker 0 handles the acknowledgements.
 //! [`super::ServerCore`] decides, under its lock, when to connect.
 //!
 //! # Invariants
@@ -14,7 +14,6 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -35,9 +34,13 @@ const SHARED_FROM: usize = 4 << 10;
 pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;
-    /// Sends one envelope whose bytes lie in several places.
-    fn send_parts(&self, parts: &[&[u8]]) -> bool {
-        self.send(|out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+    /// Sends one envelope whose bytes lie in two places.
+    fn send_parts(&self, front: &[u8], back: &[u8]) -> bool {
+        self.send(|out| {
+            [front, back]
+                .iter()
+                .for_each(|part| out.extend_from_slice(part))
+        })
     }
     /// Closes the connection. The transport then reports the end to the core.
     fn close(&self);
@@ -48,8 +51,6 @@ pub trait LinkCarrier: Clone {
 pub struct BackupLink<C> {
     server: ServerId,
     number: u64,
-    /// Replication messages that were sent, less those that were acknowledged.
-    in_flight: Arc<AtomicIsize>,
     /// The transport.
     pub carrier: C,
 }
@@ -115,7 +116,6 @@ impl<C: LinkCarrier> BackupLinks<C> {
         links.push(BackupLink {
             server,
             number,
-            in_flight: Arc::default(),
             carrier,
         });
         self.links.store(LinkTable::of(links));
@@ -164,7 +164,6 @@ impl<C: LinkCarrier> BackupLinks<C> {
         }
         match ReplicateAck::read(envelope.payload) {
             Ok(ack) => {
-                from.in_flight.fetch_sub(1, Ordering::Relaxed);
                 master.handle_ack_if(now, from.server, &ack, || self.is_current(from));
                 true
             }
@@ -202,12 +201,6 @@ impl<C> BackupLink<C> {
     pub fn number(&self) -> u64 {
         self.number
     }
-
-    /// Whether the backup owes an acknowledgement, so that polling the connection can pay off.
-    #[must_use]
-    pub fn is_awaited(&self) -> bool {
-        self.in_flight.load(Ordering::Relaxed) > 0
-    }
 }
 
 /// Sends the master's messages over the connections.
@@ -242,9 +235,6 @@ impl<C: LinkCarrier> LinkSink<'_, C> {
         };
         let (to, from) = (Party::server(to), Party::server(self.me));
         let header = Header::new(kind, found.number, to, from);
-        if kind == Kind::Replicate {
-            found.in_flight.fetch_add(1, Ordering::Relaxed);
-        }
         if !send(&found.carrier, header) && !self.lost.contains(&found.number) {
             self.lost.push(found.number);
         }
@@ -278,7 +268,7 @@ impl<C: LinkCarrier> Sink for LinkSink<'_, C> {
             envelope::begin(&mut front, header);
             message.write_header(&mut front);
             envelope::seal_front(&mut front, Some(sum));
-            carrier.send_parts(&[&front, message.bytes])
+            carrier.send_parts(&front, message.bytes)
         });
     }
 

@@ -93,8 +93,8 @@ impl LinkCarrier for Link {
         Self::send(self, build).is_ok()
     }
 
-    fn send_parts(&self, parts: &[&[u8]]) -> bool {
-        Self::send_parts(self, parts).is_ok()
+    fn send_parts(&self, front: &[u8], back: &[u8]) -> bool {
+        Self::send_parts(self, front, back).is_ok()
     }
 
     fn close(&self) {
