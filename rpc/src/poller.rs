@@ -1,4 +1,5 @@
-//! The one task of a thread that polls. All other tasks wait until they have work.
+//! The one task of a thread that polls. Other tasks wait until they have work; only a connection
+//! that has its worker to itself reads its socket directly.
 //!
 //! While traffic is dense, the poller keeps its thread awake. A look covers all sockets with one
 //! `epoll_wait`, and the rings that had traffic lately with no system call.
@@ -11,7 +12,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
@@ -32,6 +33,8 @@ const SOCKETS_HOT_MICROS: u64 = 200;
 const MAX_EMPTY_LOOKS: u32 = 1_024;
 /// What a doorbell costs both sides, in microseconds. Sleeping costs this much more for each ring.
 const DOORBELL_MICROS: u64 = 4;
+/// A stream has the thread to itself after this many arrivals in a row in dense traffic.
+const ARRIVALS_ALONE: u64 = 16;
 
 thread_local! {
     static CURRENT: RefCell<Option<(Id, Weak<Poller>)>> = const { RefCell::new(None) };
@@ -62,6 +65,9 @@ pub(crate) struct Poller {
     work_at: AtomicU64,
     had_sockets: AtomicBool,
     last_epoll: AtomicU64,
+    /// The stream that was ready last, and how often in a row since the poller last slept.
+    last_stream: AtomicUsize,
+    in_a_row: AtomicU64,
 }
 
 impl Poller {
@@ -109,11 +115,31 @@ impl Poller {
         }
     }
 
-    /// A socket is ready.
+    /// The stream at this address is ready.
     #[inline]
-    pub(crate) fn note_socket(&self) {
-        self.had_sockets.store(true, Ordering::Relaxed);
+    pub(crate) fn note_ready(&self, stream: usize, is_socket: bool) {
+        let in_a_row = self.arrivals_in_a_row(stream) + 1;
+        self.in_a_row.store(in_a_row, Ordering::Relaxed);
+        self.last_stream.store(stream, Ordering::Relaxed);
+        if is_socket {
+            self.had_sockets.store(true, Ordering::Relaxed);
+        }
         self.note_work();
+    }
+
+    fn arrivals_in_a_row(&self, stream: usize) -> u64 {
+        let is_last = self.last_stream.load(Ordering::Relaxed) == stream;
+        u64::from(is_last) * self.in_a_row.load(Ordering::Relaxed)
+    }
+
+    /// Whether the thread polls, and only the stream at this address has traffic.
+    pub(crate) fn is_alone(&self, stream: usize) -> bool {
+        self.arrivals_in_a_row(stream) >= ARRIVALS_ALONE
+    }
+
+    /// No stream counts as alone until it has had its arrivals again.
+    pub(crate) fn forget_arrivals(&self) {
+        self.in_a_row.store(0, Ordering::Relaxed);
     }
 
     /// Polls `rings` for a while, then calls [`Watched::let_go`].
@@ -174,6 +200,7 @@ impl Poller {
 
     /// Arms all doorbells, and waits for work.
     async fn sleep(&self) {
+        self.forget_arrivals();
         for wait in self.waits.lock().drain(..) {
             wait.rings.let_go(wait.what);
         }

@@ -298,12 +298,19 @@ impl Stream {
             Medium::Unix(stream) => stream.try_io(interest, clear),
             Medium::Shm(_) => Ok(()),
         };
-        match (poller, &self.medium) {
-            (Some(poller), Medium::Shm(_)) => poller.note_work(),
-            (Some(poller), _) => poller.note_socket(),
-            (None, _) => {}
+        if let Some(poller) = poller {
+            poller.note_ready(
+                std::ptr::from_ref(self).addr(),
+                self.transport() != Transport::Shm,
+            );
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Whether this is a socket, and the only stream of a polling worker that has traffic.
+    pub(crate) fn is_alone(&self) -> bool {
+        let is_alone = |poller: &Poller| poller.is_alone(std::ptr::from_ref(self).addr());
+        self.transport() != Transport::Shm && self.poller.as_deref().is_some_and(is_alone)
     }
 
     /// See [`WatchedTcp::unwatch`].

@@ -7,7 +7,7 @@
 //!    peer only.
 //! 3. A connection runs only when it has bytes, room, a wake or unfinished work. Between two of
 //!    its turns, the other connections of the worker have theirs.
-//! 4. A peer that sends nothing more still gets its replies, within [`HALF_CLOSED_GRACE`].
+//! 4. A peer that half-closes its socket still gets its replies, within [`HALF_CLOSED_GRACE`].
 //! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
 //! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
 //!    reads.
@@ -30,6 +30,7 @@ use crate::dispatch::{Dispatch, Outbox};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Opened, refusal_envelope};
 use crate::poller::Poller;
+use crate::polling::pause;
 use crate::send::SendQueue;
 use crate::service::Peer;
 use crate::socket::{Socket, Transferred, Unwatched};
@@ -39,6 +40,8 @@ use crate::throttle::LogThrottle;
 const ENDING_TICK: Duration = Duration::from_millis(1);
 /// How long replies may take that are held or unsent when no more requests are taken.
 const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
+/// How long a lone connection reads its socket directly. The worker's other tasks wait meanwhile.
+const MAX_DIRECT_POLL: Duration = Duration::from_micros(30);
 
 pub(super) struct Connection {
     socket: Socket,
@@ -216,6 +219,11 @@ impl Connection {
             self.place.use_at(now);
         }
         let goes_on = moved.is_some() && (self.dispatch.left() || self.dispatch.holds());
+        let awaits_only_bytes =
+            moved.is_some() && !goes_on && !self.unseen && self.out.unsent() == 0;
+        if awaits_only_bytes && self.socket.stream().is_alone() && self.poll_directly().await? {
+            return Ok(());
+        }
         let mut has_waited = false;
         poll_fn(|cx| {
             if self.has_work(cx)? || goes_on {
@@ -230,6 +238,27 @@ impl Connection {
             self.poller.give_way(clock::now()).await;
         }
         Ok(())
+    }
+
+    /// Reads the socket for a moment, which saves a lone connection the way through epoll. Returns
+    /// whether bytes came.
+    async fn poll_directly(&mut self) -> io::Result<bool> {
+        self.socket.stream().unwatch();
+        self.poller.note_work();
+        let now = clock::now();
+        self.poller.give_way(now).await;
+        while self.socket.stream().is_alone() && clock::now() < now + MAX_DIRECT_POLL {
+            match self.received.fill(&self.socket)? {
+                Transferred::Blocked => pause(),
+                Transferred::Bytes(count) => {
+                    // The next turn finds the end of the stream by reading again.
+                    (self.unseen, self.readable) = (count > 0, count == 0);
+                    return Ok(true);
+                }
+            }
+        }
+        self.poller.forget_arrivals();
+        Ok(false)
     }
 
     /// Its peer may have been blocked since it connected.
