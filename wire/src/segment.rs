@@ -163,11 +163,12 @@ impl ProvedSegment {
         })
     }
 
-    /// Takes an extract from the recovery master that proved the segment. Checks only its form.
+    /// Takes an extract from the recovery master that proved the segment. Checks each entry's
+    /// checksum: a replay copies entries as they are, and a bad one would spoil its new segment.
     pub fn from_extract(claim: Claim, contents: Vec<u8>) -> Result<Self, SegmentError> {
         let (gap, mut offset) = (ORIGIN_LEN, 0);
         while offset < contents.len() {
-            let read = entry::read_again(contents.get(offset + gap..).unwrap_or_default());
+            let read = entry::read(contents.get(offset + gap..).unwrap_or_default());
             let (_, len) = read.map_err(|error| SegmentError::Entry { offset, error })?;
             offset += gap + len;
         }

@@ -10,7 +10,7 @@ use ramkeep_wire::data::{
 use ramkeep_wire::entry::{self, Entry, EntryError, NewEntry, Object};
 use ramkeep_wire::envelope::{self, EnvelopeError, Header, Kind};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateError, ReplicateStatus};
-use ramkeep_wire::segment::{UnverifiedSegment, entries};
+use ramkeep_wire::segment::{ProvedSegment, UnverifiedSegment, entries};
 use ramkeep_wire::*;
 
 fn read_everything(bytes: &[u8]) {
@@ -312,4 +312,35 @@ fn an_entry_reads_back_as_written() {
     };
     assert_eq!(entry::object_in_memory(&bytes[..len]), Some(object));
     assert_eq!((object.version, object.key), (Version(1), &b"key"[..]));
+}
+
+#[test]
+fn an_extract_with_a_damaged_entry_is_refused() {
+    let (cluster, master, segment, kind) = (
+        ClusterId([1; 16]),
+        ServerId(2),
+        SegmentId(3),
+        SegmentKind::Head,
+    );
+    let entry = NewEntry::SegmentHeader(entry::SegmentHeader {
+        kind,
+        cluster,
+        master,
+        segment,
+        size: 4_096,
+    });
+    let claim = Claim {
+        cluster,
+        master,
+        segment,
+        kind,
+        epoch: ReplicationEpoch(1),
+        length: 4_096,
+        closed: true,
+    };
+    let mut bytes = vec![0; extract::ORIGIN_LEN + entry.encoded_len()];
+    entry.write(&mut bytes[extract::ORIGIN_LEN..]);
+    assert!(ProvedSegment::from_extract(claim, bytes.clone()).is_ok());
+    bytes[extract::ORIGIN_LEN] ^= 1;
+    assert!(ProvedSegment::from_extract(claim, bytes).is_err());
 }

@@ -216,7 +216,9 @@ impl Team {
         };
         match (reply, extract.in_flight.take()) {
             (Some(ExtractReply::Taken), Some(end)) if end == extract.bytes.len() => {
-                mate.sends_since = None;
+                // An extract earns only part of the patience back, so a slow mate is dropped.
+                let earned = |since: Micros| (since + SEND_PATIENCE / 4).min(now);
+                mate.sends_since = mate.sends_since.map(earned);
                 return self.recycle(extract.bytes);
             }
             (Some(ExtractReply::Taken), Some(end)) => extract.taken = end,
