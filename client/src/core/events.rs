@@ -163,12 +163,12 @@ impl Core {
     }
 
     /// A connection is being opened. Nothing is sent to the target until it is up or down.
-    pub(crate) fn handle_connecting(&mut self, to: Target) {
+    pub(crate) fn handle_connecting(&mut self, now: Micros, to: Target) {
         match to {
             Target::Coordinator(peer) => self.control.conversation.connecting(peer),
             Target::Server(server) => {
                 if let Some(link) = self.servers.get_mut(&server) {
-                    link.state = LinkState::Connecting;
+                    (link.state, link.heard) = (LinkState::Connecting, now);
                 }
             }
         }

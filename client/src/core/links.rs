@@ -105,10 +105,15 @@ impl ServerLink {
         }
     }
 
+    /// Whether the server owes answers, or a handshake that operations wait for.
+    fn is_awaited(&self) -> bool {
+        self.in_flight > 0 || (self.state == LinkState::Connecting && !self.queue.is_empty())
+    }
+
     /// Whether the server has owed answers for so long that it may have been replaced. True once
     /// per [`SILENCE`].
     pub(crate) fn is_silent(&mut self, now: Micros) -> bool {
-        let silent = self.in_flight > 0 && now.since(self.heard) >= SILENCE;
+        let silent = self.is_awaited() && now.since(self.heard) >= SILENCE;
         if silent {
             self.heard = now;
         }
@@ -121,7 +126,7 @@ impl ServerLink {
             LinkState::Resting(until) if !self.queue.is_empty() => Some(until),
             _ => None,
         };
-        let silence = (self.in_flight > 0).then(|| self.heard + SILENCE);
+        let silence = self.is_awaited().then(|| self.heard + SILENCE);
         rest.into_iter().chain(silence).min()
     }
 }

@@ -285,7 +285,7 @@ impl<L: Clone> ClientSession<L> {
             if let Some(connection) = self.connections.to(target) {
                 return Some((target, connection.clone()));
             }
-            self.core.handle_connecting(target);
+            self.core.handle_connecting(now, target);
             self.connections.wish(target);
         }
         None

@@ -261,7 +261,13 @@ impl Lane {
                 if link.unsent() > MAX_LINK_UNSENT {
                     return Err(SendError::Full);
                 }
-                link.send(|out| self.lock().session.fill(now, target, out, MAX_BATCH_BYTES))
+                link.send(|out| {
+                    let session = &mut self.lock().session;
+                    // Another thread may have replaced the connection meanwhile.
+                    if session.connections().any(|(_, up)| up.number == number) {
+                        session.fill(now, target, out, MAX_BATCH_BYTES);
+                    }
+                })
             });
             match sent {
                 Ok(()) => state.window.open(now),

@@ -116,7 +116,7 @@ impl Bench {
 
     /// Connects as if there were something to send.
     fn try_connection(&mut self, target: Target) {
-        self.session.core.handle_connecting(target);
+        self.session.core.handle_connecting(self.now, target);
         self.session.connections.wish(target);
     }
 

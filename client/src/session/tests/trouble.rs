@@ -472,3 +472,14 @@ fn a_full_connection_does_not_hold_up_others() {
     let servers: Vec<_> = bench.sent().iter().map(|seen| seen.server).collect();
     assert_eq!(servers, [ONE]);
 }
+
+#[test]
+fn a_server_that_hangs_in_the_handshake_has_the_map_asked_for() {
+    let mut bench = Bench::new();
+    bench.hold(Target::Server(ONE));
+    bench.start(read(&key(false, 0)));
+    assert!(bench.sent().is_empty());
+    bench.pass(Duration::from_millis(500));
+    bench.answer_map(map(2, ServerId(3), TWO));
+    assert_eq!(bench.sent()[0].server, ServerId(3));
+}
