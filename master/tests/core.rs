@@ -265,7 +265,8 @@ fn an_unused_lease_runs_out_and_the_next_reader_waits_for_a_new_one() {
     };
     let ticks = (1..100).map(|tick| Micros(tick * 50_000));
     let ticks = ticks.inspect(|now| master.handle_tick(*now));
-    assert_eq!(ticks.filter(|now| renews(*now)).count(), 40);
+    // Each tick for two seconds, then once a second.
+    assert_eq!(ticks.filter(|now| renews(*now)).count(), 42);
     let now = Micros(5_000_000);
     assert_eq!(master.lease(now), MasterLease::Lost);
     master.resume(now);

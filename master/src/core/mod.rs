@@ -238,6 +238,7 @@ impl Master {
             Gate::NotReady
         } else if control.replication.too_few_backups(now) {
             match control.replication.runs_short_of_frames() {
+                true if control.replication.frees_frames_soon() => Gate::NotReady,
                 true => Gate::NoFrames,
                 false => Gate::NotEnoughBackups,
             }
@@ -340,7 +341,8 @@ impl Master {
     fn follow_use(&self, now: Micros, control: &mut ControlPlane) {
         let settings = &self.config.settings;
         let length = Duration::from_micros(settings.lease_us.into());
-        if self.lease.take_used() || !self.is_calm() || settings.replicas == 0 {
+        let awaits_frames = control.replication.runs_short_of_frames();
+        if self.lease.take_used() || awaits_frames || !self.is_calm() || settings.replicas == 0 {
             control.busy = now;
             self.lease.resume(now + length);
         } else if now.since(control.busy) >= length * REST_AFTER_LEASES {

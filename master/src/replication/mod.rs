@@ -65,8 +65,8 @@ const COPY_TRIES: usize = 16;
 const MAX_BACK_OFF_US: u64 = 30_000_000;
 /// Slow backups that are replaced at once before the master backs off (SAFETY 10).
 const MAX_SUSPECTED: usize = 2;
-/// Pumps come at least every 50 ms. A gap this long means that the master itself was paused, so
-/// missing answers say nothing about its backups.
+/// A master in use pumps every few milliseconds. A gap this long means that it rested or was
+/// paused, so missing answers say nothing about its backups.
 const OWN_PAUSE: Duration = Duration::from_millis(60);
 
 /// What replication needs of the log. Implemented by the store's writer.
@@ -160,7 +160,7 @@ pub struct Replication {
     short_since: Option<Micros>,
     /// What backups have granted.
     leases: Leases,
-    /// Whether idle replicas are asked for new grants.
+    /// Whether idle replicas are asked often enough to keep the lease.
     pub(crate) renews: bool,
     /// When `pump` was called last.
     pumped: Micros,

@@ -25,6 +25,7 @@ impl Replication {
         if self.has_chores(now) || self.active.len() > 1 {
             return None;
         }
+        let renew_us = self.renew_us();
         let newest = self.segments.last_entry();
         let head = newest.filter(|newest| *newest.key() == id)?.into_mut();
         let config = &self.config;
@@ -40,7 +41,7 @@ impl Replication {
             info: log.segment(id)?,
             may_close: false,
             may_copy: false,
-            renew_us: self.renews.then_some(config.renew_us),
+            renew_us,
         };
         self.pumped = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);

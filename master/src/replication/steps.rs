@@ -16,11 +16,18 @@ pub(super) struct StepRules {
     pub(super) may_close: bool,
     /// Whether a paced copy may send one message.
     pub(super) may_copy: bool,
-    /// `None` while the lease rests.
-    pub(super) renew_us: Option<u64>,
+    pub(super) renew_us: u64,
 }
 
+/// A resting master renews this many times less often. The answers tell it when frames run short.
+const RESTING_SLOWDOWN: u64 = 40;
+
 impl Replication {
+    /// The time between two requests to an idle replica.
+    pub(super) fn renew_us(&self) -> u64 {
+        self.config.renew_us * if self.renews { 1 } else { RESTING_SLOWDOWN }
+    }
+
     pub(super) fn send_steps(
         &mut self,
         now: Micros,
@@ -33,6 +40,7 @@ impl Replication {
         let paced = self.segments.get(&id).is_some_and(Replicated::is_paced);
         // Heads are never paced, because clients wait for them.
         let may_copy = paced && self.may_copy(now);
+        let renew_us = self.renew_us();
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
         };
@@ -41,7 +49,7 @@ impl Replication {
             info: *info,
             may_close,
             may_copy,
-            renew_us: self.renews.then_some(self.config.renew_us),
+            renew_us,
         };
         segment.send_steps(now, &rules, &mut self.leases, log, send);
     }
@@ -109,12 +117,7 @@ impl Replicated {
                 send(ReplicationOutput::Replicate { to, message });
                 replica.sent(now, &step, wanted.epoch);
             }
-            let is_due = |_: &_| {
-                wanted.lease
-                    && rules
-                        .renew_us
-                        .is_some_and(|every| leases.due(now, to, every))
-            };
+            let is_due = |_: &_| wanted.lease && leases.due(now, to, rules.renew_us);
             if let Some(step) = replica.renewal().filter(is_due) {
                 leases.asked(now, to);
                 let message = message(id, info, &step, replica.sent.epoch, Certificate::NONE);

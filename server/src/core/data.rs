@@ -6,6 +6,7 @@
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
 //! 3. A connection that holds replies is registered to be woken, or asks for another turn.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use ramkeep_master::core::Master;
@@ -118,7 +119,13 @@ impl<C: LinkCarrier> DataLine<C> {
         self.wants_a_turn = false;
         let (plane, data) = (&self.plane, &mut self.data);
         let (master, store) = (plane.master(), plane.master().store());
-        let lease = || master.lease(clock());
+        // Another worker may renew the lease between two looks, and then wakes nobody.
+        let lacked = Cell::new(false);
+        let lease = || {
+            let judged = master.lease(clock());
+            lacked.set(lacked.get() || judged != MasterLease::Held);
+            judged
+        };
         let mut released = data.release(store, wall, lease, out);
         if !data.holds() {
             return released;
@@ -128,7 +135,7 @@ impl<C: LinkCarrier> DataLine<C> {
             // More may have become durable before the registration.
             released |= data.release(store, wall, lease, out);
         }
-        if lease() != MasterLease::Held {
+        if lease() != MasterLease::Held || lacked.get() {
             plane.wait_for_lease();
             if master.rests() {
                 master.resume(clock());
@@ -136,9 +143,8 @@ impl<C: LinkCarrier> DataLine<C> {
             }
             // The lease may have been renewed or given up before the wait was announced.
             released |= data.release(store, wall, lease, out);
-        } else {
-            self.wants_a_turn = data.works(out.len());
         }
+        self.wants_a_turn = data.works(out.len()) && lease() == MasterLease::Held;
         released
     }
 }

@@ -62,7 +62,14 @@ impl Session for DataPort {
             Some(line) => line,
             none => none.insert(self.shell.open_line(&self.peer, &self.wake)?),
         };
+        let rested = self
+            .shell
+            .plane()
+            .is_some_and(|plane| plane.master().rests());
         line.handle(batch, out, &clock::now, WallClock(&clock::wall))?;
+        if rested {
+            self.shell.wake_timer();
+        }
         self.nudge();
         Ok(())
     }

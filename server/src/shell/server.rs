@@ -259,7 +259,7 @@ impl ServerShell {
 
     fn begin(&self, plane: &Arc<DataPlane<Link>>) {
         plane.wake_on_durable(Waker::from(self.threads.clone()));
-        tokio::spawn(send_writes(plane.clone()));
+        tokio::spawn(send_writes(plane.unsent().clone(), Arc::downgrade(plane)));
         memory::populate_ahead(
             plane,
             self.prefault,
@@ -279,9 +279,10 @@ impl ServerShell {
 
 /// Sends the writes of many connections together. A woken task runs after those that were ready
 /// before it.
-async fn send_writes(plane: Arc<DataPlane<Link>>) {
+async fn send_writes(unsent: Wake, plane: Weak<DataPlane<Link>>) {
     loop {
-        cooperative(poll_fn(|cx| plane.unsent().poll(cx))).await;
+        cooperative(poll_fn(|cx| unsent.poll(cx))).await;
+        let Some(plane) = plane.upgrade() else { return };
         plane.pump(clock::now());
     }
 }
