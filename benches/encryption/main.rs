@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 /// Turns of each; the table has medians.
 const ROUNDS: usize = 5;
 /// A master and the backups of its writes.
-const SHAPE: &str = "--coordinators 1 --servers 1 --backups 2 --replicas 2";
+const SHAPE: &str = "--coordinators 1 --servers 1 --backups 2 --replicas 2 --transport tcp";
 /// Name, workload of `ramkeep bench`, and operations under way.
 const LOADS: [(&str, &str, u16); 4] = [
     ("reads, one at a time", "read", 1),

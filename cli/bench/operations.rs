@@ -114,7 +114,7 @@ impl ClientOperations {
                     .push_back((StartedOp { request, ..op }, deadline)),
                 Ok(None) if op.intended < schedule.measured.start => {}
                 Ok(None) => {
-                    measured.done(op.action, now - op.intended, now > schedule.measured.end)
+                    measured.done(op.action, now - op.intended, now > schedule.measured.end);
                 }
                 Err(error) => measured.failed(&error),
             }

@@ -232,7 +232,7 @@ async fn each_of_many_clients_on_one_thread_sends_batches() {
         tables.push(cluster.client().await.create_table("t").await.unwrap());
     }
     let mut tasks = tokio::task::JoinSet::new();
-    for table in tables.iter().cycle().take(8 * 16).cloned() {
+    for table in tables.clone().into_iter().cycle().take(8 * 16) {
         tasks.spawn(async move {
             for _ in 0..20 {
                 table.increment("n", 1).await.unwrap();

@@ -334,20 +334,6 @@ pub fn down(world: &World) -> BTreeSet<usize> {
         .collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::subsets;
-
-    #[test]
-    fn subsets_have_just_the_size_asked_for() {
-        assert_eq!(subsets(&[1, 2, 3], 0), [Vec::<usize>::new()]);
-        let two = subsets(&[1, 2, 3], 2);
-        assert_eq!(two.len(), 3);
-        assert!(two.iter().all(|subset| subset.len() == 2));
-        assert_eq!(subsets(&[1], 2), [vec![1]]);
-    }
-}
-
 /// Masters that have no memory left for a few more segments, or no frames for their copies.
 #[must_use]
 pub fn full_masters(world: &World, state: &State) -> Vec<ServerId> {
@@ -366,4 +352,18 @@ pub fn full_masters(world: &World, state: &State) -> Vec<ServerId> {
     let masters = living_masters(world, state).into_iter();
     let full = masters.filter(|(machine, _)| is_full(*machine));
     full.map(|(_, server)| server).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::subsets;
+
+    #[test]
+    fn subsets_have_just_the_size_asked_for() {
+        assert_eq!(subsets(&[1, 2, 3], 0), [Vec::<usize>::new()]);
+        let two = subsets(&[1, 2, 3], 2);
+        assert_eq!(two.len(), 3);
+        assert!(two.iter().all(|subset| subset.len() == 2));
+        assert_eq!(subsets(&[1], 2), [vec![1]]);
+    }
 }

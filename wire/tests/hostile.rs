@@ -316,6 +316,7 @@ fn an_entry_reads_back_as_written() {
 
 #[test]
 fn an_extract_with_a_damaged_entry_is_refused() {
+    const ORIGIN_LEN: usize = 4;
     let (cluster, master, segment, kind) = (
         ClusterId([1; 16]),
         ServerId(2),
@@ -338,9 +339,9 @@ fn an_extract_with_a_damaged_entry_is_refused() {
         length: 4_096,
         closed: true,
     };
-    let mut bytes = vec![0; extract::ORIGIN_LEN + entry.encoded_len()];
-    entry.write(&mut bytes[extract::ORIGIN_LEN..]);
+    let mut bytes = vec![0; ORIGIN_LEN + entry.encoded_len()];
+    entry.write(&mut bytes[ORIGIN_LEN..]);
     assert!(ProvedSegment::from_extract(claim, bytes.clone()).is_ok());
-    bytes[extract::ORIGIN_LEN] ^= 1;
+    bytes[ORIGIN_LEN] ^= 1;
     assert!(ProvedSegment::from_extract(claim, bytes).is_err());
 }

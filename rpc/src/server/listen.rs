@@ -217,7 +217,7 @@ impl WorkerPool {
             {
                 Ok(listener) => self.accept(&mut serving, Listener::Beside(listener, transport)),
                 Err(error) => {
-                    tracing::warn!(%address, %transport, %error, "cannot offer this transport: local peers use a slower one")
+                    tracing::warn!(%address, %transport, %error, "cannot offer this transport: local peers use a slower one");
                 }
             }
         }

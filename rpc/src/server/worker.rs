@@ -61,7 +61,7 @@ impl WorkerPool {
                     runtime.block_on(async {
                         poller.start(mode);
                         stopped.notified().await;
-                    })
+                    });
                 })?;
             pool.threads.push((stop, thread));
         }

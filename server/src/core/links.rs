@@ -39,7 +39,7 @@ pub trait LinkCarrier: Clone {
         self.send(|out| {
             [front, back]
                 .iter()
-                .for_each(|part| out.extend_from_slice(part))
+                .for_each(|part| out.extend_from_slice(part));
         })
     }
     /// Closes the connection. The transport then reports the end to the core.

@@ -65,6 +65,7 @@ pub struct Machine {
 }
 
 /// What is on its way to a server.
+#[allow(clippy::large_enum_variant, reason = "a test has little mail")]
 enum Mail {
     Order(ServerId, Order),
     Question(ServerId, u64, BackupRequest),
