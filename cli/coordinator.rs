@@ -31,7 +31,7 @@ pub(crate) struct CoordinatorArgs {
     #[command(subcommand)]
     action: Option<CoordinatorSubcommand>,
     #[command(flatten)]
-    run: Option<RunArgs>,
+    run: RunArgs,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -48,15 +48,15 @@ enum CoordinatorSubcommand {
 #[derive(Clone, Debug, Args)]
 struct RunArgs {
     /// Where to listen, as host:port or unix:/path
-    #[arg(long, value_name = "ADDRESS")]
-    listen: Address,
+    #[arg(long, value_name = "ADDRESS", required = true)]
+    listen: Option<Address>,
     /// Where others reach this coordinator, as host:port; port 0 is the port of --listen [default:
     /// --listen; for 0.0.0.0, its own address in --peers, or the one that leads to the peers]
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
     advertise: Option<Address>,
     /// Directory of the journal; no other process may use it
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
+    #[arg(long, value_name = "DIR", required = true)]
+    data: Option<PathBuf>,
     /// The number of this coordinator in its group
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     id: u32,
@@ -111,6 +111,12 @@ fn peer(text: &str) -> Result<(PeerId, Address), String> {
 }
 
 impl RunArgs {
+    /// `--listen` and `--data`, which only a subcommand does without.
+    fn place(&self) -> Result<(&Address, &PathBuf), Failure> {
+        let both = self.listen.as_ref().zip(self.data.as_ref());
+        both.ok_or_else(|| Failure::usage("coordinator: --listen and --data are needed"))
+    }
+
     /// The value of `--peers`, if it is a valid group.
     fn group(&self) -> Result<Vec<(PeerId, Address)>, Failure> {
         let mut ids: Vec<u32> = self.peers.iter().map(|(id, _)| id.0).collect();
@@ -128,15 +134,16 @@ impl RunArgs {
 
     /// The address that others get for this coordinator.
     fn advertised(&self, credentials: &CredentialArgs) -> Result<Address, Failure> {
+        let (listen, _) = self.place()?;
         let listed = self.peers.iter().find(|(id, _)| id.0 == self.id);
         match (&self.advertise, listed) {
             (Some(given), _) => Ok(given.clone()),
             // Without credentials the listener refuses a wildcard, and says why.
-            _ if credentials.are_none() => Ok(self.listen.clone()),
-            (None, Some((_, listed))) if addresses::is_wildcard(&self.listen) => Ok(listed.clone()),
+            _ if credentials.are_none() => Ok(listen.clone()),
+            (None, Some((_, listed))) if addresses::is_wildcard(listen) => Ok(listed.clone()),
             (None, _) => {
                 let peers: Vec<_> = self.peers.iter().map(|(_, at)| at.clone()).collect();
-                addresses::reachable(&self.listen, &peers)
+                addresses::reachable(listen, &peers)
             }
         }
     }
@@ -175,18 +182,16 @@ fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
 
 /// Runs a coordinator until a signal, replaces one, or rescues a group.
 pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure> {
-    match (&args.action, &args.run) {
-        (Some(CoordinatorSubcommand::Replace(replace)), _) => block_on(replace.run(output)),
-        (Some(CoordinatorSubcommand::Rescue(rescue)), _) => block_on(rescue.run(output)),
-        (None, Some(run)) => run.run(&args.credentials, output),
-        (None, None) => Err(Failure::usage(
-            "coordinator: --listen and --data are needed",
-        )),
+    match &args.action {
+        Some(CoordinatorSubcommand::Replace(replace)) => block_on(replace.run(output)),
+        Some(CoordinatorSubcommand::Rescue(rescue)) => block_on(rescue.run(output)),
+        None => args.run.run(&args.credentials, output),
     }
 }
 
 impl RunArgs {
     fn run(&self, credentials: &CredentialArgs, output: Printer) -> Result<(), Failure> {
+        let (listen, data) = self.place()?;
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
@@ -198,9 +203,9 @@ impl RunArgs {
             ));
         }
         let config = ShellConfig {
-            listen: addresses::to_bind(&self.listen),
+            listen: addresses::to_bind(listen),
             advertise: self.advertised(credentials)?,
-            directory: self.data.clone(),
+            directory: data.clone(),
             peer: PeerId(self.id),
             partition_bytes: self.partition_size.0,
             peers: self.group()?,
