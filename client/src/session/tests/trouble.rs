@@ -475,11 +475,13 @@ fn a_full_connection_does_not_hold_up_others() {
 
 #[test]
 fn a_server_that_hangs_in_the_handshake_has_the_map_asked_for() {
-    let mut bench = Bench::new();
-    bench.hold(Target::Server(ONE));
-    bench.start(read(&key(false, 0)));
-    assert!(bench.sent().is_empty());
-    bench.pass(Duration::from_millis(500));
+    let mut bench = Bench::fresh(1);
+    bench.hold(Target::Server(ServerId(3)));
     bench.answer_map(map(2, ServerId(3), TWO));
-    assert_eq!(bench.sent()[0].server, ServerId(3));
+    bench.start(read(&key(false, 0)));
+    bench.pass(Duration::from_millis(499));
+    assert!(bench.sent().is_empty() && bench.asked().is_empty());
+    bench.pass(Duration::from_millis(1));
+    bench.answer_map(map(3, ONE, TWO));
+    assert_eq!(bench.sent()[0].server, ONE);
 }
