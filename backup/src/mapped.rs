@@ -52,6 +52,7 @@ impl Spare {
 }
 
 fn prepare(region: &mut Region, pause: impl Fn()) -> io::Result<()> {
+    region.use_huge_pages(&pause);
     region.reserve()?;
     let len = region.len();
     for start in (0..len).step_by(PREPARE_STEP) {

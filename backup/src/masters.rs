@@ -77,6 +77,12 @@ impl Masters {
         self.known.get(&master).is_some_and(|known| known.fenced)
     }
 
+    pub(crate) fn fenced(&self) -> impl Iterator<Item = ServerId> {
+        self.known
+            .iter()
+            .filter_map(|(master, known)| known.fenced.then_some(*master))
+    }
+
     pub(crate) fn fence(&mut self, master: ServerId) {
         self.known.entry(master).or_default().fenced = true;
     }

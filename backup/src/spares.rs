@@ -2,6 +2,8 @@
 //! microseconds. Getting 8 MiB from the system costs milliseconds, so another thread borrows the
 //! frame and does it.
 
+use ramkeep_wire::SegmentId;
+
 use crate::core::Backup;
 use crate::frames::Frames;
 use crate::mapped::{MappedStore, Spare};
@@ -45,9 +47,18 @@ impl Frames<MappedStore> {
 }
 
 impl Backup<MappedStore> {
-    /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared.
+    /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the
+    /// backup holds a crashed master's log, the recovery needs the machine, and two are enough.
     pub fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
-        self.frames.lend_spare(wanted)
+        let is_held = |master| {
+            let mut later = self.replicas.range((master, SegmentId(0))..);
+            later.next().is_some_and(|(name, _)| name.0 == master)
+        };
+        self.frames
+            .lend_spare(match self.masters.fenced().any(is_held) {
+                true => wanted.min(SPARES),
+                false => wanted,
+            })
     }
 
     /// How many frames are kept prepared when there is time.

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +29,11 @@ use crate::sigbus;
 
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
+
+/// Bytes of a huge page.
+const HUGE_PAGE: usize = 2 << 20;
+/// The advice that gathers pages into huge ones, since Linux 6.1.
+const MADV_COLLAPSE: libc::c_int = 25;
 
 /// Why a file could not be mapped.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +66,8 @@ pub struct RegionTaken {
 struct FileMapping {
     /// Before `file`, so that it is unmapped before the lock goes.
     map: MmapRaw,
+    /// Where the file lies in `map`.
+    within: Range<usize>,
     file: File,
     /// Start to end of the regions that exist.
     taken: Mutex<BTreeMap<usize, usize>>,
@@ -104,10 +112,11 @@ impl SharedFile {
             file.set_len(wanted)?;
         }
         sigbus::install_handler();
-        let map = MmapOptions::new().len(len).map_raw(&file)?;
+        let (map, within) = map_aligned(&file, len)?;
         Ok(Self {
             inner: Arc::new(FileMapping {
                 map,
+                within,
                 file,
                 taken: Mutex::new(BTreeMap::new()),
             }),
@@ -117,7 +126,7 @@ impl SharedFile {
     /// Its length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inner.map.len()
+        self.inner.within.len()
     }
 
     /// Whether it has no bytes at all.
@@ -151,6 +160,21 @@ impl SharedFile {
             start: range.start,
             len: range.len(),
         })
+    }
+}
+
+/// Maps `len` bytes of `file` at a multiple of [`HUGE_PAGE`]. Returns a larger mapping, and where
+/// the file lies in it.
+fn map_aligned(file: &File, len: usize) -> io::Result<(MmapRaw, Range<usize>)> {
+    let map = MmapOptions::new().len(len + HUGE_PAGE).map_raw(file)?;
+    let skipped = map.as_ptr().addr().wrapping_neg() % HUGE_PAGE;
+    let (at, fd) = (map.as_mut_ptr().wrapping_add(skipped), file.as_raw_fd());
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_SHARED | libc::MAP_FIXED;
+    // SAFETY: this replaces a part of `map`, to which nothing refers yet. `map` unmaps both.
+    match unsafe { libc::mmap(at.cast(), len.max(1), access, flags, fd, 0) } {
+        libc::MAP_FAILED => Err(io::Error::last_os_error()),
+        _ => Ok((map, skipped..skipped + len)),
     }
 }
 
@@ -207,11 +231,15 @@ impl Region {
     pub fn room(&self) -> io::Result<u64> {
         const BLOCK: u64 = 512;
         let taken = self.file.file.metadata()?.blocks() * BLOCK;
+        Ok(taken.saturating_add(self.free_space()?))
+    }
+
+    fn free_space(&self) -> io::Result<u64> {
         let system = rustix::fs::fstatvfs(&self.file.file)?;
         Ok(match system.f_blocks {
             // A tmpfs without a limit.
             0 => u64::MAX,
-            _ => taken + system.f_bavail * system.f_frsize,
+            _ => system.f_bavail * system.f_frsize,
         })
     }
 
@@ -225,9 +253,35 @@ impl Region {
         assert!(range.start <= range.end && range.end <= self.len);
         #[cfg(target_os = "linux")]
         {
-            let start = self.start + range.start;
+            let start = self.in_map() + range.start;
             let advice = memmap2::Advice::PopulateWrite;
             let _refused = self.file.map.advise_range(advice, start, range.len());
+        }
+    }
+
+    /// Asks for huge pages under the region, and calls `pause` before each. They are cheaper to
+    /// get, and a killed process closes its sockets only after it has unmapped all its pages.
+    ///
+    /// Contents stay, also those of neighbours that share a huge page. Only a hint: it works in
+    /// tmpfs, for regions of at least a huge page, and while the system has such pages and room.
+    pub fn use_huge_pages(&mut self, pause: impl Fn()) {
+        // Unlike a reservation, pages stay allocated if the rest of the region does not fit.
+        let fits = |free| free >= (self.len + 2 * HUGE_PAGE) as u64;
+        if self.len < HUGE_PAGE || !self.free_space().is_ok_and(fits) {
+            return;
+        }
+        let first = self.start - self.start % HUGE_PAGE;
+        for page in (first..self.start + self.len).step_by(HUGE_PAGE) {
+            if page + HUGE_PAGE > self.file.within.len() {
+                return;
+            }
+            pause();
+            // The system gathers only where there is a page already.
+            let own = page.saturating_sub(self.start);
+            self.populate(own..own + 1);
+            let at = self.base().wrapping_sub(self.start).wrapping_add(page);
+            // SAFETY: the range lies in the file's mapping, and this advice changes no byte.
+            let _refused = unsafe { libc::madvise(at.cast(), HUGE_PAGE, MADV_COLLAPSE) };
         }
     }
 
@@ -236,7 +290,7 @@ impl Region {
     /// # Errors
     /// An IO error. The contents of the disk are then unknown.
     pub fn sync(&self) -> io::Result<()> {
-        self.file.map.flush_range(self.start, self.len)
+        self.file.map.flush_range(self.in_map(), self.len)
     }
 
     fn word(&self, offset: usize) -> &AtomicU64 {
@@ -253,7 +307,11 @@ impl Region {
 
     fn base(&self) -> *mut u8 {
         // In bounds: `region` checked that the range lies in the file.
-        self.file.map.as_mut_ptr().wrapping_add(self.start)
+        self.file.map.as_mut_ptr().wrapping_add(self.in_map())
+    }
+
+    fn in_map(&self) -> usize {
+        self.file.within.start + self.start
     }
 }
 

@@ -153,3 +153,19 @@ fn what_was_cut_off_does_not_come_back_as_zeros() {
     region.reserve().unwrap();
     assert_eq!(std::fs::metadata(&path).unwrap().len(), 0);
 }
+
+#[test]
+fn huge_pages_change_no_byte_of_a_region_or_its_neighbours() {
+    const PART: usize = (3 << 20) + 4096;
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let path = folder.path().join("frames");
+    let file = SharedFile::open(&path, 3 * PART).unwrap();
+    let mut regions = [0, PART, 2 * PART].map(|at| file.region(at..at + PART).unwrap());
+    assert_eq!(regions[0].as_ptr().addr() % (2 << 20), 0);
+    regions[0].fill(1);
+    regions[2].fill(3);
+    regions
+        .iter_mut()
+        .for_each(|region| region.use_huge_pages(|| {}));
+    assert!(fs::read(&path).unwrap() == [1, 0, 3].map(|byte| vec![byte; PART]).concat());
+}
