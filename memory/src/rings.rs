@@ -21,6 +21,7 @@ use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::fs::{self, MemfdFlags, SealFlags};
 
 use crate::doorbell::Doorbell;
+use crate::mapping::prefetch;
 
 /// Bytes of the file for each direction: a header and a ring.
 const HALF: usize = 256 << 10;
@@ -199,6 +200,8 @@ impl Rings {
             return Ok(0);
         }
         let (header, ring) = self.half(!self.is_second);
+        // An answer needs this line. Fetched now, it comes together with the bytes.
+        prefetch(header.read.0.as_ptr().cast());
         let read = self.read.load(Ordering::Relaxed);
         let at = offset(header.sent.0.origin.load(Ordering::Relaxed), read);
         let count = into.len().min(there).min(RING_BYTES - at);
