@@ -155,7 +155,7 @@ impl Handshake {
     fn advance(&mut self, out: &mut Vec<u8>) -> Result<Option<HandshakeStep>, HelloError> {
         let state = std::mem::replace(&mut self.state, HandshakeState::Ended);
         let expected = state.expects();
-        let Some((header, len)) = whole(&self.received)? else {
+        let Some((header, len)) = whole(&self.received, expected)? else {
             self.state = state;
             return Ok(None);
         };
@@ -208,8 +208,14 @@ impl Handshake {
 
 /// The header and the length of the envelope at the front, once that is whole. It is refused by its
 /// header if it is too long.
-fn whole(received: &[u8]) -> Result<Option<(Header, usize)>, HelloError> {
-    let unreadable = |error| HelloError::Refuse(refusal_of(error));
+fn whole(received: &[u8], expected: Kind) -> Result<Option<(Header, usize)>, HelloError> {
+    let unreadable = |error| match (error, expected) {
+        // The peer has refused our hello, in its own version.
+        (envelope::EnvelopeError::Version(its), Kind::Welcome) => {
+            HelloError::Refused(Refusal::Version(its))
+        }
+        (error, _) => HelloError::Refuse(refusal_of(error)),
+    };
     let Some(header) = envelope::parse_header(received).map_err(unreadable)? else {
         return Ok(None);
     };

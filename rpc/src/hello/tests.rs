@@ -455,3 +455,11 @@ proptest! {
         prop_assert!(!matches!(connecting.handle(&welcome, &mut Vec::new()), Ok(Some(_))));
     }
 }
+
+#[test]
+fn a_caller_names_the_version_of_an_older_listener() {
+    let (mut connecting, mut answer) = connect(&caller(), server(7));
+    answer[4..6].copy_from_slice(&3_u16.to_le_bytes());
+    let error = connecting.handle(&answer, &mut Vec::new()).unwrap_err();
+    assert_eq!(error, HelloError::Refused(Refusal::Version(3)));
+}
