@@ -26,6 +26,10 @@ use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::mutants;
 
+/// Scrubbing is this many times slower while the master lease rests. At full speed it would be most
+/// of an idle server's work.
+const RESTING_SCRUB: u32 = 5;
+
 /// How long a backup may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Requests under way to one backup: all that recoveries may have, and one of scrubbing.
@@ -146,7 +150,8 @@ impl Fetches {
         if self.is_scrubbing || now < self.next_scrub {
             return false;
         }
-        self.next_scrub = now + self.scrub_every;
+        let slower = if master.rests() { RESTING_SCRUB } else { 1 };
+        self.next_scrub = now + self.scrub_every * slower;
         let Some(ScrubAsk { to, request }) = master.poll_scrub() else {
             return false;
         };
