@@ -1,4 +1,5 @@
 //! Runs each replay on its own thread, so that clients do not wait while it verifies segments.
+//! Worker 0 sends to the backups meanwhile. It handles their answers under the same lock.
 //!
 //! # Invariants
 //! 1. A thread ends when its recovery has failed, is finished, or was given up.
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer, ReplayerOutcome};
-use ramkeep_rpc::{Link, clock};
+use ramkeep_rpc::Link;
 use ramkeep_wire::LogPosition;
 
 use super::server::ServerShell;
@@ -50,7 +51,7 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
     let mut sent = LogPosition::ZERO;
     let mut spent = ReplayTimes::new();
     while !master.is_fenced() {
-        send_if_enough(plane, &mut sent, &mut spent);
+        send_if_enough(plane, &mut sent);
         let driven = replayer.drive(id, store, || master.recoveries());
         spent.add(|spent| &mut spent.working);
         match driven {
@@ -61,18 +62,18 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
                 shell.populating.unpark();
             }
             Driven::WaitsForBackups => {
-                plane.pump(clock::now());
+                plane.unsent().wake();
                 std::thread::park_timeout(DURABLE_WAIT);
                 spent.add(|spent| &mut spent.durable);
             }
             Driven::WaitsForSegments => {
-                plane.pump(clock::now());
+                plane.unsent().wake();
                 std::thread::park_timeout(IDLE_WAIT);
                 spent.add(|spent| &mut spent.fetching);
             }
             Driven::Finished(_) => {
                 shell.wake_timer();
-                plane.pump(clock::now());
+                plane.unsent().wake();
                 return spent.log();
             }
             Driven::Ended => return shell.wake_timer(),
@@ -80,13 +81,12 @@ fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut repl
     }
 }
 
-/// Sends what was appended if it is enough for a message.
-fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition, spent: &mut ReplayTimes) {
+/// Has the worker send what was appended, if it is enough for a message.
+fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition) {
     let appended = plane.master().store().writer().log().appended_position();
     if appended.bytes_since(*sent) >= SEND_AFTER {
         *sent = appended;
-        plane.pump(clock::now());
-        spent.add(|spent| &mut spent.sending);
+        plane.unsent().wake();
     }
 }
 
@@ -97,8 +97,6 @@ struct ReplayTimes {
     begun: Instant,
     /// Proving and replaying.
     working: Duration,
-    /// Hashing for the backups and sending to them.
-    sending: Duration,
     /// Waiting for the backups.
     durable: Duration,
     /// Waiting for segments.
@@ -112,7 +110,6 @@ impl ReplayTimes {
             since: now,
             begun: now,
             working: Duration::ZERO,
-            sending: Duration::ZERO,
             durable: Duration::ZERO,
             fetching: Duration::ZERO,
         }
@@ -129,7 +126,6 @@ impl ReplayTimes {
         tracing::info!(
             whole = ?self.begun.elapsed(),
             working = ?self.working,
-            sending = ?self.sending,
             durable = ?self.durable,
             fetching = ?self.fetching,
             "a replay is done"
