@@ -198,7 +198,7 @@ async fn serve(
         args.options()?,
         backup,
         identity.clone(),
-        pool.runtime().clone(),
+        pool.first_worker(),
     )
     .map_err(Failure::new)?;
     let listening = listen(args, pool, &identity, &shell.router())?;

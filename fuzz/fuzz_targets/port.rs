@@ -91,8 +91,8 @@ fn start() -> FuzzedServer {
         prefault: false,
     };
     let identity = Identity::new(None);
-    let runtime = pool.runtime().clone();
-    let shell = ServerShell::new(options, Some(backup), identity.clone(), runtime)
+    let worker = pool.first_worker();
+    let shell = ServerShell::new(options, Some(backup), identity.clone(), worker)
         .expect("a boot id and random bytes");
     let path = directory.path().join("socket");
     let serving = pool

@@ -60,6 +60,8 @@ mod watched;
 pub mod wires;
 #[cfg(feature = "sockets")]
 mod wiring;
+#[cfg(feature = "sockets")]
+mod worker;
 
 pub use address::{Address, AddressError};
 #[cfg(feature = "sockets")]
@@ -77,10 +79,12 @@ pub use polling::PollMode;
 pub use proved::Proved;
 pub use receive::{Batch, Expect};
 #[cfg(feature = "sockets")]
-pub use server::{BindError, Serving, WorkerPool};
-pub use service::{Peer, Router, Service, Session};
+pub use server::{BindError, Serving};
+pub use service::{Peer, PrefetchStep, Router, Service, Session};
 #[cfg(feature = "sockets")]
 pub use transport::{Transport, TransportError};
 pub use wake::Wake;
 #[cfg(feature = "sockets")]
 pub use wiring::{WireHandler, Wiring};
+#[cfg(feature = "sockets")]
+pub use worker::{WorkerHandle, WorkerPool};

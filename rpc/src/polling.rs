@@ -6,9 +6,10 @@
 use std::cell::Cell;
 use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, Instant};
 
 use ramkeep_wire::Micros;
+
+use crate::clock;
 
 /// How a process waits for its sockets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +62,12 @@ const MAX_COUNTED_GAPS: u64 = 8;
 const GAPS_REMEMBERED: u64 = 16;
 /// Gaps below this many microseconds lie between the steps of one request. They start no polling.
 const STEP_MICROS: u64 = 3;
+/// What a doorbell costs both sides, in microseconds.
+const DOORBELL_MICROS: u64 = 4;
+/// Received bytes that are worth a microsecond of polling: about one small write.
+const BYTES_PER_MICRO: u64 = 200;
+/// Empty looks after which a ring is no longer polled. Together they cost as much as one doorbell.
+pub(crate) const MAX_EMPTY_LOOKS: u32 = 1_024;
 
 /// Decides how long a wait polls.
 #[derive(Clone, Copy, Debug)]
@@ -87,9 +94,11 @@ impl Pace {
         self.since = now;
     }
 
-    /// Sleeping now costs `micros` more than a wake, so longer gaps are worth polling through.
-    pub(crate) fn add_cost(&mut self, micros: u64) {
-        self.dense_gap = DENSE_GAP_MICROS + micros;
+    /// Longer gaps are worth polling through with many polled `rings`, because sleeping costs a
+    /// doorbell for each. So they are after many `bytes`, whose operations share the cost.
+    pub(crate) fn weigh(&mut self, rings: usize, bytes: usize) {
+        let for_batch = DENSE_GAP_MICROS.min(bytes as u64 / BYTES_PER_MICRO);
+        self.dense_gap = DENSE_GAP_MICROS + DOORBELL_MICROS * rings as u64 + for_batch;
     }
 
     /// Bytes came, and a new wait begins.
@@ -118,8 +127,8 @@ impl Pace {
     }
 }
 
-/// A yield that takes longer has let another thread run.
-const QUICK_YIELD: Duration = Duration::from_nanos(1_500);
+/// A yield that takes more microseconds has let another thread run.
+const QUICK_YIELD_MICROS: u64 = 1;
 /// After this many quick yields in a row, a thread assumes that it has its core to itself.
 const QUICK_YIELDS_ALONE: u32 = 16;
 /// Such a thread yields once in this many pauses, to notice company.
@@ -137,9 +146,9 @@ pub fn pause() {
     if quiet >= QUICK_YIELDS_ALONE && !quiet.is_multiple_of(PAUSES_PER_YIELD) {
         return std::hint::spin_loop();
     }
-    let before = Instant::now();
-    std::thread::yield_now();
-    if before.elapsed() > QUICK_YIELD {
+    let before = clock::now();
+    rustix::thread::sched_yield();
+    if clock::now().0 > before.0 + QUICK_YIELD_MICROS {
         QUIET.set(0);
     }
 }
@@ -169,6 +178,17 @@ mod tests {
         assert_eq!(polled(&[&[100; 99]]), 0);
         let durable_write = [1_000, 0, 1, 30, 0, 5, 1, 0, 0, 0];
         assert_eq!(polled(&[&durable_write.repeat(99)]), 0);
+    }
+
+    #[test]
+    fn a_batch_is_worth_a_longer_gap_but_not_any() {
+        let polls = |gap: u64, bytes| {
+            let mut pace = Pace::new(PollMode::Adaptive, Micros(0));
+            (1..100).for_each(|arrival| pace.traffic(Micros(arrival * gap)));
+            pace.weigh(0, bytes);
+            pace.keeps_on(Micros(100 * gap))
+        };
+        assert!(polls(90, 10_000) && !polls(90, 200) && !polls(150, 1 << 20));
     }
 
     #[test]

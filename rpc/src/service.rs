@@ -32,6 +32,15 @@ pub trait Service: Send + Sync + 'static {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session>;
 }
 
+/// The steps of [`Session::prefetch`], in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PrefetchStep {
+    /// Fetch what tells where the data is.
+    Index,
+    /// Fetch the data.
+    Data,
+}
+
 /// One service's side of one connection. It runs to completion on the worker that owns the
 /// connection, and must not block.
 pub trait Session: Send {
@@ -50,8 +59,12 @@ pub trait Session: Send {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal>;
 
+    /// Lets the requests of several connections wait for memory together. Only a hint: `received`
+    /// has passed no check, and may be for another service.
+    fn prefetch(&mut self, _step: PrefetchStep, _received: &[u8]) {}
+
     /// Releases replies that were held (durable now, journal synced, ...). Called after each wake,
-    /// and after progress while `holds`. Says whether something was written.
+    /// and after replies were sent while `holds`. Says whether something was written.
     fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool;
 
     /// Whether replies are held. The session must then arrange for a wake.
@@ -70,6 +83,8 @@ pub struct Router {
     table: [u8; KIND_CODES],
 }
 
+/// Services of one router.
+pub(crate) const MAX_SERVICES: usize = 3;
 /// In the table: no service handles this kind.
 pub(crate) const UNROUTED: u8 = u8::MAX;
 /// In the table: the peer's role may not send this kind.
@@ -94,10 +109,11 @@ impl Router {
     /// Routes `kinds` to `service`.
     ///
     /// # Panics
-    /// When one of them is answered by another service already.
+    /// When one of them is answered by another service already, or at the fourth service.
     #[must_use]
     pub fn route(mut self, kinds: &[Kind], service: Arc<dyn Service>) -> Self {
-        let index = u8::try_from(self.services.len()).expect("a process has a handful of services");
+        assert!(self.services.len() < MAX_SERVICES, "too many services");
+        let index = self.services.len() as u8;
         for kind in kinds {
             let entry = &mut self.table[*kind as usize];
             assert_eq!(*entry, UNROUTED, "{kind:?} is routed twice");
@@ -121,10 +137,6 @@ impl Router {
 
     pub(crate) fn service(&self, index: u8) -> &dyn Service {
         &*self.services[usize::from(index)]
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.services.len()
     }
 }
 

@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -23,13 +23,18 @@ use rustix::net::{
     self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, Shutdown,
 };
-use tokio::net::unix::pipe::Receiver;
-use tokio::runtime::Handle;
+use tokio::io::Interest;
+use tokio::task::AbortHandle;
 
 use crate::poller::{Poller, Watched};
+use crate::watched::WatchedSocket;
 
 /// A ring that has grown gives its memory back when nothing was sent for this long.
 const TRIM_AFTER: Duration = Duration::from_secs(1);
+/// Doorbells that one read takes from the socket.
+const MAX_DOORBELLS: usize = 64;
+/// A worker reads the socket once in this many sleeps. A socket holds over 200 doorbells.
+const SLEEPS_PER_READ: u32 = 8;
 const WITHOUT_WAITING: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
 
 /// One end of a stream through shared memory. Dropping it ends the stream.
@@ -38,14 +43,17 @@ pub(crate) struct ShmStream(Arc<ShmState>);
 struct ShmState {
     rings: Rings,
     ended: AtomicBool,
+    /// Calls of [`ShmStream::arm`].
+    arms: AtomicU32,
     /// One for each [`Awaited`].
     sleepers: [Mutex<RingSleeper>; 2],
     /// Held while sending or trimming.
     sending: Mutex<()>,
-    /// Tokio watches a `Receiver` for reading only. Otherwise each doorbell that the peer reads
-    /// would wake this side to report room.
-    socket: Receiver,
-    runtime: Handle,
+    /// Watched for reading only. Otherwise each doorbell that the peer reads would wake this side
+    /// to report room.
+    socket: WatchedSocket,
+    /// The task that reads the socket, unless a worker has the stream.
+    listening: Mutex<Option<AbortHandle>>,
 }
 
 #[derive(Default)]
@@ -69,52 +77,66 @@ impl ShmStream {
             &mut control,
             WITHOUT_WAITING,
         )?;
-        Ok(Self::new(rings, Receiver::from_owned_fd_unchecked(socket)?))
+        Ok(Self::new(
+            rings,
+            WatchedSocket::new(socket, Interest::READABLE),
+        ))
     }
 
     /// The connecting side: waits for the rings on `socket`.
     pub(crate) async fn take(socket: OwnedFd) -> io::Result<Self> {
-        let socket = Receiver::from_owned_fd_unchecked(socket)?;
+        let socket = WatchedSocket::new(socket, Interest::READABLE);
         loop {
-            socket.readable().await?;
-            match socket.try_io(|| receive_file(socket.as_fd())) {
+            poll_fn(|cx| socket.poll(cx, Awaited::Bytes)).await?;
+            match receive_file(socket.as_fd()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 file => return Ok(Self::new(Rings::open(&file?)?, socket)),
             }
         }
     }
 
-    fn new(rings: Rings, socket: Receiver) -> Self {
-        let state = Arc::new(ShmState {
+    fn new(rings: Rings, socket: WatchedSocket) -> Self {
+        let stream = Self(Arc::new(ShmState {
             rings,
             ended: AtomicBool::new(false),
+            arms: AtomicU32::new(0),
             sleepers: Default::default(),
             sending: Mutex::new(()),
             socket,
-            runtime: Handle::current(),
-        });
-        tokio::spawn(Self(state.clone()).hear_doorbells());
-        Self(state)
+            listening: Mutex::new(None),
+        }));
+        stream.join_runtime();
+        stream
     }
 
-    /// Reads the socket to its end. The stream ends with this task, also if the runtime drops it.
-    async fn hear_doorbells(self) {
-        let socket = &self.0.socket;
-        while poll_fn(|cx| socket.poll_read_ready(cx)).await.is_ok() {
-            let mut bells = [0; 64];
-            let heard =
-                socket.try_io(
-                    || match net::recv(socket, &mut bells, RecvFlags::DONTWAIT)? {
-                        // The socket is empty now, and `WouldBlock` tells tokio so.
-                        (1..64, _) => Err(io::ErrorKind::WouldBlock.into()),
-                        (count, _) => Ok(count),
-                    },
-                );
-            match heard.map_err(|error| error.kind()) {
-                Ok(1..) | Err(io::ErrorKind::WouldBlock) => self.0.wake_all(),
-                _ => return,
-            }
+    /// Starts the task that hears the doorbells. Tasks can wait for the stream only while it runs.
+    pub(crate) fn join_runtime(&self) {
+        let listener = DoorbellListener(self.0.clone());
+        let task = self.0.socket.runtime.spawn(listener.run());
+        *self.0.listening.lock() = Some(task.abort_handle());
+    }
+
+    /// Ends that task. From now on the caller watches the socket.
+    pub(crate) fn leave_runtime(&self) {
+        let task = self.0.listening.lock().take();
+        task.inspect(AbortHandle::abort);
+        self.0.socket.unwatch();
+    }
+
+    /// Ends the stream in both directions.
+    pub(crate) fn end(&self) {
+        self.0.end();
+    }
+
+    /// Asks the peer to ring for what is `awaited`, and returns whether any of it is there already.
+    /// For a caller that watches the socket and does not read it.
+    pub(crate) fn arm(&self, mut awaited: impl Iterator<Item = Awaited>) -> bool {
+        // Before any look at the rings, because epoll forgets a doorbell that was read.
+        let calls = self.0.arms.fetch_add(1, Ordering::Relaxed);
+        if calls.is_multiple_of(SLEEPS_PER_READ) {
+            self.0.hear_doorbells();
         }
+        awaited.any(|what| self.0.arm(what))
     }
 
     /// The Unix socket.
@@ -147,7 +169,10 @@ impl ShmStream {
             count += send(back)?;
         }
         if !had_grown && state.rings.has_grown() {
-            state.runtime.spawn(trim_when_idle(Arc::downgrade(state)));
+            state
+                .socket
+                .runtime
+                .spawn(trim_when_idle(Arc::downgrade(state)));
         }
         drop(sending);
         self.moved(count, Awaited::Bytes)
@@ -185,6 +210,7 @@ impl ShmStream {
         let state = &self.0;
         let mut sleeper = state.sleepers[what as usize].lock();
         if state.has(what) {
+            poller.inspect(|poller| poller.note_work());
             return Poll::Ready(());
         }
         match &mut sleeper.waker {
@@ -209,7 +235,49 @@ impl Drop for ShmStream {
     }
 }
 
+/// Reads the socket to its end. If the runtime drops this task, the stream ends too.
+struct DoorbellListener(Arc<ShmState>);
+
+impl DoorbellListener {
+    async fn run(self) {
+        let state = &self.0;
+        while !state.ended.load(Ordering::Acquire)
+            && poll_fn(|cx| state.socket.poll(cx, Awaited::Bytes))
+                .await
+                .is_ok()
+        {
+            state.hear_doorbells();
+            state.wake_all();
+        }
+        state.end();
+    }
+}
+
+impl Drop for DoorbellListener {
+    fn drop(&mut self) {
+        let current = self.0.listening.lock().as_ref().map(AbortHandle::id);
+        if current == tokio::task::try_id() {
+            self.0.end();
+        }
+    }
+}
+
 impl ShmState {
+    fn hear_doorbells(&self) {
+        match net::recv(&self.socket, &mut [0; MAX_DOORBELLS], RecvFlags::DONTWAIT) {
+            Ok((1.., _)) | Err(Errno::AGAIN) => {}
+            _ => self.end(),
+        }
+    }
+
+    /// Returns whether there is `what`. If not, the peer will ring.
+    fn arm(&self, what: Awaited) -> bool {
+        self.has(what) || {
+            self.rings.arm(what);
+            self.has(what)
+        }
+    }
+
     fn end(&self) {
         // The peer may have closed before.
         let _ = net::shutdown(&self.socket, Shutdown::Both);
@@ -235,10 +303,7 @@ impl Watched for ShmState {
     fn let_go(&self, what: Awaited) {
         let mut sleeper = self.sleepers[what as usize].lock();
         sleeper.is_watched = false;
-        let is_over = self.has(what) || {
-            self.rings.arm(what);
-            self.has(what)
-        };
+        let is_over = self.arm(what);
         if let Some(waker) = sleeper.waker.take_if(|_| is_over) {
             drop(sleeper);
             waker.wake();

@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
 
+use ramkeep_memory::Awaited;
 use tokio::task::coop::cooperative;
 
 use crate::stream::Stream;
@@ -47,6 +48,16 @@ impl Socket {
     #[inline]
     pub(crate) fn has_left(&self) -> bool {
         self.stream.has_left() || self.channel().is_some_and(Channel::has_left)
+    }
+
+    /// Whether a read is worth a try, as far as events and rings tell.
+    #[inline]
+    pub(crate) fn may_have_bytes(&self) -> bool {
+        self.has_left()
+            || self
+                .stream
+                .rings()
+                .is_some_and(|rings| rings.has(Awaited::Bytes))
     }
 
     /// Reads what is there.

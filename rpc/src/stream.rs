@@ -1,6 +1,6 @@
 //! A connected stream that never blocks: TCP, a Unix socket, or shared memory.
 //!
-//! Reads and writes go straight to the system call; tokio's readiness is only for waiting.
+//! Reads and writes go straight to the system call; readiness is only for waiting.
 //!
 //! # Invariants
 //! 1. A wait clears the readiness before the caller reads or writes. So no later event is missed.
@@ -8,8 +8,8 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpStream as StdTcp};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream as StdTcp};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdUnix;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,14 +21,13 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, sockopt};
 use socket2::SockRef;
 use tokio::io::Interest;
-use tokio::net::{TcpStream, UnixStream};
 
 use crate::poller::Poller;
 use crate::polling::PollMode;
 use crate::same_user;
 use crate::shm::ShmStream;
 use crate::transport::Transport;
-use crate::watched::WatchedTcp;
+use crate::watched::WatchedSocket;
 
 /// Bytes that a Unix socket takes before its peer reads, as far as the system allows.
 const SOCKET_BUFFER: usize = 1 << 20;
@@ -64,18 +63,17 @@ impl From<IpAddr> for Source {
     }
 }
 
-/// A connected stream, watched by the tokio runtime that it was made on.
+/// A connected stream, watched by the tokio runtime that it was made on, or by a worker.
 pub(crate) struct Stream {
     medium: Medium,
     /// The socket may hold bytes for which no event will come.
     left: AtomicBool,
-    poller: Option<Arc<Poller>>,
 }
 
 enum Medium {
-    Tcp(WatchedTcp),
-    Unix(UnixStream),
-    Shm(ShmStream),
+    Tcp(WatchedSocket),
+    Unix(WatchedSocket),
+    Shm(ShmStream, Option<Arc<Poller>>),
 }
 
 /// A connected stream on its way to the runtime that will watch it. It comes from tokio's
@@ -101,8 +99,8 @@ impl Unwatched {
     /// The stream, watched by the current runtime.
     pub(crate) fn watch(self) -> io::Result<Stream> {
         match self {
-            Self::Tcp(stream) => Stream::tcp(TcpStream::from_std(stream)?),
-            Self::Unix(stream) => Stream::unix(UnixStream::from_std(stream)?),
+            Self::Tcp(stream) => Stream::tcp(stream),
+            Self::Unix(stream) => Stream::unix(stream),
             Self::Shm(stream) => Ok(Stream::shm(
                 ShmStream::offer(stream.into())?,
                 PollMode::Never,
@@ -128,7 +126,7 @@ pub(crate) enum Transferred {
 
 impl Stream {
     /// Takes over a connected TCP stream.
-    pub(crate) fn tcp(stream: TcpStream) -> io::Result<Self> {
+    pub(crate) fn tcp(stream: StdTcp) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let fd = stream.as_fd();
         let unacknowledged = u32::try_from(UNACKNOWLEDGED.as_millis()).unwrap_or(u32::MAX);
@@ -139,36 +137,31 @@ impl Stream {
         sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
         sockopt::set_tcp_keepintvl(fd, KEEPALIVE_EVERY)?;
         sockopt::set_tcp_keepcnt(fd, KEEPALIVE_TRIES)?;
-        let stream = WatchedTcp::new(stream)?;
-        Ok(Self::new(Medium::Tcp(stream), Poller::for_sockets()))
+        Ok(Self::new(Medium::Tcp(watched(stream.into()))))
     }
 
     /// Takes over a connected Unix stream and enlarges its send buffer. The default is smaller than
     /// one replication message, so each send would block halfway.
-    pub(crate) fn unix(stream: UnixStream) -> io::Result<Self> {
+    pub(crate) fn unix(stream: StdUnix) -> io::Result<Self> {
         sockopt::set_socket_send_buffer_size(stream.as_fd(), SOCKET_BUFFER)?;
-        Ok(Self::new(Medium::Unix(stream), Poller::for_sockets()))
+        Ok(Self::new(Medium::Unix(watched(stream.into()))))
     }
 
     /// Takes over rings. `mode` counts only on a runtime that has no poller yet.
     pub(crate) fn shm(rings: ShmStream, mode: PollMode) -> Self {
-        Self::new(Medium::Shm(rings), Poller::for_rings(mode))
+        Self::new(Medium::Shm(rings, Poller::for_rings(mode)))
     }
 
-    fn new(medium: Medium, poller: Option<Arc<Poller>>) -> Self {
+    fn new(medium: Medium) -> Self {
         let left = AtomicBool::new(false);
-        Self {
-            medium,
-            left,
-            poller,
-        }
+        Self { medium, left }
     }
 
     pub(crate) fn transport(&self) -> Transport {
         match self.medium {
             Medium::Tcp(_) => Transport::Tcp,
             Medium::Unix(_) => Transport::Unix,
-            Medium::Shm(_) => Transport::Shm,
+            Medium::Shm(..) => Transport::Shm,
         }
     }
 
@@ -176,7 +169,10 @@ impl Stream {
     /// forwards remote connections, so a process with credentials does not set `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
         let owner = match &self.medium {
-            Medium::Tcp(stream) => same_user::owner(stream.peer_addr()?, stream.local_addr()?)?,
+            Medium::Tcp(socket) => same_user::owner(
+                peer_of(socket)?,
+                rustix::net::getsockname(socket)?.try_into()?,
+            )?,
             _ => Some(sockopt::socket_peercred(self.fd())?.uid.as_raw()),
         };
         Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
@@ -185,21 +181,21 @@ impl Stream {
     /// The peer's address, for messages.
     pub(crate) fn describe_peer(&self) -> String {
         match &self.medium {
-            Medium::Tcp(stream) => match stream.peer_addr() {
+            Medium::Tcp(socket) => match peer_of(socket) {
                 Ok(address) => address.to_string(),
                 Err(_) => "a closed connection".to_owned(),
             },
             Medium::Unix(_) => "a Unix socket".to_owned(),
-            Medium::Shm(_) => "shared memory".to_owned(),
+            Medium::Shm(..) => "shared memory".to_owned(),
         }
     }
 
+    /// The socket.
     #[inline]
-    fn fd(&self) -> BorrowedFd<'_> {
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         match &self.medium {
-            Medium::Tcp(stream) => stream.as_fd(),
-            Medium::Unix(stream) => stream.as_fd(),
-            Medium::Shm(rings) => rings.socket(),
+            Medium::Tcp(socket) | Medium::Unix(socket) => socket.as_fd(),
+            Medium::Shm(rings, _) => rings.socket(),
         }
     }
 
@@ -212,13 +208,13 @@ impl Stream {
     /// Whether a read would block, as far as that is known without a system call.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(&self.medium, Medium::Shm(rings) if !rings.has(Awaited::Bytes))
+        matches!(&self.medium, Medium::Shm(rings, _) if !rings.has(Awaited::Bytes))
     }
 
     /// Reads what is there.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
-        if let Medium::Shm(rings) = &self.medium {
+        if let Medium::Shm(rings, _) = &self.medium {
             return nonblocking(|| rings.receive(into));
         }
         self.left.store(false, Ordering::Release);
@@ -236,7 +232,7 @@ impl Stream {
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         nonblocking(|| match &self.medium {
-            Medium::Shm(rings) => rings.send(bytes, &[]),
+            Medium::Shm(rings, _) => rings.send(bytes, &[]),
             _ => rustix::net::send(self.fd(), bytes, flags),
         })
     }
@@ -246,7 +242,7 @@ impl Stream {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         let parts = [front, back].map(IoSlice::new);
         nonblocking(|| match &self.medium {
-            Medium::Shm(rings) => rings.send(front, back),
+            Medium::Shm(rings, _) => rings.send(front, back),
             _ => rustix::net::sendmsg(self.fd(), &parts, &mut Default::default(), flags),
         })
     }
@@ -279,44 +275,43 @@ impl Stream {
 
     #[inline]
     fn poll(&self, cx: &mut Context<'_>, what: Awaited) -> Poll<io::Result<()>> {
-        let poller = self.poller.as_deref();
-        ready!(match (&self.medium, what) {
-            (Medium::Tcp(stream), Awaited::Bytes) => stream.poll_read_ready(cx),
-            (Medium::Tcp(stream), Awaited::Room) => stream.poll_write_ready(cx),
-            (Medium::Unix(stream), Awaited::Bytes) => stream.poll_read_ready(cx),
-            (Medium::Unix(stream), Awaited::Room) => stream.poll_write_ready(cx),
-            (Medium::Shm(rings), _) => rings.poll(cx, what, poller).map(Ok),
-        })?;
-        let interest = match what {
-            Awaited::Bytes => Interest::READABLE,
-            Awaited::Room => Interest::WRITABLE,
-        };
-        // Tokio clears the readiness when it sees `WouldBlock`.
-        let clear = || Err(io::ErrorKind::WouldBlock.into());
-        let _ = match &self.medium {
-            Medium::Tcp(stream) => stream.try_io(interest, clear),
-            Medium::Unix(stream) => stream.try_io(interest, clear),
-            Medium::Shm(_) => Ok(()),
-        };
-        if let Some(poller) = poller {
-            poller.note_ready(
-                std::ptr::from_ref(self).addr(),
-                self.transport() != Transport::Shm,
-            );
+        match &self.medium {
+            Medium::Tcp(socket) | Medium::Unix(socket) => socket.poll(cx, what),
+            Medium::Shm(rings, poller) => rings.poll(cx, what, poller.as_deref()).map(Ok),
         }
-        Poll::Ready(Ok(()))
     }
 
-    /// Whether this is a socket, and the only stream of a polling worker that has traffic.
-    pub(crate) fn is_alone(&self) -> bool {
-        let is_alone = |poller: &Poller| poller.is_alone(std::ptr::from_ref(self).addr());
-        self.transport() != Transport::Shm && self.poller.as_deref().is_some_and(is_alone)
-    }
-
-    /// See [`WatchedTcp::unwatch`].
+    /// See [`WatchedSocket::unwatch`].
     pub(crate) fn unwatch(&self) {
-        if let Medium::Tcp(stream) = &self.medium {
-            stream.unwatch();
+        if let Medium::Tcp(socket) | Medium::Unix(socket) = &self.medium {
+            socket.unwatch();
+        }
+    }
+
+    /// Takes the stream from the runtime, for a worker. Call this on the runtime's one thread.
+    pub(crate) fn leave_runtime(&self) {
+        self.rings()
+            .map_or_else(|| self.unwatch(), ShmStream::leave_runtime);
+    }
+
+    /// Bytes may have arrived on a socket. Not for rings.
+    #[inline]
+    pub(crate) fn note_arrival(&self) {
+        self.left.store(true, Ordering::Release);
+    }
+
+    /// The peer has closed [`Self::fd`]. Reads go on until they find the end.
+    pub(crate) fn note_end(&self) {
+        self.rings()
+            .map_or_else(|| self.note_arrival(), ShmStream::end);
+    }
+
+    /// The rings, if this is shared memory.
+    #[inline]
+    pub(crate) fn rings(&self) -> Option<&ShmStream> {
+        match &self.medium {
+            Medium::Shm(rings, _) => Some(rings),
+            _ => None,
         }
     }
 
@@ -325,6 +320,16 @@ impl Stream {
         // The peer may have closed before; either way the direction is shut.
         let _ = SockRef::from(&self.fd()).shutdown(how);
     }
+}
+
+fn watched(socket: OwnedFd) -> WatchedSocket {
+    WatchedSocket::new(socket, Interest::READABLE | Interest::WRITABLE)
+}
+
+fn peer_of(socket: &WatchedSocket) -> rustix::io::Result<SocketAddr> {
+    rustix::net::getpeername(socket)?
+        .ok_or(Errno::NOTCONN)?
+        .try_into()
 }
 
 #[inline]

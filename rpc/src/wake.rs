@@ -29,9 +29,14 @@ impl Wake {
         if self.0.raised.swap(true, Ordering::AcqRel) {
             return;
         }
-        if let Some(waker) = self.0.sleeper.lock().take() {
-            waker.wake();
+        if let Some(waker) = &*self.0.sleeper.lock() {
+            waker.wake_by_ref();
         }
+    }
+
+    /// From now on, wakes `waker` whenever the wake is raised.
+    pub fn forward_to(&self, waker: Waker) {
+        *self.0.sleeper.lock() = Some(waker);
     }
 
     /// Whether a wake is pending.

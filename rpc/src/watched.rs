@@ -1,38 +1,40 @@
-//! A TCP stream that can leave its runtime's `epoll` while a caller polls it.
+//! A socket that is in its runtime's `epoll` only after a task has waited for it.
 //!
-//! An idle worker of a multi-thread runtime sleeps in `epoll`. Each arrival on a registered socket
-//! wakes that worker, even if no task waits for the socket.
+//! Each arrival on a registered socket wakes the thread that sleeps in `epoll`, even if no task
+//! waits. So a socket leaves while a caller polls it, or while a worker has it.
 //!
 //! # Invariants
 //! 1. A wait registers the socket. The kernel then reports what has arrived before.
 
 use std::io;
-use std::net::TcpStream;
-use std::ops::Deref;
-use std::sync::Arc;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
+use ramkeep_memory::Awaited;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
-/// A stream with the readiness methods of tokio's `TcpStream`.
+/// A socket that does not block, and that tasks can wait for.
 #[derive(Debug)]
-pub(crate) struct WatchedTcp {
-    events: Mutex<Option<AsyncFd<Arc<TcpStream>>>>,
-    stream: Arc<TcpStream>,
-    runtime: Handle,
+pub(crate) struct WatchedSocket {
+    /// Before `fd`, so that it is dropped while the descriptor is open.
+    events: Mutex<Option<AsyncFd<RawFd>>>,
+    fd: OwnedFd,
+    interest: Interest,
+    pub(crate) runtime: Handle,
 }
 
-impl WatchedTcp {
-    /// Takes over a stream of the current runtime.
-    pub(crate) fn new(stream: tokio::net::TcpStream) -> io::Result<Self> {
-        Ok(Self {
+impl WatchedSocket {
+    /// A socket of the current runtime.
+    pub(crate) fn new(fd: OwnedFd, interest: Interest) -> Self {
+        Self {
             events: Mutex::new(None),
-            stream: Arc::new(stream.into_std()?),
+            fd,
+            interest,
             runtime: Handle::current(),
-        })
+        }
     }
 
     /// Leaves `epoll` until the next wait. A task that waits now is not woken any more.
@@ -40,40 +42,29 @@ impl WatchedTcp {
         *self.events.lock() = None;
     }
 
-    pub(crate) fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.with_events(|events| events.poll_read_ready(cx).map_ok(drop))?
-    }
-
-    pub(crate) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.with_events(|events| events.poll_write_ready(cx).map_ok(drop))?
-    }
-
-    /// Runs `operation` if the socket may be ready. `WouldBlock` clears the readiness.
-    pub(crate) fn try_io<T>(
-        &self,
-        interest: Interest,
-        operation: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
-        self.with_events(|events| events.try_io(interest, |_| operation()))?
-    }
-
-    #[allow(deprecated, reason = "sound here: the `Arc` keeps the descriptor open")]
-    fn with_events<T>(&self, look: impl FnOnce(&AsyncFd<Arc<TcpStream>>) -> T) -> io::Result<T> {
-        Ok(look(match &mut *self.events.lock() {
+    /// Ready once for each event. The caller then reads or writes until the socket would block.
+    #[allow(deprecated, reason = "sound here: `fd` outlives `events`")]
+    pub(crate) fn poll(&self, cx: &mut Context<'_>, what: Awaited) -> Poll<io::Result<()>> {
+        let mut events = self.events.lock();
+        let events = match &mut *events {
             Some(events) => events,
             none => {
                 let _entered = self.runtime.enter();
-                none.insert(AsyncFd::new(self.stream.clone())?)
+                none.insert(AsyncFd::with_interest(self.fd.as_raw_fd(), self.interest)?)
             }
-        }))
+        };
+        let ready = match what {
+            Awaited::Bytes => events.poll_read_ready(cx),
+            Awaited::Room => events.poll_write_ready(cx),
+        };
+        ready.map_ok(|mut ready| ready.clear_ready())
     }
 }
 
-impl Deref for WatchedTcp {
-    type Target = TcpStream;
-
-    fn deref(&self) -> &TcpStream {
-        &self.stream
+impl AsFd for WatchedSocket {
+    #[inline]
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
     }
 }
 
@@ -81,20 +72,18 @@ impl Deref for WatchedTcp {
 mod tests {
     use std::future::poll_fn;
     use std::io::Write;
-    use std::net::TcpListener;
+    use std::os::unix::net::UnixStream;
 
     use super::*;
 
     #[tokio::test]
     async fn bytes_that_came_while_nobody_watched_end_the_next_wait() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
-        let stream = WatchedTcp::new(stream.await.unwrap()).unwrap();
-        let (mut peer, _) = listener.accept().unwrap();
-        poll_fn(|cx| stream.poll_write_ready(cx)).await.unwrap();
-        stream.unwatch();
+        let (ours, mut peer) = UnixStream::pair().unwrap();
+        let socket = WatchedSocket::new(ours.into(), Interest::READABLE | Interest::WRITABLE);
+        poll_fn(|cx| socket.poll(cx, Awaited::Room)).await.unwrap();
+        socket.unwatch();
         peer.write_all(b"x").unwrap();
-        poll_fn(|cx| stream.poll_read_ready(cx)).await.unwrap();
-        assert_eq!(stream.peek(&mut [0]).unwrap(), 1);
+        poll_fn(|cx| socket.poll(cx, Awaited::Bytes)).await.unwrap();
+        assert_eq!(rustix::io::read(&socket, &mut [0; 2]), Ok(1));
     }
 }

@@ -1,5 +1,5 @@
 //! Carries out a core's [`WireOutput`]s on sockets. Each wire has a task that connects, receives
-//! and reports the end.
+//! and reports the end. In a process with workers, one of them receives.
 //!
 //! # Invariants
 //! 1. A handler gets `up` before any envelope, and `down` once and last. After the core closes a
@@ -12,15 +12,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ramkeep_wire::envelope::Envelope;
-use ramkeep_wire::{ClusterId, Party};
+use ramkeep_wire::{ClusterId, Micros, Party};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::address::Address;
 use crate::identity::Identity;
 use crate::link::{ConnectError, Link};
 use crate::polling::PollMode;
+use crate::socket::Socket;
 use crate::wires::{Attempt, Reach, WireEnd, WireId, WireOutput};
+use crate::worker::{EventSource, NextTurn, WorkerHandle};
 
 /// Receives the events of wires: on any thread, but never concurrently for one wire.
 pub trait WireHandler: Send + Sync + 'static {
@@ -40,6 +43,7 @@ pub struct Wiring {
     identity: Identity,
     mode: PollMode,
     runtime: Handle,
+    worker: Option<WorkerHandle>,
     wires: Arc<Mutex<BTreeMap<WireId, Wire>>>,
 }
 
@@ -57,7 +61,17 @@ impl Wiring {
             identity,
             mode,
             runtime,
+            worker: None,
             wires: Arc::default(),
+        }
+    }
+
+    /// No wires yet. Their envelopes are handled on `worker`, so that they wake no other thread.
+    #[must_use]
+    pub fn on_worker(identity: Identity, worker: &WorkerHandle) -> Self {
+        Self {
+            worker: Some(worker.clone()),
+            ..Self::new(identity, PollMode::Never, worker.runtime.clone())
         }
     }
 
@@ -102,7 +116,7 @@ impl Wiring {
     fn send(&self, wire: WireId, bytes: &[u8]) {
         let Some(link) = self.link(wire) else { return };
         // The wire's task reports a closed link. A full link shows as a missing answer.
-        if let Err(error) = link.send(|out| out.extend_from_slice(bytes)) {
+        if let Err(error) = link.send_parts(&[], bytes) {
             tracing::debug!(peer = ?link.peer(), %error, "an envelope is lost");
         }
     }
@@ -120,11 +134,26 @@ impl Wiring {
     async fn run(self, wire: WireId, reach: Reach, to: Party, handler: Arc<impl WireHandler>) {
         let end = match self.reach(reach, to).await {
             Ok(link) => {
+                let worker = self
+                    .worker
+                    .as_ref()
+                    .map(|on| (on, link.take_over_flushing()));
                 if !self.is_up(wire, &link) {
                     return;
                 }
                 handler.up(wire, link.local(), link.peer(), link.cluster());
-                receive(wire, &link, &*handler).await;
+                let (_open, closed) = oneshot::channel();
+                let receiver = WireReceiver {
+                    wire,
+                    link: link.clone(),
+                    handler: handler.clone(),
+                    _open,
+                };
+                match worker {
+                    Some((worker, wake)) => worker.add(receiver, wake),
+                    None => receiver.run().await,
+                }
+                let _dropped = closed.await;
                 let why = link.closed_reason();
                 WireEnd::Closed(why.map_or_else(String::new, |why| why.to_string()))
             }
@@ -166,16 +195,50 @@ impl Wiring {
 }
 
 /// Passes envelopes to the handler until the link is closed.
-async fn receive(wire: WireId, link: &Link, handler: &impl WireHandler) {
-    loop {
-        link.ready().await;
-        let mut hand_over = |envelope: Envelope<'_>| handler.received(wire, &envelope);
-        if link.try_receive(&mut hand_over) > 0 {
-            handler.received_all();
+struct WireReceiver<H> {
+    wire: WireId,
+    link: Link,
+    handler: Arc<H>,
+    /// Dropping this lets the wire's task report the end.
+    _open: oneshot::Sender<()>,
+}
+
+impl<H: WireHandler> WireReceiver<H> {
+    fn deliver(&self) {
+        let mut hand_over = |envelope: Envelope<'_>| self.handler.received(self.wire, &envelope);
+        if self.link.try_receive(&mut hand_over) > 0 {
+            self.handler.received_all();
         }
-        if link.is_closed() {
-            return;
+    }
+
+    async fn run(self) {
+        loop {
+            self.link.ready().await;
+            self.deliver();
+            if self.link.is_closed() {
+                return;
+            }
         }
+    }
+}
+
+impl<H: WireHandler> EventSource for WireReceiver<H> {
+    fn socket(&self) -> Option<&Socket> {
+        Some(self.link.socket())
+    }
+
+    fn handle(&mut self, _: Micros, _: bool) {
+        self.deliver();
+    }
+
+    fn finish(&mut self, _: Micros) -> NextTurn {
+        let room = self.link.flush();
+        if self.link.is_closed() {
+            // If sending has failed, the peer may have said why.
+            self.deliver();
+            return NextTurn::Never;
+        }
+        NextTurn::When { bytes: true, room }
     }
 }
 

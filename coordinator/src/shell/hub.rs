@@ -8,19 +8,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use ramkeep_rpc::wires::{WireEnd, WireId};
-use ramkeep_rpc::{Batch, Identity, Peer, PollMode, Wake, WireHandler, Wiring, clock};
+use ramkeep_rpc::{Batch, Identity, Peer, Wake, WireHandler, Wiring, WorkerHandle, clock};
 use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party};
-use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
 
 use super::error::ShellError;
 use crate::desk::{Desk, DeskOutput, DiskJob, SessionId};
+
+/// The least time between two ticks, so that ticks never take the whole worker.
+const MIN_TICK_GAP: Duration = Duration::from_millis(1);
 
 /// A job for the journal thread. Jobs run in order.
 pub(super) enum JournalJob {
@@ -50,6 +53,8 @@ struct HubState {
     last: u64,
     /// When the timer fires next.
     armed: Option<Micros>,
+    /// When it fired last.
+    ticked: Micros,
 }
 
 /// The desk with its sockets, timer and journal queue.
@@ -61,7 +66,7 @@ pub(super) struct Hub {
     identity: Identity,
     jobs: Sender<JournalJob>,
     closing: AtomicBool,
-    timer: Notify,
+    timer: Wake,
     /// Signals that the check of the old address may have ended.
     asked: Condvar,
     failure: Mutex<Option<ShellError>>,
@@ -74,7 +79,7 @@ impl Hub {
     pub(super) fn new(
         desk: Desk,
         identity: Identity,
-        runtime: Handle,
+        worker: &WorkerHandle,
     ) -> (Arc<Self>, Receiver<JournalJob>) {
         let (sender, jobs) = mpsc::channel();
         let hub = Arc::new_cyclic(|me| Self {
@@ -83,13 +88,14 @@ impl Hub {
                 sessions: BTreeMap::new(),
                 last: 0,
                 armed: None,
+                ticked: Micros(0),
             }),
             me: me.clone(),
-            wiring: Wiring::new(identity.clone(), PollMode::Never, runtime),
+            wiring: Wiring::on_worker(identity.clone(), worker),
             identity,
             jobs: sender,
             closing: AtomicBool::new(false),
-            timer: Notify::new(),
+            timer: Wake::new(),
             asked: Condvar::new(),
             failure: Mutex::new(None),
             failed: Notify::new(),
@@ -203,9 +209,9 @@ impl Hub {
             }
         }
         self.asked.notify_all();
-        let due = inner.desk.next_timeout();
+        let due = inner.next_tick();
         if due.is_some_and(|due| inner.armed.is_none_or(|armed| due < armed)) {
-            self.timer.notify_one();
+            self.timer.wake();
         }
     }
 
@@ -247,29 +253,26 @@ impl Hub {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// The timer task: ticks the desk when it is due.
-    pub(super) async fn tick(self: Arc<Self>) {
-        loop {
-            let due = {
-                let mut inner = self.inner.lock();
-                inner.armed = inner.desk.next_timeout();
-                inner.armed
-            };
-            match due {
-                None => self.timer.notified().await,
-                Some(due) => {
-                    let sleep = tokio::time::sleep(due.since(clock::now()));
-                    tokio::select! {
-                        () = sleep => self.input(Desk::handle_tick),
-                        () = self.timer.notified() => {}
-                    }
-                }
+    /// Has `worker` tick the desk when it is due.
+    pub(super) fn start_timer(self: Arc<Self>, worker: &WorkerHandle) {
+        worker.repeat(self.timer.clone(), move || {
+            let (mut inner, now) = (self.inner.lock(), clock::now());
+            if inner.next_tick().is_some_and(|due| due <= now) {
+                (inner.armed, inner.ticked) = (Some(now), now);
+                inner.desk.handle_tick(now);
+                self.carry_out(&mut inner);
             }
-        }
+            inner.armed = inner.next_tick();
+            Some(inner.armed.unwrap_or(Micros(u64::MAX)))
+        });
     }
 }
 
 impl HubState {
+    fn next_tick(&self) -> Option<Micros> {
+        Some(self.desk.next_timeout()?.max(self.ticked + MIN_TICK_GAP))
+    }
+
     fn reply(&mut self, session: SessionId, mut bytes: Vec<u8>) {
         let Some(entry) = self.sessions.get(&session) else {
             return;

@@ -85,7 +85,7 @@ impl Running {
         let (core, files) = recover(config)?;
         let identity = (config.identity.clone()).with_party(Party::coordinator(config.peer));
         let pool = WorkerPool::start(1, PollMode::Adaptive)?;
-        let (hub, jobs) = Hub::new(Desk::new(core), identity.clone(), pool.runtime().clone());
+        let (hub, jobs) = Hub::new(Desk::new(core), identity.clone(), &pool.first_worker());
         let kinds = [Kind::CoordinatorRequest, Kind::Group];
         let router = Router::new().route(&kinds, Arc::new(DeskService(hub.clone())));
         let journal = journal_thread::start(files, jobs, hub.clone())?;
@@ -103,7 +103,7 @@ impl Running {
             }
         };
         hub.begin();
-        pool.runtime().spawn(hub.clone().tick());
+        hub.clone().start_timer(&pool.first_worker());
         tracing::info!(address = %serving.address(), "coordinator listens");
         Ok(Self {
             hub,

@@ -1,6 +1,8 @@
 //! Reading without a lock.
 
 use ramkeep_memory::Guard;
+use ramkeep_wire::KeyHash;
+use ramkeep_wire::data::Items;
 use ramkeep_wire::entry::Object;
 
 use super::Store;
@@ -32,6 +34,23 @@ impl Store {
                 shown: self.durability().miss(),
             },
         }
+    }
+
+    /// Prefetches the bucket of the first key in a request's payload, and returns the key's hash.
+    /// Only a hint, so the payload may be any bytes.
+    #[must_use]
+    pub fn prefetch_bucket(&self, payload: &[u8]) -> Option<KeyHash> {
+        let mut first = None;
+        let item = Items::read(payload).ok()?.next_into(&mut first).ok()??;
+        let hash = self.hasher().hash(item.table, item.key);
+        self.index().prefetch(hash);
+        Some(hash)
+    }
+
+    /// Prefetches the object of a key whose bucket was prefetched.
+    pub fn prefetch_object(&self, hash: KeyHash) {
+        self.entries(&self.pin())
+            .prefetch_likely(self.index(), hash);
     }
 
     /// Fetches the memory of several keys at the same time, so that reading or writing them next

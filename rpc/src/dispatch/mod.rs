@@ -18,7 +18,7 @@ use ramkeep_wire::{Micros, Party};
 
 use crate::closed::Parting;
 use crate::receive::{Batch, Expect, KIND_CODES};
-use crate::service::{NOT_ALLOWED, Peer, Router, Session, UNROUTED};
+use crate::service::{MAX_SERVICES, NOT_ALLOWED, Peer, PrefetchStep, Router, Session, UNROUTED};
 use crate::wake::Wake;
 
 /// Bytes of requests that are handled in one turn; the last envelope may go beyond this. That is
@@ -65,7 +65,7 @@ struct ServiceSessions {
     /// For each kind of envelope: an index into `by_service`, `UNROUTED` or `NOT_ALLOWED`.
     table: [u8; KIND_CODES],
     wake: Wake,
-    by_service: Vec<Option<Box<dyn Session>>>,
+    by_service: [Option<Box<dyn Session>>; MAX_SERVICES],
 }
 
 /// The result of [`Dispatch::handle`].
@@ -84,7 +84,6 @@ impl Dispatch {
     /// to ask for a poll.
     #[must_use]
     pub fn new(router: Arc<Router>, peer: Peer, wake: Wake) -> Self {
-        let by_service = (0..router.len()).map(|_| None).collect();
         let table = router.table_for(peer.proved.role(peer.party));
         Self {
             router,
@@ -92,7 +91,7 @@ impl Dispatch {
                 table,
                 peer,
                 wake,
-                by_service,
+                by_service: Default::default(),
             },
             left: false,
         }
@@ -128,6 +127,12 @@ impl Dispatch {
     pub fn held(&self) -> usize {
         let open = self.sessions.by_service.iter().flatten();
         open.map(|session| session.held()).sum()
+    }
+
+    /// See [`Session::prefetch`].
+    pub fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
+        let open = self.sessions.by_service.iter_mut().flatten();
+        open.for_each(|session| session.prefetch(step, received));
     }
 
     /// Lets sessions release held replies, if `out` has room. Returns whether any were appended.

@@ -49,7 +49,7 @@ pub(super) async fn dial(
     let resolved = match address {
         Address::Tcp { host, port } => tokio::net::lookup_host((host.as_str(), *port)).await?,
         Address::Unix(path) => {
-            let stream = Stream::unix(UnixStream::connect(path).await?)?;
+            let stream = Stream::unix(UnixStream::connect(path).await?.into_std()?)?;
             return Ok(Some((Dialed::Stream(stream), true)));
         }
     };
@@ -72,11 +72,11 @@ async fn dial_ip(address: SocketAddr, fastest: Transport) -> io::Result<Dialed> 
     for transport in fastest.local_ones() {
         match dial_beside(address, transport).await {
             Some(socket) if transport == Transport::Shm => return Ok(Dialed::ForShm(socket)),
-            Some(socket) => return Stream::unix(socket).map(Dialed::Stream),
+            Some(socket) => return Stream::unix(socket.into_std()?).map(Dialed::Stream),
             None => {}
         }
     }
-    Stream::tcp(TcpStream::connect(address).await?).map(Dialed::Stream)
+    Stream::tcp(TcpStream::connect(address).await?.into_std()?).map(Dialed::Stream)
 }
 
 /// Connects to a process of this user that listens at `address`, or at its port on all addresses.

@@ -4,7 +4,7 @@
 //! 1. Sending and receiving have a lock each. `dispatch` runs under the receive lock only, so it
 //!    may send.
 //! 2. Everything appended is sent in order, by the sender or, once the socket is full, by one
-//!    flushing task; nobody needs to wait for it.
+//!    flushing task or the link's worker; nobody needs to wait for it.
 //! 3. A task that receives leaves no bytes behind for which the waiting task would not be woken.
 //! 4. A link that is closed stays closed, with the first reason.
 
@@ -32,6 +32,7 @@ use crate::receive::{Batch, Expect};
 use crate::send::SendQueue;
 use crate::socket::{Socket, Transferred};
 use crate::transport::Transport;
+use crate::wake::Wake;
 
 /// Why nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +67,8 @@ pub(super) struct SharedLink {
     send: Mutex<SendQueue>,
     /// A flushing task is sending the queue.
     flushing: AtomicBool,
+    /// Set if a worker receives on the link. It also flushes, in place of a task.
+    worker: OnceLock<Wake>,
     pub(super) receive: Mutex<ReceiveBuffer>,
     pub(super) closed: OnceLock<Closed>,
     /// Sending failed. The link closes after the peer's remaining bytes are received.
@@ -94,6 +97,7 @@ impl Link {
             cluster: opened.cluster,
             send: Mutex::default(),
             flushing: AtomicBool::new(false),
+            worker: OnceLock::new(),
             receive: Mutex::new(ReceiveBuffer::new(&opened.rest)),
             closed: OnceLock::new(),
             broken: OnceLock::new(),
@@ -156,7 +160,7 @@ impl Link {
         self.inner().close(Closed::Here);
     }
 
-    /// Arrivals over TCP wake no thread until the next [`Link::poll_ready`]. For a link that is
+    /// Arrivals on a socket wake no thread until the next [`Link::poll_ready`]. For a link that is
     /// polled, and on which no task sleeps.
     pub fn unwatch(&self) {
         let inner = self.inner();
@@ -165,6 +169,26 @@ impl Link {
         if !inner.flushing.load(Ordering::Relaxed) {
             inner.socket.stream().unwatch();
         }
+    }
+
+    pub(crate) fn socket(&self) -> &Socket {
+        &self.inner().socket
+    }
+
+    /// From now on a full socket raises the returned wake, and the caller calls [`Link::flush`].
+    pub(crate) fn take_over_flushing(&self) -> Wake {
+        self.inner().worker.get_or_init(Wake::new).clone()
+    }
+
+    /// Sends what waits for room. Returns whether some still waits.
+    #[inline]
+    pub(crate) fn flush(&self) -> bool {
+        let inner = self.inner();
+        inner.flushing.load(Ordering::Relaxed)
+            && inner
+                .flush_some()
+                .map_err(|error| inner.break_off(&error))
+                .is_ok_and(|left| left > 0)
     }
 
     /// Bytes appended that the socket hasn't taken yet.
@@ -192,7 +216,10 @@ impl Link {
             Ok(_) if queue.unsent() == 0 || inner.flushing.load(Ordering::Relaxed) => {}
             Ok(_) => {
                 inner.flushing.store(true, Ordering::Relaxed);
-                inner.runtime.spawn(inner.clone().flush_all());
+                match inner.worker.get() {
+                    Some(worker) => worker.wake(),
+                    None => drop(inner.runtime.spawn(inner.clone().flush_all())),
+                }
             }
             Err(error) => {
                 return Err(inner.break_off(&error).into());

@@ -1,4 +1,5 @@
-//! One connection: read, handle, reply, on the worker that owns it.
+//! One connection: read, handle, reply, on the worker that owns it. Its handshake and its end
+//! run on the pool's runtime.
 //!
 //! # Invariants
 //! 1. All whole envelopes of one read are handled in one go, and their replies go out together.
@@ -12,11 +13,9 @@
 //! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
 //!    reads.
 
-use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ramkeep_wire::hello::Refusal;
@@ -29,30 +28,28 @@ use crate::closed::Parting;
 use crate::dispatch::{Dispatch, Outbox};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Opened, refusal_envelope};
-use crate::poller::Poller;
-use crate::polling::pause;
 use crate::send::SendQueue;
-use crate::service::Peer;
+use crate::service::{Peer, PrefetchStep};
 use crate::socket::{Socket, Transferred, Unwatched};
 use crate::throttle::LogThrottle;
+use crate::worker::{EventSource, NextTurn, WorkerHandle};
 
 /// The polling interval of a connection that is about to end.
 const ENDING_TICK: Duration = Duration::from_millis(1);
 /// How long replies may take that are held or unsent when no more requests are taken.
 const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
-/// How long a lone connection reads its socket directly. The worker's other tasks wait meanwhile.
-const MAX_DIRECT_POLL: Duration = Duration::from_micros(30);
 
 pub(super) struct Connection {
     socket: Socket,
     shared: Arc<ListenerState>,
-    poller: Arc<Poller>,
     place: ConnectionPermit,
     received: ReceiveBuffer,
     /// Bytes were received that no session has seen.
     unseen: bool,
-    /// The socket may have bytes.
-    readable: bool,
+    /// Something was sent or handled in this turn.
+    moved: bool,
+    /// Set when the connection takes no more requests.
+    ending: Option<Box<CloseReason>>,
     out: SendQueue,
     /// None for servers and coordinators.
     unread: Option<Unread>,
@@ -71,8 +68,10 @@ enum CloseReason {
     Told(Refusal),
     /// This side refuses.
     Refuse(Refusal),
-    /// The connection was evicted while this many bytes of replies were unsent.
-    Stalled(usize),
+    /// The listener stops.
+    Stopping,
+    /// The connection is evicted.
+    Evicted,
 }
 
 impl From<io::Error> for CloseReason {
@@ -91,12 +90,12 @@ impl From<Parting> for CloseReason {
 }
 
 impl Connection {
-    /// Serves `socket`, which was the `number`th to be accepted, until it ends.
+    /// Opens `socket`, which was the `number`th to be accepted, and gives it to `worker`.
     pub(super) async fn serve(
         socket: Unwatched,
         number: u64,
         shared: Arc<ListenerState>,
-        poller: Arc<Poller>,
+        worker: WorkerHandle,
         place: ConnectionPermit,
     ) {
         let socket = match socket.watch() {
@@ -123,8 +122,8 @@ impl Connection {
                 address,
                 number,
             };
-            let connection = Self::new(socket, shared, poller, place, peer, &opened.rest);
-            Box::pin(connection.run()).await;
+            let wake = place.wake.clone();
+            worker.add(Self::new(socket, shared, place, peer, &opened.rest), wake);
         }
     }
 
@@ -157,7 +156,6 @@ impl Connection {
     fn new(
         socket: Socket,
         shared: Arc<ListenerState>,
-        poller: Arc<Poller>,
         place: ConnectionPermit,
         peer: Peer,
         first: &[u8],
@@ -173,92 +171,11 @@ impl Connection {
             place,
             unseen: !first.is_empty(),
             received: ReceiveBuffer::new(first),
-            readable: false,
+            moved: false,
+            ending: None,
             out: SendQueue::default(),
             shared,
-            poller,
         }
-    }
-
-    async fn run(mut self) {
-        let end = loop {
-            // Taken first: a stop or an eviction after the checks below leaves a new wake.
-            let woken = self.place.wake.take();
-            if self.shared.stopping.load(Ordering::Acquire) {
-                self.finish_held(self.shared.stop_by()).await;
-                break CloseReason::Refuse(Refusal::Stopping);
-            }
-            if self.place.is_evicted() {
-                self.finish_held(clock::now() + HALF_CLOSED_GRACE).await;
-                break match self.out.unsent() {
-                    0 => CloseReason::Refuse(Refusal::Busy),
-                    unread => CloseReason::Stalled(unread),
-                };
-            }
-            match self.turn(woken) {
-                Err(CloseReason::Silent) => {
-                    self.finish_held(clock::now() + HALF_CLOSED_GRACE).await;
-                    break CloseReason::Silent;
-                }
-                Err(end) => break end,
-                // Do not yield while the buffer is over the budget.
-                Ok(_) if self.place.is_evicted() => {}
-                Ok(moved) => {
-                    if let Err(error) = self.next_turn(moved).await {
-                        break error.into();
-                    }
-                }
-            }
-        };
-        self.end(end).await;
-    }
-
-    /// Waits for the next turn. `moved` is the result of the last one.
-    async fn next_turn(&mut self, moved: Option<Micros>) -> io::Result<()> {
-        if let Some(now) = moved {
-            self.place.use_at(now);
-        }
-        let goes_on = moved.is_some() && (self.dispatch.left() || self.dispatch.holds());
-        let awaits_only_bytes =
-            moved.is_some() && !goes_on && !self.unseen && self.out.unsent() == 0;
-        if awaits_only_bytes && self.socket.stream().is_alone() && self.poll_directly().await? {
-            return Ok(());
-        }
-        let mut has_waited = false;
-        poll_fn(|cx| {
-            if self.has_work(cx)? || goes_on {
-                return Poll::Ready(io::Result::Ok(()));
-            }
-            has_waited = true;
-            Poll::Pending
-        })
-        .await?;
-        self.poller.note_work();
-        if !has_waited {
-            self.poller.give_way(clock::now()).await;
-        }
-        Ok(())
-    }
-
-    /// Reads the socket for a moment, which saves a lone connection the way through epoll. Returns
-    /// whether bytes came.
-    async fn poll_directly(&mut self) -> io::Result<bool> {
-        self.socket.stream().unwatch();
-        self.poller.note_work();
-        let now = clock::now();
-        self.poller.give_way(now).await;
-        while self.socket.stream().is_alone() && clock::now() < now + MAX_DIRECT_POLL {
-            match self.received.fill(&self.socket)? {
-                Transferred::Blocked => pause(),
-                Transferred::Bytes(count) => {
-                    // The next turn finds the end of the stream by reading again.
-                    (self.unseen, self.readable) = (count > 0, count == 0);
-                    return Ok(true);
-                }
-            }
-        }
-        self.poller.forget_arrivals();
-        Ok(false)
     }
 
     /// Its peer may have been blocked since it connected.
@@ -274,45 +191,45 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends, receives and handles once, without waiting. Returns the time if there was progress.
+    /// Takes a step of a turn, unless an earlier step has ended the connection.
     #[inline]
-    fn turn(&mut self, woken: bool) -> Result<Option<Micros>, CloseReason> {
-        self.admit()?;
-        let mut moved = None;
-        if self.out.unsent() > 0 && self.out.flush(&self.socket)? > 0 {
-            moved = Some(clock::now());
-        }
-        if woken || self.dispatch.holds() {
-            let now = clock::now();
-            if self.dispatch.poll(now, &mut self.out) {
-                self.out.flush(&self.socket)?;
-                moved = Some(now);
-            }
-        }
-        if std::mem::take(&mut self.readable)
-            && self.may_read()
-            && !self.unseen
-            && !self.dispatch.left()
+    fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), CloseReason>) {
+        if self.ending.is_none()
+            && let Err(reason) = step(self)
         {
-            match self.received.fill(&self.socket)? {
-                Transferred::Bytes(0) => return Err(CloseReason::Silent),
-                Transferred::Bytes(_) => self.unseen = true,
-                Transferred::Blocked => {}
-            }
+            self.ending = Some(Box::new(reason));
         }
-        if self.may_read() && (self.unseen || self.dispatch.left()) {
-            let now = clock::now();
-            let outcome = self.handle(now);
-            let flushed = self.out.flush(&self.socket)?;
-            if outcome? || flushed > 0 {
-                moved = Some(now);
-            }
+    }
+
+    #[inline]
+    fn flush(&mut self) -> Result<(), CloseReason> {
+        self.moved |= self.out.unsent() > 0 && self.out.flush(&self.socket)? > 0;
+        Ok(())
+    }
+
+    /// Releases held replies, and offers the received bytes to the sessions.
+    #[inline]
+    fn answer(&mut self, now: Micros, is_woken: bool) -> Result<(), CloseReason> {
+        if self.shared.stopping.load(Ordering::Acquire) {
+            return Err(CloseReason::Stopping);
         }
-        self.count_unread();
-        self.out.rest();
-        self.received.shrink();
-        self.place.set_unhandled(self.received.pinned());
-        Ok(moved)
+        if self.place.is_evicted() {
+            return Err(CloseReason::Evicted);
+        }
+        self.admit()?;
+        self.flush()?;
+        if (is_woken || self.dispatch.holds()) && self.dispatch.poll(now, &mut self.out) {
+            self.moved = true;
+        }
+        if (self.unseen || self.dispatch.left()) && self.may_read() {
+            self.unseen = false;
+            let local = self.shared.identity.party();
+            let pending = self.received.pending();
+            let dispatched = self.dispatch.handle(now, local, pending, &mut self.out);
+            self.received.consume(dispatched.taken, dispatched.needed);
+            self.moved |= dispatched.outcome?;
+        }
+        Ok(())
     }
 
     /// Frees the receive buffer of a connection that takes no more requests.
@@ -336,29 +253,9 @@ impl Connection {
         Dispatch::may_offer(&self.out)
     }
 
-    /// Offers the received bytes to the sessions. False: they left all envelopes for later.
-    fn handle(&mut self, now: Micros) -> Result<bool, CloseReason> {
-        self.unseen = false;
-        let local = self.shared.identity.party();
-        let pending = self.received.pending();
-        let dispatched = self.dispatch.handle(now, local, pending, &mut self.out);
-        self.received.consume(dispatched.taken, dispatched.needed);
-        Ok(dispatched.outcome?)
-    }
-
-    /// Whether there are bytes, room for bytes, or a wake. If not, the task is woken when there are.
-    #[inline]
-    fn has_work(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        let reads = self.may_read() && !self.dispatch.left();
-        self.readable = reads && self.socket.poll_readable(cx)?.is_ready();
-        Ok(self.readable
-            || self.place.wake.poll_raised(cx).is_ready()
-            || (self.out.unsent() > 0 && self.socket.stream().poll_writable(cx)?.is_ready()))
-    }
-
-    /// Lets held replies go out, until `by` or the deadline of a stop.
-    async fn finish_held(&mut self, by: Micros) {
-        self.drop_requests();
+    /// Lets held replies go out, within [`HALF_CLOSED_GRACE`] and by the deadline of a stop.
+    async fn finish_held(&mut self) {
+        let by = clock::now() + HALF_CLOSED_GRACE;
         while self.admit().is_ok() {
             let now = clock::now();
             self.dispatch.poll(now, &mut self.out);
@@ -376,27 +273,102 @@ impl Connection {
         }
     }
 
-    async fn end(mut self, end: CloseReason) {
-        self.drop_requests();
-        let Peer { address, party, .. } = self.dispatch.peer();
-        match end {
-            CloseReason::Silent => tracing::debug!(%address, "the peer closed"),
-            CloseReason::Gone(error) => tracing::debug!(%address, %error, "the connection broke"),
-            CloseReason::Told(refusal) => tracing::info!(%address, %refusal, "the peer refused"),
-            CloseReason::Stalled(unread) => {
-                tracing::warn!(%address, unread, "closed: the peer does not read what it asked for");
-            }
-            CloseReason::Refuse(refusal) => {
-                tracing::info!(%address, %refusal, "refused the peer");
-                let from = self.shared.identity.party();
-                let bytes = refusal_envelope(&refusal, from, *party);
-                self.out.buffer().extend_from_slice(&bytes);
-                // Best effort: a peer that doesn't read isn't waited for.
-                if self.out.flush(&self.socket).is_ok() {
-                    drop(self.dispatch);
-                    handshake::linger(&self.socket).await;
-                }
-            }
+    async fn end(mut self: Box<Self>, end: CloseReason) {
+        use CloseReason::{Evicted, Gone, Refuse, Silent, Stopping, Told};
+        if matches!(end, Silent | Stopping | Evicted) {
+            self.finish_held().await;
         }
+        let Peer { address, party, .. } = self.dispatch.peer();
+        let unread = self.out.unsent();
+        let refusal = match end {
+            Silent => return tracing::debug!(%address, "the peer closed"),
+            Gone(error) => return tracing::debug!(%address, %error, "the connection broke"),
+            Told(refusal) => return tracing::info!(%address, %refusal, "the peer refused"),
+            Evicted if unread > 0 => {
+                return tracing::warn!(%address, unread, "closed: the peer does not read what it asked for");
+            }
+            Evicted => Refusal::Busy,
+            Stopping => Refusal::Stopping,
+            Refuse(refusal) => refusal,
+        };
+        tracing::info!(%address, %refusal, "refused the peer");
+        let bytes = refusal_envelope(&refusal, self.shared.identity.party(), *party);
+        self.out.buffer().extend_from_slice(&bytes);
+        // Best effort: a peer that doesn't read isn't waited for.
+        if self.out.flush(&self.socket).is_ok() {
+            drop(self.dispatch);
+            handshake::linger(&self.socket).await;
+        }
+    }
+}
+
+impl EventSource for Connection {
+    fn socket(&self) -> Option<&Socket> {
+        Some(&self.socket)
+    }
+
+    fn receive(&mut self) -> Option<usize> {
+        if self.unseen || self.dispatch.left() || !self.socket.may_have_bytes() || !self.may_read()
+        {
+            return None;
+        }
+        let mut came = Some(0);
+        self.step(|this| {
+            match this.received.fill(&this.socket)? {
+                Transferred::Bytes(0) => return Err(CloseReason::Silent),
+                Transferred::Bytes(count) => (this.unseen, came) = (true, Some(count)),
+                Transferred::Blocked => came = None,
+            }
+            Ok(())
+        });
+        came
+    }
+
+    fn prefetch(&mut self, step: PrefetchStep) {
+        self.dispatch.prefetch(step, self.received.pending());
+    }
+
+    fn handle(&mut self, now: Micros, is_woken: bool) {
+        self.step(|this| this.answer(now, is_woken));
+    }
+
+    fn finish(&mut self, now: Micros) -> NextTurn {
+        let had_replies = self.out.unsent() > 0;
+        self.step(Self::flush);
+        let moved = std::mem::take(&mut self.moved);
+        if moved {
+            self.place.use_at(now);
+        }
+        self.count_unread();
+        self.out.rest();
+        self.received.shrink();
+        self.place.set_unhandled(self.received.pinned());
+        if self.ending.is_some() || self.place.is_evicted() {
+            return NextTurn::Never;
+        }
+        let (reads, left) = (self.may_read(), self.dispatch.left());
+        // Sessions may have stopped for lack of room.
+        if (reads && self.unseen) || (moved && (left || (had_replies && self.dispatch.holds()))) {
+            return NextTurn::Soon;
+        }
+        NextTurn::When {
+            bytes: reads && !left,
+            room: self.out.unsent() > 0,
+        }
+    }
+
+    fn leave(mut self: Box<Self>) {
+        self.drop_requests();
+        let reason = self
+            .ending
+            .take()
+            .map_or(CloseReason::Evicted, |reason| *reason);
+        tokio::spawn(async move {
+            self.socket
+                .stream()
+                .rings()
+                .inspect(|rings| rings.join_runtime());
+            self.end(reason).await;
+        });
     }
 }

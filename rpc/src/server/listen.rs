@@ -24,7 +24,6 @@ use tokio::net::{TcpListener, UnixListener};
 
 use super::connection::Connection;
 use super::shared::{ConnectionPermit, ListenerState};
-use super::worker::{WorkerHandle, WorkerPool};
 use crate::address::Address;
 use crate::clock;
 use crate::hello::refusal_envelope;
@@ -35,6 +34,7 @@ use crate::socket::Unwatched;
 use crate::stream::Source;
 use crate::throttle::LogThrottle;
 use crate::transport::Transport;
+use crate::worker::{WorkerHandle, WorkerPool};
 
 /// The listen backlog; the kernel may cap it. When it overflows, the peer's kernel retries after a
 /// second, which is longer than the peer waits.
@@ -297,7 +297,7 @@ impl Accept {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let worker = &self.workers[turn % self.workers.len()];
         let shared = self.shared.clone();
-        let on = worker.poller.clone();
+        let on = worker.clone();
         worker
             .runtime
             .spawn(Connection::serve(socket, turn as u64, shared, on, place));

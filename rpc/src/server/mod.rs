@@ -1,10 +1,8 @@
-//! The accepting side: worker threads that own connections.
+//! The accepting side: listeners and their connections.
 
 mod connection;
 mod listen;
 mod places;
 mod shared;
-mod worker;
 
 pub use listen::{BindError, Serving};
-pub use worker::WorkerPool;

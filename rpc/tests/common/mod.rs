@@ -158,27 +158,22 @@ impl Server {
         }
     }
 
-    /// Made by the key of [`Self::start`] if it is encrypted, as one of this user's processes
+    /// Has the key of [`Self::start`] if the way is encrypted, and is one of this user's processes
     /// otherwise.
-    pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
-        let Way {
-            mode,
-            encrypted,
-            transport,
-        } = way.into();
-        let identity = if encrypted {
-            encrypting(&key(1))
-        } else {
-            member(self.key.clone())
+    pub(crate) fn peer_identity(&self, way: Way) -> Identity {
+        let identity = match way.encrypted {
+            true => encrypting(&key(1)),
+            false => member(self.key.clone()),
         };
-        Link::connect(
-            &self.address,
-            &identity.with_transport(transport),
-            Party::NONE,
-            mode,
-        )
-        .await
-        .unwrap()
+        identity.with_transport(way.transport)
+    }
+
+    pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
+        let way = way.into();
+        let identity = self.peer_identity(way);
+        Link::connect(&self.address, &identity, Party::NONE, way.mode)
+            .await
+            .unwrap()
     }
 }
 

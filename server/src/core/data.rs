@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use ramkeep_master::core::Master;
 use ramkeep_master::store::{Cleaned, DataSession, MasterLease, WallClock};
-use ramkeep_rpc::{Batch, Proved, Wake};
-use ramkeep_wire::Micros;
-use ramkeep_wire::envelope::Kind;
+use ramkeep_rpc::{Batch, PrefetchStep, Proved, Wake};
+use ramkeep_wire::envelope::{HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::{KeyHash, Micros};
 
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
@@ -29,6 +29,8 @@ pub struct DataLine<C> {
     /// changes.
     registered: Option<u64>,
     wants_a_turn: bool,
+    /// The key whose bucket was prefetched.
+    coming: Option<KeyHash>,
 }
 
 impl<C: LinkCarrier> DataLine<C> {
@@ -40,6 +42,18 @@ impl<C: LinkCarrier> DataLine<C> {
             wake,
             registered: None,
             wants_a_turn: false,
+            coming: None,
+        }
+    }
+
+    /// See [`ramkeep_rpc::Session::prefetch`].
+    pub fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
+        let store = self.plane.master().store();
+        if step == PrefetchStep::Index {
+            let payload = received.get(HEADER_LEN..);
+            self.coming = payload.and_then(|payload| store.prefetch_bucket(payload));
+        } else if let Some(hash) = self.coming {
+            store.prefetch_object(hash);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ramkeep_master::store::WallClock;
-use ramkeep_rpc::{Batch, Link, Peer, Proved, Router, Service, Session, Wake, clock};
+use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Proved, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
@@ -72,6 +72,12 @@ impl Session for DataPort {
         }
         self.nudge();
         Ok(())
+    }
+
+    fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
+        if let Some(line) = &mut self.line {
+            line.prefetch(step, received);
+        }
     }
 
     fn poll(&mut self, _: Micros, out: &mut Vec<u8>) -> bool {

@@ -1,7 +1,6 @@
 //! The process around the core: passes events to the core, and performs its outputs.
 
 use std::fmt;
-use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,14 +11,12 @@ use parking_lot::Mutex;
 use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
 use ramkeep_rpc::wires::{WireEnd, WireId};
-use ramkeep_rpc::{Identity, Link, PollMode, Proved, Wake, WireHandler, Wiring, clock};
+use ramkeep_rpc::{Identity, Link, Proved, Wake, WireHandler, Wiring, WorkerHandle, clock};
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
-use tokio::runtime::Handle;
-use tokio::sync::{Notify, SetOnce};
-use tokio::task::coop::cooperative;
+use tokio::sync::{SetOnce, mpsc};
 
 use super::threads::Threads;
 use super::{cleaning, memory};
@@ -55,7 +52,7 @@ pub enum BeginError {
     Random(getrandom::Error),
 }
 
-/// A server process, shared by its workers, its wires and its timer task.
+/// A server process, shared by its workers, its wires and its timer.
 pub struct ServerShell {
     me: Weak<Self>,
     core: Mutex<ServerCore<MappedStore, Link>>,
@@ -64,15 +61,16 @@ pub struct ServerShell {
     pub(super) backup: Option<BackupService>,
     identity: Identity,
     wiring: Wiring,
+    worker: WorkerHandle,
     pub(super) threads: Arc<Threads>,
     /// The threads that sleep while the master is calm.
     calm: Arc<Threads>,
     /// The thread that makes memory resident.
     pub(super) populating: Arc<Threads>,
     prefault: bool,
-    /// Wakes the timer task early.
-    timer: Notify,
-    /// When the timer task will wake; 0 while it is awake.
+    /// Wakes the timer early.
+    timer: Wake,
+    /// When the timer will wake; 0 while it is awake.
     sleeps_until: AtomicU64,
     /// Whether acknowledgements have arrived that still need a pump.
     acknowledged: AtomicBool,
@@ -103,8 +101,8 @@ impl LinkCarrier for Link {
 }
 
 impl ServerShell {
-    /// A server that has opened its frames, if it has some. Its connections to others live on
-    /// `runtime`.
+    /// A server that has opened its frames, if it has some. Its timer and its connections to others
+    /// run on `worker`.
     ///
     /// # Errors
     /// If the system gives no boot id or no random bytes.
@@ -112,7 +110,7 @@ impl ServerShell {
         options: ServerOptions,
         backup: Option<BackupService>,
         identity: Identity,
-        runtime: Handle,
+        worker: WorkerHandle,
     ) -> Result<Arc<Self>, BeginError> {
         let config = ServerConfig {
             roles: options.roles,
@@ -131,13 +129,14 @@ impl ServerShell {
             core: Mutex::new(core),
             plane: OnceLock::new(),
             backup,
-            wiring: Wiring::new(identity.clone(), PollMode::Never, runtime),
+            wiring: Wiring::on_worker(identity.clone(), &worker),
+            worker,
             identity,
             threads: Arc::default(),
             calm: Arc::default(),
             populating: Arc::default(),
             prefault: options.prefault,
-            timer: Notify::new(),
+            timer: Wake::new(),
             sleeps_until: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),
             joined: SetOnce::new(),
@@ -145,44 +144,45 @@ impl ServerShell {
         }))
     }
 
-    /// Joins the cluster and serves at `addresses` until the server must end. Spawn this on the
-    /// runtime of the server's connections, so that acknowledgements wake no other thread.
+    /// Joins the cluster and serves at `addresses` until the server must end.
     pub async fn run(self: Arc<Self>, addresses: Vec<String>) -> ServerEnd {
         self.with_core(|core, now| core.start(now, addresses));
-        let mut next_resident = Micros(0);
-        loop {
-            let due = self.with_core(|core, now| {
-                if now >= next_resident {
-                    next_resident = now + RESIDENT_EVERY;
-                    core.set_resident(memory::memory_of(std::process::id(), "VmRSS").unwrap_or(0));
-                }
-                core.handle_tick(now);
-                let due = core.next_timeout().unwrap_or(Micros(u64::MAX));
-                // Stored under the core's lock, so that a caller that moves the timeout forward
-                // sees it.
-                self.sleeps_until.store(due.0, Ordering::Release);
-                due
-            });
-            if let Some(end) = self.ended.lock().take() {
-                return end;
-            }
-            if self.plane().is_some_and(|plane| !plane.master().is_calm()) {
-                self.calm.unpark();
-            }
-            self.sleep_until(due).await;
+        let (shell, mut next_resident) = (self.clone(), Micros(0));
+        let (ends, mut ended) = mpsc::channel(1);
+        self.worker.repeat(self.timer.clone(), move || {
+            let due = shell.tick(&mut next_resident);
+            let Some(end) = shell.ended.lock().take() else {
+                return Some(due);
+            };
+            // The caller may have stopped waiting.
+            drop(ends.try_send(end));
+            None
+        });
+        match ended.recv().await {
+            Some(end) => end,
+            // The workers were shut down.
+            None => std::future::pending().await,
         }
     }
 
-    async fn sleep_until(&self, due: Micros) {
-        let time = due.since(clock::now());
-        if time.is_zero() {
-            // Others on this worker have their turn first.
-            tokio::task::yield_now().await;
-        } else {
-            // A timeout and an early wake are both normal.
-            let _ = tokio::time::timeout(time, self.timer.notified()).await;
-        }
+    /// Ticks the core, and returns when the next tick is due.
+    fn tick(&self, next_resident: &mut Micros) -> Micros {
         self.sleeps_until.store(0, Ordering::Release);
+        let due = self.with_core(|core, now| {
+            if now >= *next_resident {
+                *next_resident = now + RESIDENT_EVERY;
+                core.set_resident(memory::memory_of(std::process::id(), "VmRSS").unwrap_or(0));
+            }
+            core.handle_tick(now);
+            let due = core.next_timeout().unwrap_or(Micros(u64::MAX));
+            // Stored under the core's lock, so a caller that moves the timeout forward sees it.
+            self.sleeps_until.store(due.0, Ordering::Release);
+            due
+        });
+        if self.plane().is_some_and(|plane| !plane.master().is_calm()) {
+            self.calm.unpark();
+        }
+        due
     }
 
     /// Waits until the server is enlisted, and returns its id.
@@ -259,7 +259,12 @@ impl ServerShell {
 
     fn begin(&self, plane: &Arc<DataPlane<Link>>) {
         plane.wake_on_durable(Waker::from(self.threads.clone()));
-        tokio::spawn(send_writes(plane.unsent().clone(), Arc::downgrade(plane)));
+        // Group commit: this runs after the connections that were ready before its wake.
+        let weak = Arc::downgrade(plane);
+        self.worker.repeat(plane.unsent().clone(), move || {
+            weak.upgrade()?.pump(clock::now());
+            Some(Micros(u64::MAX))
+        });
         memory::populate_ahead(
             plane,
             self.prefault,
@@ -271,19 +276,9 @@ impl ServerShell {
         drop(self.plane.set(plane.clone()));
     }
 
-    /// Wakes the timer task, which ticks the core.
+    /// Wakes the timer, which ticks the core.
     pub(super) fn wake_timer(&self) {
-        self.timer.notify_one();
-    }
-}
-
-/// Sends the writes of many connections together. A woken task runs after those that were ready
-/// before it.
-async fn send_writes(unsent: Wake, plane: Weak<DataPlane<Link>>) {
-    loop {
-        cooperative(poll_fn(|cx| unsent.poll(cx))).await;
-        let Some(plane) = plane.upgrade() else { return };
-        plane.pump(clock::now());
+        self.timer.wake();
     }
 }
 

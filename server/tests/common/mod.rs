@@ -177,8 +177,8 @@ impl Running {
             prefault: false,
         };
         let identity = Identity::new(None);
-        let runtime = pool.runtime().clone();
-        let shell = ServerShell::new(options, None, identity.clone(), runtime).unwrap();
+        let worker = pool.first_worker();
+        let shell = ServerShell::new(options, None, identity.clone(), worker).unwrap();
         let serving = pool.serve(&anywhere, &identity, shell.router()).unwrap();
         let addresses = vec![serving.address().to_string()];
         pool.runtime().spawn(shell.clone().run(addresses));

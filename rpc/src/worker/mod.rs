@@ -1,0 +1,10 @@
+//! Worker threads. Each runs one event loop for its connections, wires and timers
+//! (`docs/design/017-event-loop.md`).
+
+mod event_loop;
+mod inbox;
+mod pool;
+mod source;
+
+pub use pool::{WorkerHandle, WorkerPool};
+pub(crate) use source::{EventSource, NextTurn};

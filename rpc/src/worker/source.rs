@@ -1,0 +1,61 @@
+//! What an event loop drives.
+
+use ramkeep_wire::Micros;
+
+use crate::service::PrefetchStep;
+use crate::socket::Socket;
+
+/// A connection, a wire or a timer. Its turn has these steps, none of which may block. The loop
+/// takes each step for a group of sources before it begins the next.
+pub(crate) trait EventSource: Send {
+    /// The socket that the loop watches; always the same.
+    fn socket(&self) -> Option<&Socket> {
+        None
+    }
+
+    /// Reads ahead of [`Self::handle`]. Returns how many bytes came, or 0 for their end.
+    fn receive(&mut self) -> Option<usize> {
+        None
+    }
+
+    /// See [`crate::Session::prefetch`].
+    fn prefetch(&mut self, _step: PrefetchStep) {}
+
+    /// Does the work. `now` was read after [`Self::receive`].
+    fn handle(&mut self, now: Micros, is_woken: bool);
+
+    /// Sends, and says when the next turn is due. A wake always gives a turn.
+    fn finish(&mut self, now: Micros) -> NextTurn;
+
+    /// Called after [`NextTurn::Never`], when the loop no longer watches the socket.
+    fn leave(self: Box<Self>) {}
+}
+
+/// When a source wants its next turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextTurn {
+    /// After the other sources that are ready.
+    Soon,
+    /// When the socket has bytes or room, as far as these are asked for.
+    When { bytes: bool, room: bool },
+    /// At this time, or within the millisecond after it.
+    At(Micros),
+    /// The source has ended.
+    Never,
+}
+
+/// A function that returns when to call it again.
+pub(super) struct RepeatedCall<F> {
+    pub(super) call: F,
+    pub(super) due: Option<Micros>,
+}
+
+impl<F: FnMut() -> Option<Micros> + Send> EventSource for RepeatedCall<F> {
+    fn handle(&mut self, _: Micros, _: bool) {
+        self.due = (self.call)();
+    }
+
+    fn finish(&mut self, _: Micros) -> NextTurn {
+        self.due.map_or(NextTurn::Never, NextTurn::At)
+    }
+}
