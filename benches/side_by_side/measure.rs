@@ -20,6 +20,8 @@ const WARM_UP: u32 = 8;
 const SETTLE: Duration = Duration::from_millis(3);
 /// Time for a server to close one connection, before the next system has its turn.
 const CLOSING: Duration = Duration::from_micros(10);
+/// The longest time for which a log is overwritten before the measurements.
+const MAX_AGING: Duration = Duration::from_secs(15);
 
 /// One measurement.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +55,8 @@ pub(crate) struct Effort {
     pub(crate) wait: Option<Wait>,
 }
 
-/// Writes every key once.
+/// Writes every key once. A log with copies is then overwritten until it has used all its memory:
+/// the measurements include its cleaner, and not the first use of each page.
 pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> BenchResult<()> {
     let write = match setting.replicas {
         0 => MeasuredOp::Set,
@@ -64,6 +67,14 @@ pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> Benc
     let all = u64::from(effort.keys);
     if engine.run(Limit(Duration::MAX, all))?.operations < all {
         return Err("the server has no room for all objects; raise --memory".into());
+    }
+    if setting.replicas > 0 && system.kind != ContenderKind::Rival {
+        let keys = KeySequence::random(effort.keys, 0);
+        let mut engine = LoadEngine::new(shape, Wait::Yield, keys, || system.connect())?;
+        engine.run(Limit(
+            MAX_AGING,
+            setting.memory / setting.value_bytes as u64,
+        ))?;
     }
     Ok(())
 }
