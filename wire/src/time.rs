@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 pub struct Micros(pub u64);
 
 impl Micros {
+    /// Later than any time.
+    pub const NEVER: Self = Self(u64::MAX);
+
     /// The time from `earlier` to `self`; zero when `earlier` is later.
     #[must_use]
     #[inline]

@@ -65,8 +65,6 @@ pub enum NotStarted {
     Refused(#[from] Error),
 }
 
-pub(crate) const NEVER: Micros = Micros(u64::MAX);
-
 /// The client's core.
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -107,7 +105,7 @@ impl Core {
             completed: VecDeque::new(),
             control_results: BTreeMap::new(),
             closing: VecDeque::new(),
-            wake_bound: NEVER,
+            wake_bound: Micros::NEVER,
             next_correlation: 1,
             attention: true,
         }

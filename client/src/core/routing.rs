@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{TabletMap, TabletOwner};
 use super::links::ServerLink;
 use super::map::Route;
 use super::slots::{Awaited, OpId, OperationPhase};
-use super::{Core, NEVER, Target};
+use super::{Core, Target};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, NOT_SERVED_LAST, backoff};
 
@@ -42,7 +42,7 @@ impl Core {
             }
             Route::NoTable => {
                 let map = self.control.refresh();
-                self.wait(op, Awaited::Map(map), NEVER);
+                self.wait(op, Awaited::Map(map), Micros::NEVER);
             }
         }
     }

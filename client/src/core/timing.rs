@@ -2,10 +2,10 @@
 
 use ramkeep_wire::Micros;
 
+use super::Core;
 use super::links::ServerLink;
 use super::map::Route;
 use super::slots::{OperationPhase, OperationSlot};
-use super::{Core, NEVER};
 use crate::error::Error;
 
 impl Core {
@@ -32,7 +32,7 @@ impl Core {
 
     /// Fails the operations past their deadline, and retries those whose wait is over.
     pub(super) fn sweep(&mut self, now: Micros) {
-        self.wake_bound = NEVER;
+        self.wake_bound = Micros::NEVER;
         self.slots.trim();
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
@@ -88,7 +88,7 @@ impl Core {
     #[must_use]
     pub(crate) fn next_timeout(&self) -> Option<Micros> {
         let links = self.servers.values().filter_map(ServerLink::next_timeout);
-        let slots = (self.wake_bound != NEVER).then_some(self.wake_bound);
+        let slots = (self.wake_bound != Micros::NEVER).then_some(self.wake_bound);
         links
             .chain(slots)
             .chain(self.control.conversation.next_timeout())

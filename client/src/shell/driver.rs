@@ -14,7 +14,6 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
 use super::lane::{CallersRound, DriverPlace, DriverPulse, Lane, LaneState};
-use crate::core::NEVER;
 use crate::session::{Connect, OpenConnection, Target};
 
 /// Receives on one link in one turn. If more is there, other tasks run first.
@@ -67,7 +66,7 @@ async fn run(lane: Arc<Lane>, place: DriverPlace) {
         place,
         watched: Vec::new(),
     };
-    let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), NEVER);
+    let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), Micros::NEVER);
     poll_fn(|cx| {
         let Some(alarm) = driver.turn(cx) else {
             return Poll::Ready(());
@@ -75,8 +74,8 @@ async fn run(lane: Arc<Lane>, place: DriverPlace) {
         if std::mem::replace(&mut set_for, alarm) != alarm {
             timer.set(sleep(alarm.since(clock::now())));
         }
-        if alarm != NEVER && timer.as_mut().poll(cx).is_ready() {
-            set_for = NEVER;
+        if alarm != Micros::NEVER && timer.as_mut().poll(cx).is_ready() {
+            set_for = Micros::NEVER;
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -128,8 +127,8 @@ impl DriverState {
             return None;
         }
         let wishes: Vec<_> = std::iter::from_fn(|| state.session.poll_connect()).collect();
-        let timeout = state.session.next_timeout().unwrap_or(NEVER);
-        let round = state.round.map_or(NEVER, |round| round.until);
+        let timeout = state.session.next_timeout().unwrap_or(Micros::NEVER);
+        let round = state.round.map_or(Micros::NEVER, |round| round.until);
         // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
         let alarm = state.alarm.min(timeout).min(round);
         state.alarm = alarm;
@@ -148,7 +147,7 @@ fn drives(state: &LaneState, place: DriverPlace) -> bool {
 
 /// Handles the timers. Takes the sockets back if no leader had a turn for a whole round.
 fn tick(state: &mut LaneState, now: Micros) {
-    state.alarm = NEVER;
+    state.alarm = Micros::NEVER;
     if state.session.next_timeout().is_some_and(|at| at <= now) {
         state.session.handle_tick(now);
     }

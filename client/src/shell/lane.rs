@@ -10,7 +10,6 @@ use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::{KeyHasher, Micros, TableId};
 
 use super::spin::PollWindow;
-use crate::core::NEVER;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::session::{CallId, ClientSession, OpenConnection, Target};
 
@@ -170,7 +169,7 @@ impl Lane {
             leader: None,
             round: None,
             driver: None,
-            alarm: NEVER,
+            alarm: Micros::NEVER,
             window: PollWindow::SHORTEST,
             stopping: false,
             place: DriverPlace::Runtime,

@@ -16,9 +16,6 @@ use crate::mutants;
 
 const CLOCK_RATE_PARTS: u32 = ramkeep_wire::limits::CLOCK_RATE_PARTS as u32;
 
-/// The deadline of a fence that is proposed already, and is therefore never due again.
-const NEVER: Micros = Micros(u64::MAX);
-
 impl Coordinator {
     pub(super) fn suspect_after(&self) -> Duration {
         let settings = self.state.settings().map(|s| s.suspect_us);
@@ -284,12 +281,12 @@ impl Coordinator {
         // A command that seemed lost may be decided after all. Stop waiting for fenced servers.
         self.leader
             .fences
-            .retain(|server, at| *at == NEVER || ripe.contains(server));
+            .retain(|server, at| *at == Micros::NEVER || ripe.contains(server));
         for server in ripe {
             let at = *self.leader.fences.entry(server).or_insert(self.now + wait);
-            if at <= self.now && at != NEVER {
+            if at <= self.now && at != Micros::NEVER {
                 // Proposed once: the command's decision takes the entry out.
-                self.leader.fences.insert(server, NEVER);
+                self.leader.fences.insert(server, Micros::NEVER);
                 self.propose(&Command::Fenced { server }, Origin::Fence(server));
             }
         }

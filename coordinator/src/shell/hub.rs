@@ -263,7 +263,7 @@ impl Hub {
                 self.carry_out(&mut inner);
             }
             inner.armed = inner.next_tick();
-            Some(inner.armed.unwrap_or(Micros(u64::MAX)))
+            Some(inner.armed.unwrap_or(Micros::NEVER))
         });
     }
 }

@@ -162,7 +162,7 @@ impl ListenerState {
             identity: identity.clone(),
             router: Arc::new(router),
             stopping: AtomicBool::new(false),
-            stop_by: Mutex::new(Micros(u64::MAX)),
+            stop_by: Mutex::new(Micros::NEVER),
             places: Mutex::default(),
             changed: Notify::new(),
             unread: AtomicUsize::new(0),

@@ -174,7 +174,7 @@ impl ServerShell {
                 core.set_resident(memory::memory_of(std::process::id(), "VmRSS").unwrap_or(0));
             }
             core.handle_tick(now);
-            let due = core.next_timeout().unwrap_or(Micros(u64::MAX));
+            let due = core.next_timeout().unwrap_or(Micros::NEVER);
             // Stored under the core's lock, so a caller that moves the timeout forward sees it.
             self.sleeps_until.store(due.0, Ordering::Release);
             due
@@ -263,7 +263,7 @@ impl ServerShell {
         let weak = Arc::downgrade(plane);
         self.worker.repeat(plane.unsent().clone(), move || {
             weak.upgrade()?.pump(clock::now());
-            Some(Micros(u64::MAX))
+            Some(Micros::NEVER)
         });
         memory::populate_ahead(
             plane,

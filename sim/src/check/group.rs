@@ -69,7 +69,7 @@ impl GroupWatch {
         let lease = core.leads().then(|| core.node().lease_until()).flatten();
         match lease.map(|until| until.0) {
             // A group of one has its lease for ever.
-            Some(u64::MAX) => self.leads(now, process, core.ballot(), Micros(u64::MAX)),
+            Some(u64::MAX) => self.leads(now, process, core.ballot(), Micros::NEVER),
             Some(shown) => self.leads(now, process, core.ballot(), clock.when(Micros(shown))),
             None => {
                 self.leading.remove(&process);

@@ -99,7 +99,7 @@ fn limits_are_checked_before_anything_is_sent() {
         (read(b""), Error::EmptyKey),
     ];
     for (operation, error) in cases {
-        let refused = bench.begin(operation, Micros(u64::MAX));
+        let refused = bench.begin(operation, Micros::NEVER);
         assert_eq!(refused, Err(NotStarted::Refused(error)));
     }
     bench.drain();

@@ -413,7 +413,7 @@ fn a_page_out_of_order_is_not_taken() {
 fn a_cancelled_operation_that_was_not_sent_never_is() {
     let mut bench = Bench::new();
     let key = key(false, 0);
-    let op = bench.begin(write(&key, b"v"), Micros(u64::MAX)).unwrap();
+    let op = bench.begin(write(&key, b"v"), Micros::NEVER).unwrap();
     bench.cancel(op);
     bench.drain();
     assert!(bench.sent().is_empty());
