@@ -5,8 +5,9 @@
 //!    (SAFETY 19).
 
 use clap::{Args, Subcommand};
-use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Request};
-use ramkeep_wire::{SegmentId, ServerId};
+use ramkeep_wire::coordinator::{AcceptedLoss, Answer, ClusterStatus, Loss, Request};
+use ramkeep_wire::limits::SEGMENT_SIZE;
+use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 use serde_json::json;
 
 use crate::connect::ConnectArgs;
@@ -44,6 +45,9 @@ pub(crate) struct AcceptLoss {
     /// Give up the latest writes, because the end of the log is unknown
     #[arg(long)]
     tail: bool,
+    /// Where the rest of the log ends [default: as accepted before, or else where it ends now]
+    #[arg(long, value_name = "SEGMENT+BYTES", requires = "tail", value_parser = position)]
+    after: Option<LogPosition>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -56,12 +60,27 @@ pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Fail
     }
 }
 
-async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
-    let coordinators = CoordinatorClient::of(connect)?;
-    let asked = coordinators.ask(&Request::Status).await?;
-    let Answer::Status(status) = asked.answer else {
-        return Err(Failure::unexpected(&asked.answer));
+fn position(text: &str) -> Result<LogPosition, &'static str> {
+    let numbers = |(segment, bytes): (&str, &str)| {
+        segment.parse().ok().map(SegmentId).zip(bytes.parse().ok())
     };
+    match text.split_once('+').and_then(numbers) {
+        Some((segment, bytes)) if segment < SegmentId::END && bytes as usize <= SEGMENT_SIZE => {
+            Ok(LogPosition::new(segment, bytes))
+        }
+        _ => Err("give a segment and a length in it, as `ramkeep recovery list` prints them"),
+    }
+}
+
+async fn status(coordinators: &CoordinatorClient) -> Result<Box<ClusterStatus>, Failure> {
+    match coordinators.ask(&Request::Status).await?.answer {
+        Answer::Status(status) => Ok(status),
+        other => Err(Failure::unexpected(&other)),
+    }
+}
+
+async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let status = status(&CoordinatorClient::of(connect)?).await?;
     let json = json!({
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "losses": losses(&status),
@@ -75,11 +94,31 @@ async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
 }
 
 impl AcceptLoss {
+    /// The tail that was accepted, or else the missing one. So the same command never gives up more
+    /// when it is repeated. Without any tail, the coordinators will refuse.
+    fn tail_in(&self, status: &ClusterStatus) -> LogPosition {
+        let report = status
+            .recoveries
+            .iter()
+            .find(|one| one.master.0 == self.server);
+        let accepted = status.losses.iter().find(|one| one.master.0 == self.server);
+        let missing = report.and_then(|report| report.missing.as_ref()?.tail);
+        accepted
+            .and_then(|one| one.loss.tail)
+            .or(missing)
+            .unwrap_or_default()
+    }
+
     async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let tail = match self.after {
+            None if self.tail => Some(self.tail_in(&*status(&coordinators).await?)),
+            after => after,
+        };
         let mut loss = Loss {
             dead: self.dead.iter().copied().map(ServerId).collect(),
             segments: self.segments.iter().copied().map(SegmentId).collect(),
-            tail: self.tail,
+            tail,
         };
         loss.dead.sort_unstable();
         loss.segments.sort_unstable();
@@ -87,7 +126,6 @@ impl AcceptLoss {
             master: ServerId(self.server),
             loss,
         };
-        let coordinators = CoordinatorClient::of(&self.connect)?;
         let request = Request::AcceptLoss(accepted.clone());
         let asked = coordinators.ask(&request).await?;
         if asked.answer != Answer::Noted {
@@ -96,5 +134,18 @@ impl AcceptLoss {
         let what = describe(&accepted.loss);
         let text = format!("{what} of server {}'s log is given up", self.server);
         Ok(output.line(text, &accepted_json(&accepted))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_lies_in_a_segment() {
+        assert_eq!(position("9+70"), Ok(LogPosition::new(SegmentId(9), 70)));
+        for text in ["9", "9+", "9+99999999", "9999999999999+0"] {
+            assert!(position(text).is_err(), "{text}");
+        }
     }
 }

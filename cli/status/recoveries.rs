@@ -1,7 +1,7 @@
 //! Recoveries and losses as text and as JSON, for `status` and `recovery`.
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, RecoveryReport};
+use ramkeep_wire::{LogPosition, ServerId};
 use serde_json::{Value, json};
 
 use crate::columns::Columns;
@@ -29,10 +29,15 @@ pub(crate) fn describe(loss: &Loss) -> String {
         1 => parts.push("one segment".to_owned()),
         count => parts.push(format!("{count} segments")),
     }
-    if loss.tail {
-        parts.push("the tail".to_owned());
+    if let Some(after) = loss.tail {
+        parts.push(format!("the tail after {after:?}"));
     }
     parts.join(" and ")
+}
+
+/// As `--after` takes it.
+fn position(at: LogPosition) -> String {
+    format!("{}+{}", at.segment(), at.offset())
 }
 
 /// The command that gives up what is missing.
@@ -49,8 +54,8 @@ fn command(master: ServerId, loss: &Loss) -> String {
     );
     let segments = loss.segments.iter().map(ToString::to_string);
     list("--segments", segments.collect());
-    if loss.tail {
-        text += " --tail";
+    if let Some(after) = loss.tail {
+        text += &format!(" --tail --after {}", position(after));
     }
     text
 }
@@ -104,7 +109,8 @@ fn loss_json(loss: &Loss) -> Value {
     json!({
         "dead": loss.dead.iter().map(|server| server.0).collect::<Vec<_>>(),
         "segments": loss.segments.iter().map(|segment| segment.0).collect::<Vec<_>>(),
-        "tail": loss.tail,
+        "tail": loss.tail.is_some(),
+        "after": loss.tail.map(position),
     })
 }
 
@@ -119,11 +125,11 @@ mod tests {
         let mut loss = Loss {
             dead: vec![ServerId(2), ServerId(3)],
             segments: vec![SegmentId(5)],
-            tail: true,
+            tail: Some(LogPosition::new(SegmentId(9), 70)),
         };
         assert_eq!(
             command(ServerId(1), &loss),
-            "ramkeep recovery accept-loss 1 --dead 2,3 --segments 5 --tail"
+            "ramkeep recovery accept-loss 1 --dead 2,3 --segments 5 --tail --after 9+70"
         );
         loss = Loss {
             segments: vec![SegmentId(7), SegmentId(9)],

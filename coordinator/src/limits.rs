@@ -125,9 +125,9 @@ pub const ASK_SOON: Duration = Duration::from_millis(50);
 /// only inherited replicas. A dead backup is detected within this time; a silent one counts as not
 /// back yet.
 pub const NEWCOMER_WAIT: Duration = Duration::from_secs(3);
-/// How long the search waits for the inventory of any other living backup. Such a backup is
-/// overloaded or lies. Skipping it is safe: one honest open copy of a head proves that nothing came
-/// after it.
+/// How long the search waits for the inventory of any other living backup, and for each part of a
+/// replica. Such a backup is overloaded or lies. Skipping it is safe: one honest open copy of a
+/// head proves that nothing came after it.
 pub const SILENT_WAIT: Duration = Duration::from_secs(10);
 /// How long a recovery waits for joining masters, so that the first master does not get all tablets
 /// after a cold start.

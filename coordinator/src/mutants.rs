@@ -69,6 +69,10 @@ planted::mutants! {
     DECIDED_TRIES_ARE_OVER = "decided-tries-are-over",
     /// Coordinator: waits for ever for a backup that lives and does not show what it holds.
     WAIT_FOR_THE_SILENT = "wait-for-the-silent",
+    /// Coordinator: waits for ever for a replica that a living backup lists and does not send.
+    WAIT_FOR_THE_HEAD = "wait-for-the-head",
+    /// Coordinator: an accepted loss of the tail covers any tail, however long.
+    LOST_TAIL_GROWS = "lost-tail-grows",
     /// Coordinator: reports ended leases only for the clients with the lowest ids.
     FIRST_CLIENTS_ONLY = "first-clients-only",
     /// Coordinator: an order for which there is no room is lost, and repeated when its time comes.

@@ -58,6 +58,7 @@ stories! {
     safety_17_what_a_recovery_master_owns_is_durable,
     safety_18_a_plan_outlives_leaders,
     safety_19_a_loss_is_accepted_only_as_a_whole,
+    safety_19_a_lost_tail_does_not_grow_while_backups_are_silent,
     safety_20_what_an_abandoned_try_left_does_not_count,
     safety_27_damage_is_named_and_tried_once,
     safety_21_what_was_removed_stays_removed_over_two_recoveries,

@@ -1,6 +1,8 @@
 //! Requests to a backup other than replication, encoded with postcard. The bytes of a fetch follow
 //! the encoded response.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 use crate::certificate::{Certificate, SegmentKind};
@@ -45,6 +47,15 @@ pub enum BackupRequest {
         /// How many at most; bounded by `limits::MAX_REPLICATE_BYTES`.
         length: u32,
     },
+}
+
+/// A replica comes in at most this many parts, or a backup could send a byte at a time.
+const MAX_PARTS: usize = 64;
+
+/// The valid lengths of the next part of a replica of `whole` bytes, of which `left` have not come.
+#[must_use]
+pub fn part_lengths(whole: usize, left: usize) -> RangeInclusive<usize> {
+    whole.div_ceil(MAX_PARTS).min(left)..=left
 }
 
 /// One replica as a backup holds it.

@@ -41,7 +41,7 @@ impl Losses {
 /// The checks of a loss that need no state.
 pub(crate) fn check_loss(loss: &Loss) -> Result<(), Refused> {
     let grows = loss.segments.is_sorted_by(|a, b| a < b) && loss.dead.is_sorted_by(|a, b| a < b);
-    if !grows || (loss.segments.is_empty() && !loss.tail) {
+    if !grows || (loss.segments.is_empty() && loss.tail.is_none()) {
         let what = "a loss must name segments or the tail, with sorted and distinct ids";
         return Err(Refused::Invalid(what.into()));
     }

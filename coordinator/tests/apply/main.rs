@@ -645,7 +645,7 @@ fn golden_recovery_and_access_commands(golden: Option<Once>) -> Vec<Command> {
             loss: Loss {
                 dead: vec![ServerId(3), ServerId(4)],
                 segments: vec![SegmentId(7)],
-                tail: true,
+                tail: Some(LogPosition::ZERO),
             },
         }),
         Command::GiveUpPlan {

@@ -192,7 +192,7 @@ pub(super) fn accept(master: ServerId, dead: &[ServerId], segments: &[u64], tail
         loss: Loss {
             dead: dead.to_vec(),
             segments: segments.iter().copied().map(SegmentId).collect(),
-            tail,
+            tail: tail.then_some(LogPosition::ZERO),
         },
     })
 }

@@ -319,7 +319,7 @@ fn an_operator_who_names_just_what_is_missing_brings_back_what_is_left() {
     let right = Loss {
         dead: vec![b],
         segments: vec![SegmentId(5)],
-        tail: false,
+        tail: None,
     };
     assert_eq!(known, right);
     let wrong = [
@@ -337,7 +337,7 @@ fn an_operator_who_names_just_what_is_missing_brings_back_what_is_left() {
             ..right.clone()
         },
         Loss {
-            tail: true,
+            tail: Some(LogPosition::ZERO),
             ..right.clone()
         },
     ];
@@ -416,7 +416,7 @@ fn an_end_that_is_lost_after_it_was_decided_can_be_given_up_with_the_rest() {
     let (mut world, m, _) = being_replayed();
     lose(&mut world, m, None);
     let right = Loss {
-        tail: true,
+        tail: Some(LogPosition::ZERO),
         ..Loss::default()
     };
     assert_eq!(missing(&mut world, m), right);
@@ -478,7 +478,7 @@ fn who_cannot_replay_for_another_reason_lacks_nothing() {
         &mut world,
         m,
         Loss {
-            tail: true,
+            tail: Some(LogPosition::ZERO),
             ..Loss::default()
         },
     );
@@ -497,7 +497,7 @@ fn a_log_whose_backups_are_all_lost_comes_back_empty_once_they_are_asserted_dead
     let all = Loss {
         dead: vec![b, c],
         segments: vec![],
-        tail: true,
+        tail: Some(LogPosition::ZERO),
     };
     assert_eq!(known, all);
     let only_one = Loss {

@@ -31,6 +31,10 @@ pub enum Lie {
     Withholds,
     /// Answers "not yet" to inventories and fetches.
     Delays,
+    /// Lists its replicas, and answers "not yet" to fetches.
+    Stalls,
+    /// Sends one byte for each fetch.
+    Trickles,
     /// Shows an earlier state of a replica.
     Outdated,
     /// Lists segments that never existed, and false metadata.
@@ -41,12 +45,14 @@ pub enum Lie {
     Splices,
 }
 
-const WAYS: [Lie; 9] = [
+const WAYS: [Lie; 11] = [
     Lie::Drops,
     Lie::Refuses,
     Lie::Fences,
     Lie::Withholds,
     Lie::Delays,
+    Lie::Stalls,
+    Lie::Trickles,
     Lie::Outdated,
     Lie::Invents,
     Lie::Forges,
@@ -178,11 +184,9 @@ impl Liar {
         said: BackupResponse,
         bytes: Vec<u8>,
     ) -> (BackupResponse, Vec<u8>) {
-        let asks = matches!(
-            asked,
-            BackupRequest::Inventory { .. } | BackupRequest::Fetch { .. }
-        );
-        if asks && self.lies(Lie::Delays) {
+        let fetches = matches!(asked, BackupRequest::Fetch { .. });
+        let asks = fetches || matches!(asked, BackupRequest::Inventory { .. });
+        if (asks && self.lies(Lie::Delays)) || (fetches && self.lies(Lie::Stalls)) {
             let wait_us = *self.rng.choose(&[1_000, u64::MAX]);
             return (BackupResponse::NotYet { wait_us }, Vec::new());
         }
@@ -267,6 +271,9 @@ impl Liar {
         }
         if self.lies(Lie::Forges) {
             forge(&mut bytes);
+        }
+        if self.lies(Lie::Trickles) {
+            bytes.truncate(1);
         }
         let length = bytes.len() as u32;
         (BackupResponse::Bytes { replica, length }, bytes)

@@ -296,6 +296,11 @@ impl ServerNode {
         self.liar = backup.map(|backup| Liar::new(rng, backup.lock().boot(), only));
     }
 
+    /// Ends [`Self::lie`].
+    pub fn stop_lying(&mut self) {
+        self.liar = None;
+    }
+
     fn data(
         &mut self,
         context: &Context<'_>,

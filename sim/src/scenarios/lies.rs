@@ -1,17 +1,14 @@
 //! Scenarios with one lying backup.
 
 use super::{Played, ScenarioStage};
-use crate::node::{Lie, SimNode};
+use crate::node::Lie;
 use crate::rng::Rng;
 use crate::trace::Lines;
 
-fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
-    let process = stage.process(machine);
-    stage.world.with(process, |node, _| {
-        if let SimNode::Server(node) = node {
-            node.lie(Rng::new(1), Some(way));
-        }
-    });
+pub(super) fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
+    stage
+        .world
+        .with_server(machine, |node, _| node.lie(Rng::new(1), Some(way)));
 }
 
 /// *A backup says to one master after the other that it was decided crashed.*
@@ -29,11 +26,22 @@ pub(super) fn safety_34_no_backup_ends_a_master(lines: Lines) -> Played {
 
 /// *A backup that lives never shows what it has of a dead master: its data never come back.*
 pub(super) fn safety_34_who_shows_nothing_is_left_out(lines: Lines) -> Played {
+    for way in [Lie::Delays, Lie::Stalls, Lie::Trickles] {
+        // The leader and the recovery master prefer different copies.
+        for copy in 0..2 {
+            recovers_despite(way, copy, lines)
+                .map_err(|why| format!("{way:?}, copy {copy}: {why}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn recovers_despite(way: Lie, copy: usize, lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     let heir = stage.add_master()?;
     stage.write("k", "v")?;
-    let liar = stage.backups_of(stage.head())[0];
-    lies(&mut stage, liar, Lie::Delays);
+    let liar = stage.backups_of(stage.head())[copy];
+    lies(&mut stage, liar, way);
     stage.kill_master();
     stage.until_served_by(heir)?;
     stage.reads("k", "v")?;

@@ -6,9 +6,11 @@ use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::{SegmentId, ServerId};
 
 use super::Played;
+use super::lies::lies;
 use super::stage::{ScenarioStage, ensure};
 use crate::faults::{flip, spoil};
 use crate::network::Direction;
+use crate::node::Lie;
 use crate::rng::Rng;
 use crate::trace::Lines;
 use crate::world::{Death, Disk};
@@ -94,7 +96,7 @@ pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> 
 pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
-    let (dead, holders, disks) = lose_a_closed_segment(&mut stage)?;
+    let (dead, holders, disks) = lose_a_segment(&mut stage, |_| SegmentId(1))?;
     stage.pass(3_000);
     ensure(
         !stage.is_served() && decided_end(&stage, dead).is_none(),
@@ -109,10 +111,11 @@ pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -
     stage.close()
 }
 
-/// Kills the master and all backups of its first segment, none of which has its head. Returns the
-/// master, those backups and their disks.
-fn lose_a_closed_segment(
+/// Writes until the first segment and the head have no backup in common. Then kills the master and
+/// all backups of the `lost` segment. Returns the master, those backups and their disks.
+fn lose_a_segment(
     stage: &mut ScenarioStage,
+    lost: fn(&ScenarioStage) -> SegmentId,
 ) -> Result<(ServerId, Vec<usize>, Vec<Disk>), String> {
     stage.write("old", "in the first segment")?;
     let first = stage.head();
@@ -131,6 +134,7 @@ fn lose_a_closed_segment(
         head.iter().all(|machine| !holders.contains(machine)),
         "another pair of backups has the head",
     )?;
+    let holders = stage.backups_of(lost(stage));
     let dead = stage.kill_master();
     let mut disks = Vec::new();
     for machine in &holders {
@@ -288,14 +292,12 @@ pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Play
     let mut stage = ScenarioStage::new(6, lines)?;
     let heir = stage.add_master()?;
     let first = stage.head();
-    let (master, holders, _) = lose_a_closed_segment(&mut stage)?;
+    let (master, holders, _) = lose_a_segment(&mut stage, |_| SegmentId(1))?;
     stage.pass(3_000);
     ensure(!stage.is_served(), "a segment is missing")?;
-    let status = stage.status()?;
-    let missing = status.recoveries.iter().find_map(|one| one.missing.clone());
-    let loss = missing.ok_or("status says what is missing")?;
+    let loss = missing(&mut stage)?;
     ensure(
-        loss.segments.contains(&first) && loss.dead.len() == holders.len() && !loss.tail,
+        loss.segments.contains(&first) && loss.dead.len() == holders.len() && loss.tail.is_none(),
         &format!("the first segment is missing, and its backups are dead: {loss:?}"),
     )?;
     let accept = |loss: Loss| Request::AcceptLoss(AcceptedLoss { master, loss });
@@ -316,6 +318,36 @@ pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Play
     stage.until_served_by(heir)?;
     stage.reads("new", "in the head")?;
     stage.is_absent("old")
+}
+
+/// *The tail is given up, then the backups fall silent, and the whole log counts as the tail.*
+pub(super) fn safety_19_a_lost_tail_does_not_grow_while_backups_are_silent(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::new(6, lines)?;
+    let heir = stage.add_master()?;
+    let (master, ..) = lose_a_segment(&mut stage, ScenarioStage::head)?;
+    stage.pass(3_000);
+    let loss = missing(&mut stage)?;
+    ensure(loss.tail.is_some(), "the head is lost")?;
+    for machine in stage.backups.clone() {
+        lies(&mut stage, machine, Lie::Delays);
+    }
+    let answer = stage.ask(Request::AcceptLoss(AcceptedLoss { master, loss }))?;
+    ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
+    stage.pass(15_000);
+    for machine in stage.backups.clone() {
+        stage
+            .world
+            .with_server(machine, |node, _| node.stop_lying());
+    }
+    stage.until_served_by(heir)?;
+    stage.reads("old", "in the first segment")
+}
+
+/// The loss that `status` reports.
+fn missing(stage: &mut ScenarioStage) -> Result<Loss, String> {
+    let status = stage.status()?;
+    let missing = status.recoveries.iter().find_map(|one| one.missing.clone());
+    missing.ok_or_else(|| "status says what is missing".into())
 }
 
 /// *R's log still has k from a first try.* What an abandoned replay left stands before the
@@ -383,11 +415,9 @@ pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
         stage.until("another leads", |stage| stage.world.leader().is_some())?;
     }
     stage.pass(3_000);
-    let status = stage.status()?;
-    let missing = status.recoveries.iter().find_map(|one| one.missing.clone());
-    let loss = missing.ok_or("status says what can't be proved")?;
+    let loss = missing(&mut stage)?;
     ensure(
-        loss.segments == [oldest] && loss.dead.is_empty() && !loss.tail,
+        loss.segments == [oldest] && loss.dead.is_empty() && loss.tail.is_none(),
         &format!("it is the damaged segment: {loss:?}"),
     )?;
     let answer = stage.ask(Request::AcceptLoss(AcceptedLoss { master, loss }))?;

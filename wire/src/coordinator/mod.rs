@@ -621,8 +621,19 @@ pub struct Loss {
     pub dead: Vec<ServerId>,
     /// Segments that are missing, in order.
     pub segments: Vec<SegmentId>,
-    /// Where the log ended can't be proved: what was written last is lost.
-    pub tail: bool,
+    /// Where the log ended can't be proved: all that was written after this position is lost.
+    #[serde(serialize_with = "write_tail", deserialize_with = "read_tail")]
+    pub tail: Option<LogPosition>,
+}
+
+/// 0, or the position plus 1. Older journals have a flag here, which reads as the log's start.
+#[allow(clippy::ref_option, reason = "serde passes a reference")]
+fn write_tail<S: serde::Serializer>(tail: &Option<LogPosition>, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_u64(tail.map_or(0, |after| after.0.saturating_add(1)))
+}
+
+fn read_tail<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<LogPosition>, D::Error> {
+    Ok(u64::deserialize(from)?.checked_sub(1).map(LogPosition))
 }
 
 /// A loss that an operator has accepted.

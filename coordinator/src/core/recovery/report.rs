@@ -134,8 +134,8 @@ impl Coordinator {
 /// A loss in words.
 fn describe(loss: &Loss) -> String {
     let mut parts = Vec::new();
-    if loss.tail {
-        parts.push("the tail".to_owned());
+    if let Some(after) = loss.tail {
+        parts.push(format!("the tail after {after:?}"));
     }
     if !loss.segments.is_empty() {
         let more = loss.segments.len().saturating_sub(MAX_NAMED);

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A segment is fetched from one backup at a time.
 
-use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
+use ramkeep_wire::backup::{BackupRequest, ReplicaInfo, part_lengths};
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
@@ -118,7 +118,7 @@ impl Gather {
         let fetch = &self.fetches[at];
         let left = fetch.claim.length as usize - fetch.contents.len();
         let right = replica.segment == segment && self.fits(segment, &needed, replica);
-        if !right || bytes.len() > left || (bytes.is_empty() && left > 0) {
+        if !right || !part_lengths(fetch.claim.length as usize, left).contains(&bytes.len()) {
             self.handle_bad(segment, from);
             return;
         }

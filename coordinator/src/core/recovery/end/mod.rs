@@ -23,7 +23,7 @@ use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::UnverifiedSegment;
-use ramkeep_wire::{BootId, ClusterId, ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::{BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId};
 
 use crate::mutants;
 
@@ -137,7 +137,11 @@ impl CrashedLog {
             return false;
         };
         let covers = |server| accepted.dead.contains(server);
-        (accepted.tail && loss.dead.iter().all(covers) || !loss.tail)
+        let covers_tail = |left| {
+            let is_left = |kept| kept <= left || mutants::LOST_TAIL_GROWS.is_planted();
+            accepted.tail.is_some_and(is_left) && loss.dead.iter().all(covers)
+        };
+        loss.tail.is_none_or(covers_tail)
             && loss
                 .segments
                 .iter()
@@ -422,7 +426,9 @@ impl Finder {
         let loss = Loss {
             dead: gone.backups.clone(),
             segments,
-            tail: no_end.is_some(),
+            tail: no_end
+                .is_some()
+                .then(|| LogPosition::new(end.segment, end.length)),
         };
         if dead.has_given_up(&loss) {
             return FinderStep::Found(found(end, &there));

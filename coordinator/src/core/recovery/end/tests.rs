@@ -500,7 +500,7 @@ fn loss(dead: &[ServerId], segments: &[u64], tail: bool) -> Loss {
     Loss {
         dead: dead.to_vec(),
         segments: segments.iter().copied().map(SegmentId).collect(),
-        tail,
+        tail: tail.then_some(LogPosition::ZERO),
     }
 }
 
@@ -524,7 +524,17 @@ fn a_segment_that_was_given_up_no_longer_stops_the_end_and_nothing_else_does_so(
 fn without_a_head_the_end_is_the_newest_that_is_left_once_the_tail_is_given_up() {
     let (s0, s1, _) = log();
     let all = [closed_at(&s0, D), closed_at(&s1, D)];
-    let tail = loss(&[A, B], &[], true);
+    let ends = |stored: &Stored| {
+        Some(LogPosition::new(
+            stored.held.replica.segment,
+            stored.held.replica.length,
+        ))
+    };
+    let after_s1 = |dead, segments| Loss {
+        tail: ends(&all[1]),
+        ..loss(dead, segments, true)
+    };
+    let tail = after_s1(&[A, B], &[]);
     assert_eq!(
         search_after_loss(&all, &[A, B], None),
         Err(Some(tail.clone()))
@@ -532,14 +542,18 @@ fn without_a_head_the_end_is_the_newest_that_is_left_once_the_tail_is_given_up()
     let found = search_after_loss(&all, &[A, B], Some(tail.clone())).unwrap();
     assert_eq!(found.end.segment, SegmentId(S1));
     assert!(found.end.is_closed());
+    // That head is damaged too: a longer tail was not accepted.
+    let less = [closed_at(&s0, D), closed_at(&s1, D).damaged()];
+    let longer = search_after_loss(&less, &[A, B], Some(tail.clone()));
+    assert_eq!(longer.unwrap_err().unwrap().tail, ends(&all[0]));
     // One more may hold a head now: that it is dead was not asserted.
-    let more = loss(&[A, B, C], &[], true);
+    let more = after_s1(&[A, B, C], &[]);
     assert_eq!(
         search_after_loss(&all, &[A, B, C], Some(tail.clone())),
         Err(Some(more))
     );
     // A closed segment of its digest is missing, too.
-    let both = loss(&[A, B], &[S0], true);
+    let both = after_s1(&[A, B], &[S0]);
     let one = [closed_at(&s1, D)];
     assert_eq!(
         search_after_loss(&one, &[A, B], Some(tail)),

@@ -2,24 +2,29 @@
 //! must be verified.
 //!
 //! # Invariants
-//! 1. The search waits for a complete inventory from every living backup, with two exceptions. It
-//!    skips a backup that enlisted after the crash after a lease plus [`NEWCOMER_WAIT`]. It skips a
-//!    silent backup that refuses the dead master after a lease plus [`SILENT_WAIT`]. While a backup
-//!    is skipped, no data is reported missing: that backup may have it.
+//! 1. The search waits for a complete inventory from every living backup, with three exceptions.
+//!    It skips a backup that enlisted after the crash after a lease plus [`NEWCOMER_WAIT`]. It
+//!    skips a silent backup that refuses the dead master after a lease plus [`SILENT_WAIT`]. And it
+//!    skips a backup that sends no part of a listed replica for that long, or that sends
+//!    [`MAX_BAD_HEADS`] heads which fail their certificates.
 //! 2. A search has one open question per backup, and ignores answers to other questions.
 //! 3. Only backups that are known to refuse the dead master are asked.
 //! 4. The size of an inventory is bounded.
+//! 5. While a backup is skipped, no data is reported missing: that backup may have it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
+use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo, part_lengths};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
 use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck, and_more};
 use crate::limits::{ASK_AGAIN, ASK_SOON, MAX_LISTED, NEWCOMER_WAIT, SILENT_WAIT};
 use crate::mutants;
+
+/// A backup may invent any number of heads. The next search goes on after those that failed.
+const MAX_BAD_HEADS: u32 = 4;
 
 /// Asks one backup; gives the question's token.
 pub(super) type AskBackup<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64> + 'a;
@@ -41,6 +46,9 @@ struct Listing {
     living: Living,
     replicas: Vec<ReplicaInfo>,
     complete: bool,
+    /// It did not send a replica that it listed, so this search asks it no more.
+    withholds: bool,
+    bad_heads: u32,
     question: Question,
 }
 
@@ -79,6 +87,8 @@ struct ReplicaRead {
     /// The replica is only verified, not read as a head.
     only_proves: bool,
     bytes: Vec<u8>,
+    /// The first answer without bytes since the last part came.
+    fails_since: Option<Micros>,
     question: Question,
 }
 
@@ -170,6 +180,8 @@ impl EndSearch {
                 living: *living,
                 replicas: Vec::new(),
                 complete: false,
+                withholds: false,
+                bad_heads: 0,
                 question: Question::due(now),
             });
             listing.living = *living;
@@ -186,7 +198,10 @@ impl EndSearch {
 
     /// Whether every living backup has sent its inventory or may be skipped.
     fn judge_listings(&mut self, now: Micros) -> bool {
-        let open = self.listings.values().filter(|listing| !listing.complete);
+        let open = self
+            .listings
+            .values()
+            .filter(|listing| listing.is_awaited());
         let patience = open.map(|listing| match listing.living {
             Living { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
             Living { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
@@ -207,15 +222,23 @@ impl EndSearch {
         self.listed
     }
 
+    /// A backup without which the search goes on, once [`Self::is_listed`].
+    fn skipped(&self) -> Option<(&ServerId, &Listing)> {
+        self.listings.iter().find(|(_, one)| !one.complete)
+    }
+
     /// If a backup was skipped, names it in the reason and reports no loss: it may have the data.
     fn note_skipped(&self, stuck: Stuck) -> Stuck {
-        let mut left_out = self.listings.iter().filter(|(_, one)| !one.complete);
-        match left_out.next() {
-            None => stuck,
-            Some((server, _)) => Stuck {
-                why: format!("{}; {server:?} has not listed its replicas yet", stuck.why),
-                missing: None,
-            },
+        let Some((server, listing)) = self.skipped() else {
+            return stuck;
+        };
+        let what = match listing.withholds {
+            true => "does not send intact what it lists: stop it if this lasts",
+            false => "has not listed its replicas yet",
+        };
+        Stuck {
+            why: format!("{}; {server:?} {what}", stuck.why),
+            missing: None,
         }
     }
 
@@ -251,15 +274,18 @@ impl EndSearch {
                     let (held, bytes) = (&reading.held, &reading.bytes);
                     if reading.only_proves {
                         finder.prove(dead, held, bytes);
-                    } else {
-                        finder.read(dead, held, bytes);
+                    } else if !finder.read(dead, held, bytes)
+                        && let Some(listing) = self.listings.get_mut(&server)
+                    {
+                        listing.bad_heads += 1;
+                        if listing.bad_heads == MAX_BAD_HEADS {
+                            self.forget_listing(now, server, true);
+                        }
                     }
                     self.reading = None;
                 }
-                ReadProgress::Changed => {
-                    self.reading = None;
-                    self.list_again(now, server);
-                }
+                ReadProgress::Changed => self.forget_listing(now, server, false),
+                ReadProgress::Withheld => self.forget_listing(now, server, true),
             }
         } else if let Some(listing) = self.listings.get_mut(&server)
             && listing.question.asked == Some(token)
@@ -268,10 +294,15 @@ impl EndSearch {
         }
     }
 
-    fn list_again(&mut self, now: Micros, server: ServerId) {
+    /// Ends the reading. The backup is asked for its inventory again, unless it `withholds`.
+    fn forget_listing(&mut self, now: Micros, server: ServerId, withholds: bool) {
+        if withholds {
+            tracing::warn!(%server, "skipped a backup that does not send what it lists");
+        }
+        self.reading = None;
         if let Some(listing) = self.listings.get_mut(&server) {
             listing.replicas.clear();
-            listing.complete = false;
+            (listing.complete, listing.withholds) = (false, withholds);
             listing.question.again(now, ASK_SOON);
         }
     }
@@ -296,7 +327,7 @@ impl EndSearch {
             let what = if reading.only_proves { "" } else { "the head " };
             return format!("the leader reads {what}{segment:?} from {by:?}");
         }
-        let mut open = (self.listings.iter()).filter(|(_, listing)| !listing.complete);
+        let mut open = (self.listings.iter()).filter(|(_, listing)| listing.is_awaited());
         match open.next() {
             None => "all backups have listed their replicas".to_owned(),
             Some((first, _)) => {
@@ -311,9 +342,13 @@ impl EndSearch {
 }
 
 impl Listing {
+    fn is_awaited(&self) -> bool {
+        !self.complete && !self.withholds
+    }
+
     /// Whether there is something to ask.
     fn is_open(&self) -> bool {
-        !self.complete && self.living.refuses
+        self.is_awaited() && self.living.refuses
     }
 
     fn answered(
@@ -329,8 +364,7 @@ impl Listing {
                 self.question = Question::due(now);
             }
             Some((BackupResponse::NotYet { wait_us }, _)) => {
-                let wait = Duration::from_micros(wait_us);
-                self.question.again(now, wait.clamp(MIN_WAIT, ASK_AGAIN));
+                self.question.again(now, wait_of(wait_us));
             }
             None => self.question.again(now, ASK_SOON),
             Some((response, _)) => {
@@ -356,10 +390,16 @@ impl Listing {
 /// A wait of zero would be a busy loop.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 
+/// How long to wait for a backup that is not ready.
+fn wait_of(asked_micros: u64) -> Duration {
+    Duration::from_micros(asked_micros).clamp(MIN_WAIT, ASK_AGAIN)
+}
+
 enum ReadProgress {
     On,
     Whole,
     Changed,
+    Withheld,
 }
 
 impl ReplicaRead {
@@ -368,6 +408,7 @@ impl ReplicaRead {
             held,
             only_proves,
             bytes: Vec::new(),
+            fails_since: None,
             question: Question::due(now),
         }
     }
@@ -385,26 +426,28 @@ impl ReplicaRead {
         self.question.ask(now, || ask(by, request));
     }
 
+    fn retry(&mut self, now: Micros, wait: Duration) -> ReadProgress {
+        self.question.again(now, wait);
+        let is_over = now >= *self.fails_since.get_or_insert(now) + SILENT_WAIT;
+        match is_over && !mutants::WAIT_FOR_THE_HEAD.is_planted() {
+            true => ReadProgress::Withheld,
+            false => ReadProgress::On,
+        }
+    }
+
     fn answered(&mut self, now: Micros, answer: Option<(BackupResponse, Vec<u8>)>) -> ReadProgress {
         let wanted = self.held.replica.length as usize;
         let left = wanted.saturating_sub(self.bytes.len());
         match answer {
-            None => {
-                self.question.again(now, ASK_SOON);
-                ReadProgress::On
-            }
-            Some((BackupResponse::NotYet { wait_us }, _)) => {
-                let wait = Duration::from_micros(wait_us);
-                self.question.again(now, wait.clamp(MIN_WAIT, ASK_AGAIN));
-                ReadProgress::On
-            }
+            None => self.retry(now, ASK_SOON),
+            Some((BackupResponse::NotYet { wait_us }, _)) => self.retry(now, wait_of(wait_us)),
             Some((BackupResponse::Bytes { replica, .. }, bytes))
                 if replica == self.held.replica
                     && wanted <= SEGMENT_SIZE
-                    && bytes.len() <= left
-                    && (!bytes.is_empty() || left == 0) =>
+                    && part_lengths(wanted, left).contains(&bytes.len()) =>
             {
                 self.bytes.extend_from_slice(&bytes);
+                self.fails_since = None;
                 self.question = Question::due(now);
                 if bytes.len() == left {
                     ReadProgress::Whole
@@ -418,296 +461,4 @@ impl ReplicaRead {
 }
 
 #[cfg(test)]
-mod tests {
-    use ramkeep_wire::certificate::{Certificate, CertificateKey, SegmentKind};
-    use ramkeep_wire::{ClusterId, ReplicationEpoch};
-
-    use super::*;
-
-    const M: ServerId = ServerId(1);
-    const B: ServerId = ServerId(2);
-    const NOW: Micros = Micros(1_000_000);
-    const LEASE: Duration = Duration::from_millis(200);
-
-    fn dead() -> CrashedLog {
-        CrashedLog {
-            cluster: ClusterId([1; 16]),
-            master: M,
-            key: CertificateKey([1; 32]),
-            floor: None,
-            epochs: BTreeMap::new(),
-            accepted: None,
-            decided: None,
-        }
-    }
-
-    /// One that was there when M crashed, and has heard of it.
-    fn there() -> Living {
-        Living {
-            boot: BootId([0; 16]),
-            refuses: true,
-            is_new: false,
-        }
-    }
-
-    fn closed(segment: u64) -> ReplicaInfo {
-        ReplicaInfo {
-            master: M,
-            segment: SegmentId(segment),
-            kind: SegmentKind::Head,
-            epoch: ReplicationEpoch(1),
-            length: 1,
-            closed: true,
-            certificate: Certificate::NONE,
-            boot: BootId([0; 16]),
-            inherited: false,
-        }
-    }
-
-    struct Bench {
-        search: EndSearch,
-        finder: Finder,
-        gone: Gone,
-        backups: BTreeMap<ServerId, Living>,
-        now: Micros,
-        asked: Vec<(u64, ServerId, BackupRequest)>,
-        tokens: u64,
-    }
-
-    impl Bench {
-        fn new() -> Self {
-            Self {
-                search: EndSearch::new(NOW, LEASE),
-                finder: Finder::default(),
-                gone: Gone::default(),
-                backups: BTreeMap::from([(B, there())]),
-                now: NOW,
-                asked: Vec::new(),
-                tokens: 0,
-            }
-        }
-
-        fn look(&mut self) -> Looked {
-            let (asked, tokens) = (&mut self.asked, &mut self.tokens);
-            let mut ask = |server, request| {
-                *tokens += 1;
-                asked.push((*tokens, server, request));
-                Some(*tokens)
-            };
-            let (finder, gone) = (&self.finder, &mut self.gone);
-            let (now, backups) = (self.now, &self.backups);
-            self.search
-                .look(now, &dead(), backups, finder, gone, &mut ask)
-        }
-
-        /// The answer to the only question since the last one.
-        fn answer(&mut self, response: Option<BackupResponse>) -> BackupRequest {
-            assert_eq!(self.asked.len(), 1, "{:?}", self.asked);
-            let (token, server, request) = self.asked.remove(0);
-            let answer = response.map(|response| (response, Vec::new()));
-            let finder = &mut self.finder;
-            self.search
-                .answered(self.now, &dead(), finder, server, token, answer);
-            request
-        }
-
-        fn waits(&mut self) {
-            assert!(matches!(self.look(), Looked::Waits));
-        }
-
-        /// Until the next question is due.
-        fn pass(&mut self) {
-            self.now = self.search.due().expect("something to ask").max(self.now);
-        }
-    }
-
-    #[test]
-    fn an_inventory_comes_in_pages_and_the_shorter_one_is_the_last() {
-        let mut bench = Bench::new();
-        let most = MAX_INVENTORY as u64;
-        bench.waits();
-        let page = (1..=most).map(closed).collect();
-        let first = bench.answer(Some(BackupResponse::Inventory(page)));
-        let asks = |after| BackupRequest::Inventory { master: M, after };
-        assert_eq!(first, asks(None));
-        bench.waits();
-        let second = bench.answer(Some(BackupResponse::Inventory(vec![closed(most + 1)])));
-        assert_eq!(second, asks(Some(SegmentId(most))));
-        assert!(matches!(bench.look(), Looked::Stuck(_)), "no head is there");
-        assert_eq!(bench.search.shown().len(), MAX_INVENTORY + 1);
-        assert!(bench.asked.is_empty());
-    }
-
-    #[test]
-    fn a_page_that_makes_no_sense_is_not_taken() {
-        let of_another = ReplicaInfo {
-            master: B,
-            ..closed(1)
-        };
-        let too_many = (1..=MAX_INVENTORY as u64 + 1).map(closed).collect();
-        for page in [
-            vec![closed(2), closed(1)],
-            vec![closed(1), closed(1)],
-            vec![of_another],
-            too_many,
-        ] {
-            let mut bench = Bench::new();
-            bench.waits();
-            bench.answer(Some(BackupResponse::Inventory(page)));
-            assert!(bench.search.shown().is_empty());
-            bench.waits();
-            assert!(bench.asked.is_empty(), "it is asked again after a while");
-            bench.pass();
-            bench.waits();
-            assert_eq!(bench.asked.len(), 1);
-        }
-    }
-
-    #[test]
-    fn who_is_not_ready_or_not_reached_is_asked_again() {
-        let mut bench = Bench::new();
-        bench.waits();
-        bench.answer(Some(BackupResponse::NotYet { wait_us: 70_000 }));
-        assert_eq!(bench.search.due(), Some(Micros(NOW.0 + 70_000)));
-        bench.pass();
-        bench.waits();
-        bench.answer(None);
-        bench.pass();
-        bench.waits();
-        bench.answer(Some(BackupResponse::Inventory(Vec::new())));
-        assert!(matches!(bench.look(), Looked::Stuck(_)));
-    }
-
-    #[test]
-    fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
-        let mut bench = Bench::new();
-        bench.waits();
-        let (token, ..) = bench.asked.remove(0);
-        bench.backups.clear();
-        assert!(
-            matches!(bench.look(), Looked::Stuck(_)),
-            "no backup is running"
-        );
-        bench.backups.insert(B, there());
-        bench.waits();
-        let late = Some((BackupResponse::Inventory(vec![closed(1)]), Vec::new()));
-        let finder = &mut bench.finder;
-        bench.search.answered(NOW, &dead(), finder, B, token, late);
-        assert!(bench.search.shown().is_empty());
-    }
-
-    #[test]
-    fn who_enlisted_after_the_crash_is_asked_once_it_refuses_and_waited_for_only_so_long() {
-        let newcomer = ServerId(3);
-        let mut bench = Bench::new();
-        let unheard = Living {
-            refuses: false,
-            is_new: true,
-            ..there()
-        };
-        bench.backups.insert(newcomer, unheard);
-        bench.waits();
-        bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
-        bench.waits();
-        assert!(bench.asked.is_empty() && !bench.search.is_listed());
-        bench.pass();
-        assert_eq!(bench.now, NOW + LEASE + NEWCOMER_WAIT);
-        let Looked::Stuck(stuck) = bench.look() else {
-            panic!("it waits for ever");
-        };
-        assert!(bench.search.is_listed());
-        assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
-        assert_eq!(stuck.missing, None, "it may have what is missing");
-        // Another search does not begin with that.
-        bench.search = EndSearch::new(bench.now, LEASE);
-        bench.backups.insert(
-            newcomer,
-            Living {
-                refuses: true,
-                ..unheard
-            },
-        );
-        bench.waits();
-        assert_eq!(bench.asked.len(), 2);
-        for (token, server, _) in std::mem::take(&mut bench.asked) {
-            let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
-            let (now, finder) = (bench.now, &mut bench.finder);
-            bench
-                .search
-                .answered(now, &dead(), finder, server, token, page);
-        }
-        let Looked::Stuck(stuck) = bench.look() else {
-            panic!("all have shown what they hold");
-        };
-        assert!(stuck.missing.is_some());
-    }
-
-    #[test]
-    fn who_lives_and_shows_nothing_is_left_out_once_it_refuses_the_dead_master() {
-        let mut bench = Bench::new();
-        let silent = ServerId(3);
-        bench.backups.insert(silent, there());
-        bench.waits();
-        let (token, server, _) = bench.asked.remove(0);
-        let page = Some((BackupResponse::Inventory(vec![closed(1)]), Vec::new()));
-        let finder = &mut bench.finder;
-        bench
-            .search
-            .answered(NOW, &dead(), finder, server, token, page);
-        bench.now = NOW + LEASE + SILENT_WAIT;
-        bench.backups.get_mut(&silent).unwrap().refuses = false;
-        bench.waits();
-        bench.backups.get_mut(&silent).unwrap().refuses = true;
-        let Looked::Stuck(stuck) = bench.look() else {
-            panic!("it waits for ever");
-        };
-        assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
-        assert_eq!(stuck.missing, None, "it may have what is missing");
-    }
-
-    /// Seed 2950 of the simulator: the question was due, and was not put.
-    #[test]
-    fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
-        let mut bench = Bench::new();
-        bench.waits();
-        bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
-        let held = HeldReplica {
-            by: B,
-            boot: BootId([0; 16]),
-            replica: closed(1),
-        };
-        bench.search.reading = Some(ReplicaRead::of(NOW, held, false));
-        bench.waits();
-        let another = Living {
-            refuses: false,
-            ..there()
-        };
-        bench.backups.insert(ServerId(3), another);
-        bench.waits();
-        bench.answer(None);
-        assert_eq!(bench.search.due(), None, "it refuses nobody yet");
-        bench.backups.insert(ServerId(3), there());
-        bench.waits();
-        let (token, server, _) = bench.asked.remove(0);
-        let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
-        let (now, finder) = (bench.now, &mut bench.finder);
-        bench
-            .search
-            .answered(now, &dead(), finder, server, token, page);
-        bench.waits();
-        bench.pass();
-        bench.waits();
-        let fetches = matches!(bench.asked[..], [(_, B, BackupRequest::Fetch { .. })]);
-        assert!(fetches, "it goes on: {:?}", bench.asked);
-    }
-
-    #[test]
-    fn what_a_backup_showed_is_remembered_when_it_is_gone() {
-        let mut bench = Bench::new();
-        bench.waits();
-        bench.answer(Some(BackupResponse::Inventory(vec![closed(3)])));
-        bench.backups.clear();
-        bench.look();
-        assert_eq!(bench.gone.held.get(&SegmentId(3)), Some(&B));
-    }
-}
+mod tests;
