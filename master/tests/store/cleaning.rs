@@ -608,6 +608,27 @@ fn memory_that_rots_is_not_relocated() {
 }
 
 #[test]
+fn nothing_moves_out_of_a_segment_in_which_rot_is_found_after_a_step_of_verifying() {
+    for is_reported in [false, true] {
+        let store = store(false, 256 << 10, 8);
+        let keys = (0..1_000).chain(0..220).chain(300..450).chain(550..700);
+        keys.for_each(|key| change(&store, TABLE, key, Some(&[7; 1_000])));
+        let first = store.writer().log().segments().min().unwrap();
+        assert_eq!(store.clean(Some(1_000)), Cleaned::Worked);
+        match is_reported {
+            true => store.set_rotten(first),
+            false => rot(&store, first, contents(&store, first).len() - 1),
+        }
+        for _ in 0..999 {
+            store.clean(Some(1_000));
+            make_durable(&store);
+        }
+        assert_eq!(store.stats().rotten, 1);
+        assert!(store.writer().log().info(first).is_some());
+    }
+}
+
+#[test]
 fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
     let store = store_of_two_tables();
     (0..100).for_each(|key| change(&store, TABLE, key, Some(&[7; 100])));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
+use ramkeep_wire::Micros;
 
 use super::threads::{CALM_WAIT, Threads};
 use crate::core::DataPlane;
@@ -14,13 +15,15 @@ use crate::core::DataPlane;
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 /// The longest sleep while the cleaner waits for backups.
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
+/// The cleaner works at least this long before it yields its core again.
+const MIN_STINT: Duration = Duration::from_micros(3);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
 /// is durable, and `calm` when the master gets work.
 pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: Arc<Threads>) {
     let weak = Arc::downgrade(plane);
     let work = move || {
-        let mut expires_at = clock::now();
+        let (mut expires_at, mut yields_at) = (clock::now(), clock::now());
         while let Some(plane) = weak.upgrade() {
             let now = clock::now();
             if now >= expires_at {
@@ -28,7 +31,8 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: A
             }
             let master = plane.master();
             match master.clean(None) {
-                Cleaned::Worked => {}
+                Cleaned::Worked if now < yields_at => {}
+                Cleaned::Worked => yields_at = give_way(),
                 Cleaned::Sealed => drop(plane.pump(clock::now())),
                 Cleaned::Waits => {
                     threads.enter();
@@ -54,4 +58,13 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: A
     if let Err(error) = spawned {
         tracing::error!(%error, "cannot start the cleaner thread: dead entries will fill memory");
     }
+}
+
+/// Yields the core, so that a worker on it does not wait for a time slice of milliseconds. Returns
+/// when to yield again: the cleaner keeps a third of a core that others want all the time.
+fn give_way() -> Micros {
+    let before = clock::now();
+    thread::yield_now();
+    let after = clock::now();
+    after + MIN_STINT.max(after.since(before) / 2)
 }

@@ -14,7 +14,7 @@
 
 mod batch;
 
-use ramkeep_wire::{SegmentId, segment};
+use ramkeep_wire::{SegmentId, entry};
 
 use super::Store;
 use super::log::{CleanableSegment, FrameBudget, OpenSegment};
@@ -42,6 +42,9 @@ const HELP: u64 = 16;
 /// The most bytes that a writer cleans at a time: half a millisecond.
 pub(super) const MOST_HELP: u64 = 256 << 10;
 
+/// Bytes of a source that one step verifies. A whole segment takes milliseconds.
+const VERIFIED_BYTES: usize = 32 << 10;
+
 /// How a step of the cleaner went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleaned {
@@ -59,6 +62,8 @@ pub enum Cleaned {
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
     source: Option<CleanableSegment>,
+    /// While the source is being verified: the offset of its next entry.
+    verifying: Option<usize>,
     /// A backup's copy of a corrupt segment, which is the current source or the next.
     copy: Option<(SegmentId, Vec<u8>)>,
     survivor: Option<OpenSegment>,
@@ -91,8 +96,12 @@ impl Store {
         }
         let mut done = 0;
         loop {
-            done += cleaner.batch.bytes();
+            let (verified, batch) = (cleaner.verifying, cleaner.batch.bytes());
             let cleaned = cleaner.step(self, None);
+            // Verifying frees nothing, so it counts only enough to bound the delay.
+            done += verified
+                .zip(cleaner.verifying)
+                .map_or(batch, |(from, to)| (to - from) as u64 / HELP);
             if cleaned != Cleaned::Worked || done >= owes {
                 return cleaned;
             }
@@ -148,7 +157,10 @@ impl Cleaner {
         let cleaned = match self.source {
             None if self.copy.is_some() => self.begin_mending(store),
             None => self.begin(store, free),
-            Some(source) => self.relocate_batch(store, &source),
+            Some(source) => match self.verifying.take() {
+                Some(at) => self.verify(store, source, at),
+                None => self.relocate_batch(store, &source),
+            },
         };
         let is_idle = matches!(cleaned, Cleaned::Waits | Cleaned::Rests);
         self.spared = is_idle.then_some(0);
@@ -196,19 +208,33 @@ impl Cleaner {
                 }
             }
         };
-        let guard = store.pin();
-        let whole = 0..choice.length as usize;
-        let contents = store.memory().slice(&guard, choice.slot, whole);
-        let is_sound = |contents: &[u8]| {
-            segment::entries(contents).all(|entry| entry.is_ok())
-                || mutants::RELOCATE_UNVERIFIED.is_planted()
-        };
-        if let Some(contents) = contents.filter(|contents| is_sound(contents)) {
-            store.writer().log.begin_source(choice.id);
-            self.source = Some(choice);
-            self.batch.collect(store, &choice, contents, 0);
-        } else {
-            store.set_rotten(choice.id);
+        self.verify(store, choice, 0)
+    }
+
+    /// Verifies some entries of a source, from the offset `at` on. Relocation follows the last.
+    fn verify(&mut self, store: &Store, source: CleanableSegment, mut at: usize) -> Cleaned {
+        let (guard, length) = (store.pin(), source.length as usize);
+        let contents = store
+            .memory()
+            .slice(&guard, source.slot, 0..length)
+            .expect("only the cleaner has segments leave");
+        self.source = None;
+        let until = length.min(at + VERIFIED_BYTES);
+        while at < until {
+            match entry::read(&contents[at..]) {
+                Ok((_, len)) => at += len,
+                Err(_) if mutants::RELOCATE_UNVERIFIED.is_planted() => at = length,
+                Err(_) => {
+                    store.set_rotten(source.id);
+                    return Cleaned::Worked;
+                }
+            }
+        }
+        if at < length {
+            (self.source, self.verifying) = (Some(source), Some(at));
+        } else if store.writer().log.begin_source(source.id) {
+            self.source = Some(source);
+            self.batch.collect(store, &source, contents, 0);
         }
         Cleaned::Worked
     }

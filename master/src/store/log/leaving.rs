@@ -189,18 +189,21 @@ impl Log {
         let was_rotten = self.leaving.rotten.remove(&id);
         let closed = self.closed.get(&id).filter(|_| was_rotten)?;
         let choice = CleanableSegment::of(id, closed);
-        self.begin_source(id);
-        Some(choice)
+        self.begin_source(id).then_some(choice)
     }
 
-    /// A segment is going to be emptied.
-    pub(in crate::store) fn begin_source(&mut self, id: SegmentId) {
+    /// A segment is going to be emptied. Returns false instead if it is known to be rotten.
+    pub(in crate::store) fn begin_source(&mut self, id: SegmentId) -> bool {
+        if self.leaving.rotten.contains(&id) {
+            return false;
+        }
         self.leaving.steps.begun += 1;
         self.leaving.sources.push_back(SourceSegment {
             id,
             within: None,
             is_empty: false,
         });
+        true
     }
 
     /// Notes that a survivor received an entry of the current source.
