@@ -39,6 +39,8 @@ planted::mutants! {
     LEASE_IGNORES_OLD_SET = "lease-ignores-old-set",
     /// Master: the lease is judged before something is looked up, not after.
     LEASE_BEFORE_LOOKING = "lease-before-looking",
+    /// Master: sends a large value without a look at its lease.
+    SEND_WITHOUT_LEASE = "send-without-lease",
     /// Master: one acknowledgement of the k is enough.
     ONE_ACK_IS_ENOUGH = "one-ack-is-enough",
     /// Server: an order under an old ballot is carried out.

@@ -13,6 +13,7 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use crate::socket::{Socket, Transferred};
 use crate::spare::{self, RECEIVING};
+use crate::yielding::credit_arrival;
 
 /// Usual size of a receive buffer: a batch of many small requests comes in by one read.
 pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
@@ -85,6 +86,7 @@ impl ReceiveBuffer {
         let moved = socket.receive(&mut self.bytes[self.end..])?;
         if let Transferred::Bytes(count) = moved {
             self.end += count;
+            credit_arrival();
         }
         self.rest();
         Ok(moved)

@@ -17,6 +17,7 @@ pub mod caller;
 #[cfg(feature = "sockets")]
 pub mod clock;
 mod closed;
+mod direct;
 mod dispatch;
 #[cfg(feature = "sockets")]
 mod handshake;
@@ -62,11 +63,14 @@ pub mod wires;
 mod wiring;
 #[cfg(feature = "sockets")]
 mod worker;
+#[cfg(feature = "sockets")]
+mod yielding;
 
 pub use address::{Address, AddressError};
 #[cfg(feature = "sockets")]
 pub use caller::{CallError, Caller};
 pub use closed::{Closed, Parting, hand_over};
+pub use direct::DirectSender;
 pub use dispatch::{Dispatch, Dispatched, Outbox};
 #[cfg(feature = "sockets")]
 pub use handshake::HandshakeError;

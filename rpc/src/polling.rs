@@ -3,13 +3,12 @@
 //! Waking a thread is the largest cost of a small request. But polling through a long gap costs
 //! more. So a thread polls only while the recent gaps in its traffic were short.
 
-use std::cell::Cell;
 use std::fmt;
 use std::str::FromStr;
 
 use ramkeep_wire::Micros;
 
-use crate::clock;
+pub use crate::yielding::{is_core_busy, pause};
 
 /// How a process waits for its sockets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,35 +120,11 @@ impl Pace {
             PollMode::Never => false,
             PollMode::Always => true,
             PollMode::Adaptive => {
-                self.is_dense() && now.0 < self.since.0 + MAX_POLLED_GAPS * self.dense_gap
+                self.is_dense()
+                    && now.0 < self.since.0 + MAX_POLLED_GAPS * self.dense_gap
+                    && !is_core_busy(now)
             }
         }
-    }
-}
-
-/// A yield that takes more microseconds has let another thread run.
-const QUICK_YIELD_MICROS: u64 = 1;
-/// After this many quick yields in a row, a thread assumes that it has its core to itself.
-const QUICK_YIELDS_ALONE: u32 = 16;
-/// Such a thread yields once in this many pauses, to notice company.
-const PAUSES_PER_YIELD: u32 = 32;
-
-/// The pause between two empty looks. Yields the core while other threads want it, because the
-/// awaited peer may be one of them.
-#[inline]
-pub fn pause() {
-    thread_local! {
-        /// Pauses since another thread last ran in one.
-        static QUIET: Cell<u32> = const { Cell::new(0) };
-    }
-    let quiet = QUIET.replace(QUIET.get().wrapping_add(1));
-    if quiet >= QUICK_YIELDS_ALONE && !quiet.is_multiple_of(PAUSES_PER_YIELD) {
-        return std::hint::spin_loop();
-    }
-    let before = clock::now();
-    rustix::thread::sched_yield();
-    if clock::now().0 > before.0 + QUICK_YIELD_MICROS {
-        QUIET.set(0);
     }
 }
 

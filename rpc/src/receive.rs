@@ -11,6 +11,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{Party, Role};
 
+use crate::direct::DirectSender;
 use crate::identity::is_for;
 use crate::proved::Proved;
 
@@ -114,6 +115,7 @@ pub struct Batch<'a> {
     only: Option<(&'a [u8; KIND_CODES], u8)>,
     failure: Option<Refusal>,
     room: usize,
+    pub(crate) direct: Option<&'a DirectSender<'a>>,
     /// The batch yields nothing more once this many bytes are taken.
     turn: usize,
 }
@@ -141,6 +143,7 @@ impl<'a> Batch<'a> {
             only: None,
             failure: None,
             room: MAX_UNSENT,
+            direct: None,
             turn: usize::MAX,
         }
     }
@@ -169,6 +172,12 @@ impl<'a> Batch<'a> {
     #[must_use]
     pub fn room(&self) -> usize {
         self.room
+    }
+
+    /// The way to send a large reply at once, if the connection has one now.
+    #[must_use]
+    pub fn direct(&self) -> Option<&'a DirectSender<'a>> {
+        self.direct
     }
 
     /// Gives out only the kinds that `table` routes to `service`, until lifted with `None`.

@@ -79,6 +79,19 @@ impl Socket {
         }
     }
 
+    /// Writes what the stream takes at once of `front` and then `back`, and returns how many bytes
+    /// that was: none with TLS. Sending the rest meets any error again.
+    pub(crate) fn send_parts(&self, front: &[u8], back: &[u8]) -> usize {
+        let mut sent = 0;
+        while self.channel().is_none()
+            && let [front, back @ [_, ..]] = parts_after(front, back, sent)
+            && let Ok(Transferred::Bytes(count @ 1..)) = self.stream.send_both(front, back)
+        {
+            sent += count;
+        }
+        sent
+    }
+
     /// Ready when a read may not block. Only the task that polled last is woken.
     #[inline]
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -102,4 +115,10 @@ impl Socket {
     pub(crate) fn shutdown(&self, how: Shutdown) {
         self.stream.shutdown(how);
     }
+}
+
+/// What is left of two parts after `sent` bytes.
+pub(crate) fn parts_after<'a>(front: &'a [u8], back: &'a [u8], sent: usize) -> [&'a [u8]; 2] {
+    let of_front = sent.min(front.len());
+    [&front[of_front..], &back[sent - of_front..]]
 }

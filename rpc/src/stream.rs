@@ -208,13 +208,13 @@ impl Stream {
     /// Whether a read would block, as far as that is known without a system call.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(&self.medium, Medium::Shm(rings, _) if !rings.has(Awaited::Bytes))
+        self.rings().is_some_and(|rings| !rings.has(Awaited::Bytes))
     }
 
     /// Reads what is there.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
-        if let Medium::Shm(rings, _) = &self.medium {
+        if let Some(rings) = self.rings() {
             return nonblocking(|| rings.receive(into));
         }
         self.left.store(false, Ordering::Release);

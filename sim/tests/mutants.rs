@@ -243,6 +243,10 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
         "coordinator/tests/core/orders.rs: what comes one by one comes later, and not wrong",
     ),
     (
+        master::SEND_WITHOUT_LEASE,
+        "master/tests/store/direct.rs: simulated values are small",
+    ),
+    (
         master::SERVE_ENDED_CLIENTS,
         "master/tests/store/calls.rs: no simulated client outlives its lease",
     ),

@@ -17,7 +17,7 @@ const FACTORS: [u32; usize::BITS as usize] = {
     factors
 };
 
-/// The checksum of bytes with which several envelopes end.
+/// The checksum of bytes with which envelopes end, and which lie elsewhere.
 #[derive(Clone, Copy, Debug)]
 pub struct TailSum {
     pub(crate) len: usize,

@@ -24,6 +24,8 @@ pub const MAX_SEGMENTS_PER_LOG: usize = 65_536;
 pub const MAX_PAYLOAD: usize = MAX_GROUP + (64 << 10);
 /// A response envelope is closed once its payload has grown past this; the rest goes in another.
 pub const RESPONSE_SPLIT: usize = 256 << 10;
+/// From this many bytes on, copying and summing a value costs more than a system call.
+pub const LARGE_VALUE: usize = 64 << 10;
 /// Items in one data envelope.
 pub const MAX_ITEMS: usize = 1_024;
 /// Data items in flight on one connection; a client that has more waits.

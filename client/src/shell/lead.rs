@@ -3,7 +3,7 @@
 use std::ptr;
 use std::task::{Context, Poll};
 
-use ramkeep_rpc::polling::pause;
+use ramkeep_rpc::polling::{is_core_busy, pause};
 use ramkeep_rpc::{PollMode, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -88,7 +88,7 @@ impl Lane {
         match self.mode {
             PollMode::Always => true,
             PollMode::Never => false,
-            PollMode::Adaptive => !spin::is_crowded(now),
+            PollMode::Adaptive => !spin::is_crowded(now) && !is_core_busy(now),
         }
     }
 

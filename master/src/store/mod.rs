@@ -39,6 +39,7 @@ pub use expiry::ExpiryStep;
 pub use log::{AppendError, Appended, CleanerSteps, Log, LogConfig, LogError, SegmentInfo};
 pub use read::ReadAnswer;
 pub use replay::{Finished, Replay, ReplayError, ReplayId, ReplayStep};
+pub use replies::DirectReplies;
 pub use scan::MAX_SCANS;
 pub use session::{DataSession, OperationBatch};
 pub use store::{Gate, Store, StoreConfig, StoreError};

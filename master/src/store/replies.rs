@@ -6,8 +6,10 @@
 //! 3. What is held is bounded: [`ReplySink::is_over`] is asked before each operation.
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::checksum::TailSum;
 use ramkeep_wire::data::{Attributes, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, RESPONSE_SPLIT};
@@ -16,12 +18,28 @@ use ramkeep_wire::{LogPosition, Version};
 use super::answer::Shown;
 use super::durability::{Durability, Durable};
 use crate::lease::MasterLease;
+use crate::mutants;
 
 /// Sent bytes are dropped from the buffer once there are this many.
 const COMPACT_AT: usize = 64 << 10;
 
 /// Capacity that the empty buffer keeps.
 const KEPT_BYTES: usize = 1 << 20;
+
+/// How a connection sends a large value from segment memory.
+#[derive(Clone, Copy)]
+pub struct DirectReplies<'s> {
+    /// Must read the clock when it is called.
+    pub lease: &'s dyn Fn() -> MasterLease,
+    /// Sends the output and then the value. Leaves in the output what was not sent.
+    pub send: &'s dyn Fn(&mut Vec<u8>, &[u8]),
+}
+
+impl fmt::Debug for DirectReplies<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DirectReplies")
+    }
+}
 
 /// The envelopes being built at the end of a connection's output.
 #[derive(Debug)]
@@ -314,6 +332,31 @@ impl<'s> ReplySink<'s> {
             }
             Err(position) => self.held.push(position, appended, header, item),
         }
+    }
+
+    /// Sends the output, and an envelope with one large item. Without the lease, does nothing and
+    /// returns false.
+    #[inline(never)]
+    pub(super) fn send(
+        &mut self,
+        _: Durable,
+        direct: DirectReplies<'_>,
+        header: &Header,
+        item: ResponseItem<'_>,
+    ) -> bool {
+        if (direct.lease)() != MasterLease::Held && !mutants::SEND_WITHOUT_LEASE.is_planted() {
+            return false;
+        }
+        self.replies.seal();
+        let out = &mut *self.replies.out;
+        let start = envelope::begin(out, *header);
+        item.write_front(out);
+        envelope::seal_front(&mut out[start..], Some(TailSum::of(item.value)));
+        let before = out.len() + item.value.len();
+        (direct.send)(out, item.value);
+        // Sent bytes still count, or a fast reader could make one batch very long.
+        self.room = self.room.saturating_sub(before - out.len());
+        true
     }
 
     /// Seals the output. Without the lease, moves the envelopes from `start` on to the held

@@ -14,7 +14,7 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
-use ramkeep_wire::limits::MAX_UNSENT;
+use ramkeep_wire::limits::{LARGE_VALUE, MAX_UNSENT};
 use ramkeep_wire::{ClientLease, KeyHash};
 
 use super::Store;
@@ -23,7 +23,7 @@ use super::calls::CallingClient;
 use super::cleaner::MOST_HELP;
 use super::deadlines::WallClock;
 use super::peer::DataPeer;
-use super::replies::{HeldReplies, ReplySink, response};
+use super::replies::{DirectReplies, HeldReplies, ReplySink, response};
 use super::scan::Scans;
 use super::tablets::{Owned, Tablets};
 use super::writer::Writer;
@@ -74,9 +74,10 @@ pub struct OperationBatch<'s> {
     scans: &'s mut Scans,
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
+    direct: Option<DirectReplies<'s>>,
     /// The sender of the current envelope.
     caller: CallingClient,
-    /// The output's length when the batch began.
+    /// Where the answers begin for which the master lease was not checked yet.
     start: usize,
     /// Whether the master lease was checked for the answers.
     ended: bool,
@@ -125,6 +126,7 @@ impl DataSession {
             lease: &mut self.lease,
             start: out.len(),
             ended: false,
+            direct: None,
             caller: CallingClient::default(),
             output: ReplySink::new(out, &mut self.held, self.room.0),
         }
@@ -197,7 +199,12 @@ impl DataSession {
     }
 }
 
-impl OperationBatch<'_> {
+impl<'s> OperationBatch<'s> {
+    /// Lets large values leave before the batch ends, each with all answers before it.
+    pub fn send_directly(&mut self, direct: DirectReplies<'s>) {
+        self.direct = Some(direct);
+    }
+
     /// Does what an envelope asks for, item by item, in order.
     ///
     /// # Errors
@@ -339,7 +346,16 @@ impl OperationBatch<'_> {
             Some((_, None)) if !mutants::EXPIRE_UNLOGGED.is_planted() => return false,
             _ => response(id, Status::Absent, &[]),
         };
-        self.output.put(read.shown, false, reply, &item);
+        // Other workers must not wait for the writer while this one sends.
+        if item.value.len() >= LARGE_VALUE
+            && self.writer.is_none()
+            && let (Some(direct), Ok(durable)) = (self.direct, read.shown)
+            && self.output.send(durable, direct, reply, item)
+        {
+            self.start = self.output.replies.len();
+        } else {
+            self.output.put(read.shown, false, reply, &item);
+        }
         true
     }
 

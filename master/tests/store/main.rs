@@ -5,6 +5,7 @@ mod calls;
 mod cleaning;
 mod concurrent;
 mod crowds;
+mod direct;
 mod durable;
 mod expiry;
 mod log;

@@ -120,6 +120,16 @@ impl Connection {
         lease: MasterLease,
         asks: &[Ask<'_>],
     ) -> Vec<u32> {
+        let (payload, ids) = self.request(asks);
+        let wall = WallClock(&|| self.wall);
+        let mut batch = self.session.begin(store, wall, &mut self.out);
+        batch.envelope(&header(), &payload).unwrap();
+        batch.end(|| lease);
+        ids
+    }
+
+    /// The payload of a request, and the ids of its items.
+    pub(crate) fn request(&mut self, asks: &[Ask<'_>]) -> (Vec<u8>, Vec<u32>) {
         let mut payload = Vec::new();
         let start = data::begin_request(&mut payload, self.lease(), self.ack);
         let mut ids = Vec::new();
@@ -149,11 +159,7 @@ impl Connection {
             ids.push(id);
         }
         data::set_count(&mut payload, start, asks.len() as u32);
-        let wall = WallClock(&|| self.wall);
-        let mut batch = self.session.begin(store, wall, &mut self.out);
-        batch.envelope(&header(), &payload).unwrap();
-        batch.end(|| lease);
-        ids
+        (payload, ids)
     }
 
     pub(crate) fn release(&mut self, store: &Store) {

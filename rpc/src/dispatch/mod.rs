@@ -17,6 +17,7 @@ use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{Micros, Party};
 
 use crate::closed::Parting;
+use crate::direct::DirectSender;
 use crate::receive::{Batch, Expect, KIND_CODES};
 use crate::service::{MAX_SERVICES, NOT_ALLOWED, Peer, PrefetchStep, Router, Session, UNROUTED};
 use crate::wake::Wake;
@@ -156,8 +157,21 @@ impl Dispatch {
         bytes: &[u8],
         out: &mut impl Outbox,
     ) -> Dispatched {
+        self.handle_with(now, local, bytes, out, None)
+    }
+
+    /// As [`Dispatch::handle`], with a [`Batch::direct`].
+    pub(crate) fn handle_with(
+        &mut self,
+        now: Micros,
+        local: Party,
+        bytes: &[u8],
+        out: &mut impl Outbox,
+        direct: Option<&DirectSender<'_>>,
+    ) -> Dispatched {
         let expect = Expect::accepted(local, self.sessions.peer.party);
         let mut batch = Batch::expecting(bytes, expect).with_room(out.most());
+        batch.direct = direct;
         batch.end_after(MAX_TURN);
         let offered = self.sessions.offer(&self.router, now, &mut batch, out);
         batch.end_after(usize::MAX);

@@ -6,6 +6,7 @@
 //! 2. Everything appended is sent in order, by the sender or, once the socket is full, by one
 //!    flushing task or the link's worker; nobody needs to wait for it.
 //! 3. A task that receives leaves no bytes behind for which the waiting task would not be woken.
+//!    A worker reads once a turn, and comes back for the rest.
 //! 4. A link that is closed stays closed, with the first reason.
 
 use std::future::poll_fn;
@@ -30,7 +31,7 @@ use crate::hello::{Opened, refusal_envelope};
 use crate::polling::{Pace, PollMode};
 use crate::receive::{Batch, Expect};
 use crate::send::SendQueue;
-use crate::socket::{Socket, Transferred};
+use crate::socket::{Socket, Transferred, parts_after};
 use crate::transport::Transport;
 use crate::wake::Wake;
 
@@ -233,20 +234,15 @@ impl Link {
     ///
     /// # Errors
     /// As [`Link::send`].
-    pub fn send_parts(&self, mut front: &[u8], mut back: &[u8]) -> Result<(), SendError> {
-        let socket = &self.inner().socket;
+    pub fn send_parts(&self, front: &[u8], back: &[u8]) -> Result<(), SendError> {
         self.send(|out| {
-            // The flush of the rest meets any error again.
-            while out.is_empty()
-                && socket.channel().is_none()
-                && !back.is_empty()
-                && let Ok(Transferred::Bytes(count @ 1..)) = socket.stream().send_both(front, back)
-            {
-                let of_front = count.min(front.len());
-                (front, back) = (&front[of_front..], &back[count - of_front..]);
+            let sent = match out.is_empty() {
+                true => self.socket().send_parts(front, back),
+                false => 0,
+            };
+            for rest in parts_after(front, back, sent) {
+                out.extend_from_slice(rest);
             }
-            out.extend_from_slice(front);
-            out.extend_from_slice(back);
         })
     }
 
@@ -256,7 +252,8 @@ impl Link {
     /// `dispatch` may send on this link. It must wake the task that waits for the envelope.
     pub fn try_receive(&self, dispatch: &mut dyn FnMut(Envelope<'_>)) -> usize {
         let inner = self.inner();
-        if inner.flushing.load(Ordering::Relaxed) {
+        let has_worker = inner.worker.get().is_some();
+        if inner.flushing.load(Ordering::Relaxed) && !has_worker {
             // The caller may be polling on the thread that the flushing task needs. That task
             // meets any error again.
             let _ = inner
@@ -287,7 +284,8 @@ impl Link {
                 Err(error) => inner.close(Closed::Broken(error.to_string())),
             }
             // Invariant 3.
-            if !inner.socket.has_left() || inner.closed.get().is_some() {
+            let comes_back = has_worker && inner.broken.get().is_none();
+            if comes_back || !inner.socket.has_left() || inner.closed.get().is_some() {
                 return count;
             }
         }

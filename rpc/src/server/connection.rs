@@ -25,6 +25,7 @@ use super::shared::{ConnectionPermit, ListenerState, Unread};
 use crate::buffer::ReceiveBuffer;
 use crate::clock;
 use crate::closed::Parting;
+use crate::direct::DirectSender;
 use crate::dispatch::{Dispatch, Outbox};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Opened, refusal_envelope};
@@ -225,7 +226,11 @@ impl Connection {
             self.unseen = false;
             let local = self.shared.identity.party();
             let pending = self.received.pending();
-            let dispatched = self.dispatch.handle(now, local, pending, &mut self.out);
+            let send = |front: &_, back: &_| self.socket.send_parts(front, back);
+            let direct =
+                (self.out.unsent() == 0).then(|| DirectSender::new(&send, self.out.most()));
+            let (out, direct) = (&mut self.out, direct.as_ref());
+            let dispatched = self.dispatch.handle_with(now, local, pending, out, direct);
             self.received.consume(dispatched.taken, dispatched.needed);
             self.moved |= dispatched.outcome?;
         }
@@ -305,6 +310,10 @@ impl Connection {
 impl EventSource for Connection {
     fn socket(&self) -> Option<&Socket> {
         Some(&self.socket)
+    }
+
+    fn is_client(&self) -> bool {
+        self.unread.is_some()
     }
 
     fn receive(&mut self) -> Option<usize> {

@@ -10,19 +10,21 @@
 //!    lone socket.
 //! 4. A round begins with a check of epoll if the last check is [`EPOLL_MICROS`] old.
 //! 5. A key may be reused while a waker still names it. That only gives a needless turn.
+//! 6. However many clients are ready, timers and other servers wait for [`ROUND_MICROS`] and a few
+//!    groups at most. So a busy server still sends heartbeats. Clients keep their order.
 
 use std::io;
 use std::mem::{MaybeUninit, replace, take};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ramkeep_memory::Awaited;
 use ramkeep_wire::Micros;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
-use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
+use rustix::time::Timespec;
 use slab::Slab;
 
+use super::alarm::LoopAlarm;
 use super::inbox::{LoopInbox, LoopMessage};
 use super::source::{EventSource, NextTurn};
 use crate::clock;
@@ -36,18 +38,22 @@ use crate::wake::Wake;
 const EPOLL_MICROS: u64 = 50;
 /// After traffic on a socket, every look checks epoll for this many microseconds.
 const SOCKETS_HOT_MICROS: u64 = 200;
-/// Timers ring at multiples of this many microseconds, so that several share a wake.
-const TIMER_MICROS: u64 = 1_000;
+/// A round is cut short after this many microseconds. Its rest begins the next one.
+const ROUND_MICROS: u64 = 10_000;
+/// The same after this many bytes from clients: less than a wire sends in a turn. Otherwise many
+/// writers outrun replication, and the worker does little but refuse their writes.
+const ROUND_BYTES: usize = 128 << 10;
 /// A socket is *lone* after this many arrivals in a row without a sleep. It is then read directly.
 const ARRIVALS_ALONE: u32 = 16;
 /// Sockets that one check of epoll reports.
 const MAX_EVENTS: usize = 256;
+/// Checks in a row, so that the event of a server does not wait behind those of all clients.
+const MAX_CHECKS: usize = 16;
 /// Sources that take each step of their turns together. The code of a step then stays in the cache,
 /// and their lookups wait for memory at the same time. Each may borrow buffers meanwhile.
 const GROUP: usize = 8;
 /// The key of the loop's own descriptors, which only end its sleep.
 const NO_SOURCE: usize = usize::MAX;
-const NEVER: Micros = Micros(u64::MAX);
 const ARRIVALS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventFlags::ET);
 
 /// A source, and what the loop knows of it.
@@ -58,6 +64,7 @@ struct LoopEntry {
     /// Empty looks at its rings or its lone socket since its last turn.
     empty_looks: u32,
     has_rings: bool,
+    is_client: bool,
     is_ready: bool,
     is_polled: bool,
     is_woken: bool,
@@ -104,6 +111,8 @@ pub(super) struct EventLoop {
     entries: Slab<LoopEntry>,
     /// The keys of the sources that have a turn in the next round.
     ready: Vec<usize>,
+    /// The last round was cut short.
+    was_cut: bool,
     /// The keys of the sources whose rings are polled.
     polled: Vec<usize>,
     /// The socket that received last, and how often in a row.
@@ -116,9 +125,8 @@ pub(super) struct EventLoop {
     sockets_hot_until: u64,
     /// The keys of the sources that wait for a time, and a time that is no later than theirs.
     timed: Vec<usize>,
-    alarm: Micros,
-    /// A timerfd, and when it rings. A timeout of `epoll_wait` would set a timer for each sleep.
-    timer: (OwnedFd, Micros),
+    first_due: Micros,
+    alarm: LoopAlarm,
     inbox: Arc<LoopInbox>,
     messages: Vec<LoopMessage>,
 }
@@ -126,13 +134,14 @@ pub(super) struct EventLoop {
 impl EventLoop {
     pub(super) fn new(inbox: Arc<LoopInbox>) -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let timer = time::timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
-        for own in [&timer, &inbox.bell] {
+        let alarm = LoopAlarm::new()?;
+        for own in [&alarm.fd, &inbox.bell] {
             epoll::add(&epoll, own, event_data(NO_SOURCE), ARRIVALS)?;
         }
         Ok(Self {
             entries: Slab::new(),
             ready: Vec::new(),
+            was_cut: false,
             polled: Vec::new(),
             arrivals: (NO_SOURCE, 0),
             lone: None,
@@ -141,8 +150,8 @@ impl EventLoop {
             next_epoll: 0,
             sockets_hot_until: 0,
             timed: Vec::new(),
-            alarm: NEVER,
-            timer: (timer, NEVER),
+            first_due: Micros::NEVER,
+            alarm,
             inbox,
             messages: Vec::new(),
         })
@@ -163,13 +172,36 @@ impl EventLoop {
                 continue;
             }
             pace.traffic(now);
-            std::mem::swap(&mut round, &mut self.ready);
-            round.chunks(GROUP).for_each(|keys| self.give_turns(keys));
-            round.clear();
+            self.run_round(&mut round, now.0 + ROUND_MICROS);
             now = clock::now();
             pace.start(now);
             pace.weigh(self.polled.len(), take(&mut self.received));
         }
+    }
+
+    /// Gives the ready sources their turns, until the microsecond `until`. `round` is empty.
+    #[inline]
+    fn run_round(&mut self, round: &mut Vec<usize>, until: u64) {
+        std::mem::swap(round, &mut self.ready);
+        // Some client has its turn in each round.
+        let mut at_least = 0;
+        if take(&mut self.was_cut) {
+            let is_client = |key: &usize| self.entries[*key].is_client;
+            round.sort_by_key(is_client);
+            at_least = round.partition_point(|key| !is_client(key));
+        }
+        let (mut done, mut of_clients) = (0, 0);
+        while done < round.len() {
+            let keys = self.receive_group(&round[done..], &mut of_clients);
+            done += keys.len();
+            let is_long = self.give_turns(keys).0 >= until || of_clients >= ROUND_BYTES;
+            if is_long && done > at_least {
+                self.ready.splice(..0, round[done..].iter().copied());
+                self.was_cut = true;
+                break;
+            }
+        }
+        round.clear();
     }
 
     /// Returns false if the loop is to end.
@@ -195,6 +227,7 @@ impl EventLoop {
         wake.forward_to(self.inbox.waker(self.entries.vacant_key()));
         let key = self.entries.insert(LoopEntry {
             has_rings: (source.socket()).is_some_and(|socket| socket.stream().rings().is_some()),
+            is_client: source.is_client(),
             source,
             wake,
             next: NextTurn::Soon,
@@ -242,7 +275,7 @@ impl EventLoop {
         }
         let is_hot = polls && now.0 < self.sockets_hot_until && self.ready.is_empty();
         if is_hot || now.0 >= self.next_epoll {
-            self.check_epoll(Some(&Timespec::default()));
+            (0..MAX_CHECKS).find(|_| self.check_epoll(Some(&Timespec::default())) < MAX_EVENTS);
         }
         self.ring_timers(now);
     }
@@ -252,6 +285,9 @@ impl EventLoop {
     fn look_at_rings(&mut self, sleeps: bool) {
         self.polled.retain(|&key| {
             let entry = &mut self.entries[key];
+            if entry.is_ready && !sleeps {
+                return true;
+            }
             entry.empty_looks += 1;
             entry.is_polled = !sleeps && entry.empty_looks < MAX_EMPTY_LOOKS;
             if entry.look_at_rings(!entry.is_polled) {
@@ -296,13 +332,14 @@ impl EventLoop {
         }
     }
 
-    fn check_epoll(&mut self, timeout: Option<&Timespec>) {
+    /// Returns the number of events.
+    fn check_epoll(&mut self, timeout: Option<&Timespec>) -> usize {
         let mut room = [MaybeUninit::uninit(); MAX_EVENTS];
         // Only a signal makes this fail.
         let (events, _) = epoll::wait(&self.epoll, &mut room, timeout).unwrap_or_default();
         let now = clock::now();
         self.next_epoll = now.0 + EPOLL_MICROS;
-        for &mut Event { flags, data, .. } in events {
+        for &Event { flags, data, .. } in &*events {
             let key = data.u64() as usize;
             let Some(entry) = self.entries.get_mut(key) else {
                 continue;
@@ -317,18 +354,19 @@ impl EventLoop {
         }
         // The timer's one event may have been among these.
         self.ring_timers(now);
+        events.len()
     }
 
     #[inline]
     fn ring_timers(&mut self, now: Micros) {
-        if now < self.alarm {
+        if now < self.first_due {
             return;
         }
-        self.alarm = NEVER;
+        self.first_due = Micros::NEVER;
         for &key in &self.timed {
             let entry = &mut self.entries[key];
             match entry.next {
-                NextTurn::At(due) if due > now => self.alarm = self.alarm.min(due),
+                NextTurn::At(due) if due > now => self.first_due = self.first_due.min(due),
                 _ => entry.make_ready(key, &mut self.ready),
             }
         }
@@ -339,37 +377,33 @@ impl EventLoop {
         self.forget_arrivals();
         self.look_at_rings(true);
         if self.ready.is_empty() && self.inbox.set_sleeping(true) {
-            self.set_timer();
+            self.alarm.set(self.first_due);
             self.check_epoll(None);
             self.inbox.set_sleeping(false);
         }
     }
 
-    fn set_timer(&mut self) {
-        if replace(&mut self.timer.1, self.alarm) != self.alarm {
-            // The time zero turns the timer off.
-            let at = self.alarm.0.checked_next_multiple_of(TIMER_MICROS);
-            let at = at.and_then(|at| Duration::from_micros(at).try_into().ok());
-            let setting = Itimerspec {
-                it_interval: Timespec::default(),
-                it_value: at.unwrap_or_default(),
-            };
-            time::timerfd_settime(&self.timer.0, TimerfdTimerFlags::ABSTIME, &setting)
-                .expect("the timer is open and the time is valid");
-        }
-    }
-
-    /// Gives a group of sources their turns.
+    /// Begins the turns of the first of `keys`, and returns these. Adds up the bytes of clients.
     #[inline]
-    fn give_turns(&mut self, keys: &[usize]) {
-        for &key in keys {
+    fn receive_group<'k>(&mut self, keys: &'k [usize], of_clients: &mut usize) -> &'k [usize] {
+        for (&key, count) in keys.iter().zip(1..) {
             let entry = &mut self.entries[key];
             let came = entry.source.receive();
             self.received += came.unwrap_or(0);
+            *of_clients += came.filter(|_| entry.is_client).unwrap_or(0);
             if take(&mut entry.has_event) && came.is_some() {
                 self.count_arrival(key);
             }
+            if count == GROUP || *of_clients >= ROUND_BYTES {
+                return &keys[..count];
+            }
         }
+        keys
+    }
+
+    /// Completes the turns of a group. Returns when its handling began.
+    #[inline]
+    fn give_turns(&mut self, keys: &[usize]) -> Micros {
         if keys.len() > 1 {
             for step in [PrefetchStep::Index, PrefetchStep::Data] {
                 keys.iter()
@@ -385,6 +419,7 @@ impl EventLoop {
         for &key in keys {
             self.finish_turn(key, now);
         }
+        now
     }
 
     #[inline]
@@ -400,7 +435,7 @@ impl EventLoop {
             NextTurn::Soon => entry.make_ready(key, &mut self.ready),
             NextTurn::When { bytes, room } => self.await_stream(key, bytes, room),
             NextTurn::At(due) => {
-                self.alarm = self.alarm.min(due);
+                self.first_due = self.first_due.min(due);
                 if !self.timed.contains(&key) {
                     self.timed.push(key);
                 }
@@ -437,8 +472,50 @@ fn event_data(key: usize) -> EventData {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use super::*;
     use crate::worker::source::RepeatedCall;
+
+    /// Is always ready, and reports its turns. The first hundred are clients.
+    struct EagerSource {
+        key: usize,
+        bytes: usize,
+        turns: mpsc::Sender<usize>,
+    }
+
+    impl EventSource for EagerSource {
+        fn is_client(&self) -> bool {
+            self.key < 100
+        }
+
+        fn receive(&mut self) -> Option<usize> {
+            Some(self.bytes)
+        }
+
+        fn handle(&mut self, _: Micros, _: bool) {
+            self.turns.send(self.key).unwrap();
+        }
+
+        fn finish(&mut self, _: Micros) -> NextTurn {
+            NextTurn::Soon
+        }
+    }
+
+    #[test]
+    fn after_a_long_round_the_cluster_goes_first_and_clients_go_on_in_order() {
+        for (until, bytes, n) in [(0, 1, GROUP), (u64::MAX, ROUND_BYTES / 2, 2)] {
+            let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
+            let (turns, taken) = mpsc::channel();
+            for (key, turns) in vec![turns; 108].into_iter().enumerate() {
+                events.add(Box::new(EagerSource { key, bytes, turns }), Wake::new());
+                events.entries[key].make_ready(key, &mut events.ready);
+            }
+            (0..3).for_each(|_| events.run_round(&mut Vec::new(), until));
+            let expected = [0..n, 100..108, n..2 * n, 100..108, 2 * n..3 * n];
+            assert!(taken.try_iter().eq(expected.into_iter().flatten()));
+        }
+    }
 
     #[test]
     fn a_timer_that_rings_between_the_clock_and_the_check_of_epoll_is_not_lost() {
@@ -446,7 +523,7 @@ mod tests {
         let (call, due) = (|| Some(Micros(2)), None);
         let key = events.add(Box::new(RepeatedCall { call, due }), Wake::new());
         events.give_turns(&[key]);
-        events.set_timer();
+        events.alarm.set(events.first_due);
         events.look(Micros(1), false);
         assert_eq!(events.ready, [key]);
     }

@@ -1,6 +1,7 @@
 //! Worker threads. Each runs one event loop for its connections, wires and timers
 //! (`docs/design/017-event-loop.md`).
 
+mod alarm;
 mod event_loop;
 mod inbox;
 mod pool;

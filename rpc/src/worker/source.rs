@@ -13,6 +13,11 @@ pub(crate) trait EventSource: Send {
         None
     }
 
+    /// Whether it is a client's connection. Other sources go first when clients are a burden.
+    fn is_client(&self) -> bool {
+        false
+    }
+
     /// Reads ahead of [`Self::handle`]. Returns how many bytes came, or 0 for their end.
     fn receive(&mut self) -> Option<usize> {
         None

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use ramkeep_master::core::Master;
-use ramkeep_master::store::{Cleaned, DataSession, MasterLease, WallClock};
+use ramkeep_master::store::{Cleaned, DataSession, DirectReplies, MasterLease, WallClock};
 use ramkeep_rpc::{Batch, PrefetchStep, Proved, Wake};
 use ramkeep_wire::envelope::{HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -182,7 +182,14 @@ fn run(
     clock: &impl Fn() -> Micros,
     wall: WallClock<'_>,
 ) -> Result<DataTurn, Refusal> {
+    let lease = &|| master.lease(clock());
+    let send = batch
+        .direct()
+        .map(|to| |out: &mut _, value: &_| to.send(out, value));
     let mut session = data.begin(master.store(), wall, out);
+    if let Some(send) = &send {
+        session.send_directly(DirectReplies { lease, send });
+    }
     let mut outcome = Ok(());
     while outcome.is_ok() && !session.full() && batch.peek() == Some(Kind::DataRequest) {
         let Some(envelope) = batch.next() else { break };

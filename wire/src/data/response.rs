@@ -113,6 +113,13 @@ impl<'a> ResponseItem<'a> {
     /// Appends the result to a response being built.
     #[inline(always)]
     pub fn write(&self, out: &mut Vec<u8>) {
+        self.write_front(out);
+        out.extend_from_slice(self.value);
+    }
+
+    /// Appends all but the value.
+    #[inline(always)]
+    pub fn write_front(&self, out: &mut Vec<u8>) {
         let mut header = [0; RESPONSE_ITEM_LEN];
         header[..4].copy_from_slice(&self.id.to_le_bytes());
         header[4] = self.status as u8;
@@ -121,7 +128,6 @@ impl<'a> ResponseItem<'a> {
         header[12..].copy_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&header);
         self.attributes.write(out);
-        out.extend_from_slice(self.value);
     }
 
     /// Reads the next result from a response payload, `Ok(None)` at its end.

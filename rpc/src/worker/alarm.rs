@@ -1,0 +1,42 @@
+//! The timer that ends the sleep of an event loop.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
+
+/// It rings at multiples of this many microseconds, so that several sources share a wake.
+const TIMER_MICROS: u64 = 1_000;
+
+/// A timerfd. A timeout of `epoll_wait` would set a timer for each sleep.
+pub(super) struct LoopAlarm {
+    pub(super) fd: OwnedFd,
+    rings: Micros,
+}
+
+impl LoopAlarm {
+    pub(super) fn new() -> io::Result<Self> {
+        Ok(Self {
+            fd: time::timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?,
+            rings: Micros::NEVER,
+        })
+    }
+
+    /// Costs no system call if the time is the same as before.
+    pub(super) fn set(&mut self, due: Micros) {
+        if std::mem::replace(&mut self.rings, due) == due {
+            return;
+        }
+        // The time zero turns the timer off.
+        let at = due.0.checked_next_multiple_of(TIMER_MICROS);
+        let at = at.and_then(|at| Duration::from_micros(at).try_into().ok());
+        let setting = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: at.unwrap_or_default(),
+        };
+        time::timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &setting)
+            .expect("the timer is open and the time is valid");
+    }
+}
