@@ -16,13 +16,18 @@ const BACKED: &str = "--servers 1 --backups 2 --replicas 2 --memory 256MiB --war
 const FOUR: &str = "--servers 4 --replicas 2 --memory 256MiB --warm-up 4s";
 
 /// Name, cluster, and the workload with its flags.
-const LOADS: [(&str, &str, &str); 12] = [
+const LOADS: [(&str, &str, &str); 13] = [
     ("four_idle", FOUR, "a --rate 0"),
     ("one_rate_1000", ONE, "a --rate 1000"),
     ("four_rate_10000", FOUR, "a --rate 10000 --clients 4"),
     ("four_read_c200_d16", FOUR, "read --clients 200"),
     ("four_write_c200_d16", FOUR, "write --clients 200"),
     ("durable_c1_d1", BACKED, "write --depth 1"),
+    (
+        "durable_large_c50_d2",
+        BACKED,
+        "write --clients 50 --depth 2 --keys 50 --value-size 1000000",
+    ),
     ("one_read_c1_d1", ONE, "read --depth 1"),
     ("one_read_c1_d16", ONE, "read"),
     ("one_read_c50_d1", ONE, "read --clients 50 --depth 1"),
@@ -43,6 +48,9 @@ struct ClusterLoadArgs {
     /// Seconds of one measurement
     #[arg(long, default_value_t = 1)]
     seconds: u32,
+    /// Threads that compute all the time beside the cluster
+    #[arg(long, default_value_t = 0)]
+    busy: u32,
     /// The path of ramkeep [default: the one beside this program]
     #[arg(long)]
     ramkeep: Option<PathBuf>,
@@ -57,6 +65,13 @@ fn main() -> ExitCode {
 
 fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
     let program = args.ramkeep.map_or_else(program, Ok)?;
+    for _ in 0..args.busy {
+        std::thread::spawn(|| {
+            loop {
+                std::hint::black_box(());
+            }
+        });
+    }
     let (seconds, more) = (args.seconds, args.flags.join(" "));
     println!("| load | op/s | servers: cores | us/op | bench: cores | us/op | p50 us | p99 us |");
     println!("|---|---|---|---|---|---|---|---|");

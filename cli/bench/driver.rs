@@ -3,7 +3,6 @@
 //! The session is the client library's own, with its routing, retries and leases. One task owns the
 //! session, so an operation costs no task, no lock and no waker.
 
-use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,8 +10,7 @@ use std::time::Duration;
 
 use ramkeep_client::limits::MAX_LINK_UNSENT;
 use ramkeep_client::session::{ClientSession, Connect, OpenConnection, Target};
-use ramkeep_rpc::polling::pause;
-use ramkeep_rpc::{Address, Identity, Link, PollMode, SendError};
+use ramkeep_rpc::{Address, Identity, Link, PollMode, SendError, Transport};
 use ramkeep_wire::Micros;
 use rustix::time::{
     self, ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec,
@@ -21,9 +19,6 @@ use tokio::net::unix::pipe::Receiver;
 
 use super::plan::BenchPlan;
 use crate::failure::Failure;
-
-/// Empty looks after which a polling client reads the clock again.
-const LOOKS_PER_TURN: u32 = 8;
 
 /// The time since the machine's boot. Latencies need a finer clock than that of sessions.
 #[inline]
@@ -94,49 +89,34 @@ impl SessionDriver {
         }
     }
 
-    /// Briefly polls the connections on which an answer is owed. Returns whether anything came.
-    pub(super) fn poll_sockets(&mut self, now: Micros) -> bool {
-        for _ in 0..LOOKS_PER_TURN {
-            let (mut after, mut envelopes) = (None, 0);
-            while let Some((target, connection)) = self.session.next_expecting(after) {
-                let connection = connection.clone();
-                envelopes += receive(&mut self.session, now, target, &connection);
-                after = Some(target);
-            }
-            if envelopes > 0 {
-                return true;
-            }
-            pause();
-        }
-        false
+    /// Whether a look at its connections to servers costs no system call.
+    pub(super) fn has_only_rings(&self) -> bool {
+        self.open
+            .iter()
+            .filter(|(target, _)| matches!(target, Target::Server(_)))
+            .all(|(_, one)| one.link.transport() == Transport::Shm)
     }
 
-    /// Lets the other tasks of this thread run, and handles what has happened meanwhile.
-    pub(super) async fn give_way(&mut self) -> io::Result<()> {
-        self.set_timer(Duration::MAX)?;
-        tokio::task::yield_now().await;
-        poll_fn(|cx| Poll::Ready(self.poll_events(cx).is_ready())).await;
-        Ok(())
+    /// Looks at the connections on which an answer is owed. Returns whether anything came.
+    #[inline]
+    pub(super) fn look(&mut self, now: Micros) -> bool {
+        let mut envelopes = 0;
+        for (target, connection) in &self.open {
+            if self.session.expects(*target) {
+                envelopes += receive(&mut self.session, now, *target, connection);
+            }
+        }
+        envelopes > 0
     }
 
-    /// Sleeps until something has happened, at most until `until`.
-    pub(super) async fn sleep(&mut self, until: Duration) -> io::Result<()> {
-        self.set_timer(until)?;
-        let mut polls = 0;
-        poll_fn(|cx| {
-            polls += 1;
-            self.poll_events(cx)
-        })
-        .await;
-        // A client whose answers are always there at once must not keep the thread to itself.
-        if polls == 1 {
-            tokio::task::yield_now().await;
-        }
-        Ok(())
+    /// Whether there may be an event that [`Self::look`] does not see.
+    pub(super) fn needs_runtime(&self, now: Duration) -> bool {
+        let mut open = self.open.iter();
+        now >= self.rings || !self.dialing.is_empty() || open.any(|(_, one)| one.link.is_closed())
     }
 
     /// Makes the timer ring by `until`, and by the session's next timeout.
-    fn set_timer(&mut self, until: Duration) -> io::Result<()> {
+    pub(super) fn set_timer(&mut self, until: Duration) -> io::Result<()> {
         // The time zero would turn the timer off.
         let timeout = self.session.next_timeout().map(|at| at.0.max(1));
         let at = timeout.map_or(until, |at| until.min(Duration::from_micros(at)));
@@ -152,7 +132,7 @@ impl SessionDriver {
     }
 
     /// Handles all events that are there. Pending if there was none.
-    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let session = &mut self.session;
         // The clock is read at the first event.
         let mut time = None;

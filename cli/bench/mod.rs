@@ -1,5 +1,6 @@
 //! `ramkeep bench`: load against a cluster, and what it measured.
 
+mod clients;
 mod driver;
 mod keys;
 mod operations;

@@ -1,9 +1,8 @@
-//! Runs a workload: threads, a task for each of their clients, and one set of histograms a thread.
+//! Runs a workload: threads with their clients, and one set of histograms a thread.
 //!
 //! Closed loop: a client starts an operation whenever it has fewer than `depth` under way. Open
 //! loop: it also waits for the operation's intended time.
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +14,8 @@ use ramkeep_wire::limits::HANDSHAKE_CONNECTIONS;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::driver::{SessionDriver, micros, now};
+use super::clients::{BenchClient, work};
+use super::driver::{SessionDriver, now};
 use super::keys::key_text;
 use super::operations::{BenchState, ClientOperations};
 use super::pacing::{RateShare, StartSchedule};
@@ -28,8 +28,6 @@ use crate::runtime;
 const FILL_BATCH: u64 = 500;
 /// Operations by which a client gets its map, its lease and its connections before a run.
 const FIRST_OPERATIONS: u64 = 32;
-/// How long a client polls before it looks at its timer and its other connections.
-const POLL_TURN: Duration = Duration::from_millis(1);
 
 /// Clients that connect at once: far fewer than the handshakes that a listener allows.
 static CONNECTING: Semaphore = Semaphore::const_new(HANDSHAKE_CONNECTIONS / 4);
@@ -129,26 +127,8 @@ struct BenchThread {
 }
 
 impl BenchThread {
-    /// Runs this thread's clients. Each drops its clone of `connecting` when it is ready.
-    async fn run(self, thread: u16, connecting: mpsc::Sender<()>) -> Result<Measured, Failure> {
-        let plan = &self.shared.plan;
-        let mut clients = JoinSet::new();
-        for place in (thread..plan.clients).step_by(plan.threads.into()) {
-            clients.spawn(self.clone().client(place, connecting.clone()));
-        }
-        drop(connecting);
-        // No connection closes while another client of this thread still measures.
-        for ended in clients.join_all().await {
-            ended?;
-        }
-        Ok(std::mem::take(&mut *self.measured.lock()))
-    }
-
-    async fn client(
-        mut self,
-        place: u16,
-        connecting: mpsc::Sender<()>,
-    ) -> Result<SessionDriver, Failure> {
+    /// Runs this thread's clients. Drops `connecting` when they are ready.
+    async fn run(mut self, thread: u16, connecting: mpsc::Sender<()>) -> Result<Measured, Failure> {
         let BenchPlan {
             clients,
             threads,
@@ -156,68 +136,62 @@ impl BenchThread {
             poll,
             ..
         } = self.shared.plan;
-        let connected_by = now().saturating_add(self.shared.plan.deadline);
-        let permit = CONNECTING.acquire().await;
-        let mut driver = SessionDriver::new(&self.shared.plan)?;
-        let mut operations = ClientOperations::new(self.shared.clone(), place);
-        let first = StartSchedule::unmeasured(FIRST_OPERATIONS, connected_by);
-        self.work(&mut driver, &mut operations, first, PollMode::Never)
-            .await?;
-        drop((permit, connecting));
+        let places = (thread..clients).step_by(threads.into());
+        let connects: JoinSet<_> = places
+            .clone()
+            .map(|place| self.clone().connect(place))
+            .collect();
+        let mut all: Vec<_> = connects
+            .join_all()
+            .await
+            .into_iter()
+            .collect::<Result<_, _>>()?;
+        drop(connecting);
         self.times.changed().await.map_err(Failure::new)?;
         let (since, measured) = self.times.borrow().clone();
-        let share = rate.map(|rate| RateShare {
-            rate,
-            place,
-            clients,
-        });
-        let poll = match poll {
-            // The runtime looks at the connections of all its clients at once.
-            PollMode::Adaptive if clients > threads => PollMode::Never,
-            poll => poll,
-        };
-        let schedule = StartSchedule::new(since, measured, share);
-        self.work(&mut driver, &mut operations, schedule, poll)
-            .await?;
-        Ok(driver)
-    }
-
-    /// Runs a client until its schedule is over and all its operations have ended.
-    async fn work(
-        &self,
-        driver: &mut SessionDriver,
-        operations: &mut ClientOperations,
-        mut schedule: StartSchedule,
-        poll: PollMode,
-    ) -> io::Result<()> {
-        let has_company = self.shared.plan.clients > self.shared.plan.threads;
-        let (mut gave_way, mut heard) = (now(), now());
-        loop {
-            let time = now();
-            operations.turn(
-                &mut driver.session,
-                &mut schedule,
-                &mut self.measured.lock(),
-                time,
-            );
-            driver.send(micros(time));
-            if operations.under_way() == 0 && schedule.is_over(time) {
-                return Ok(());
-            }
-            let is_slow = poll == PollMode::Adaptive && time > heard + POLL_TURN;
-            if poll == PollMode::Never || is_slow {
-                driver
-                    .sleep(operations.next_time(&mut schedule, time))
-                    .await?;
-                if is_slow {
-                    heard = now();
-                }
-            } else if has_company || time > gave_way + POLL_TURN {
-                driver.give_way().await?;
-                gave_way = now();
-            } else if driver.poll_sockets(micros(time)) {
-                heard = time;
+        for (client, place) in all.iter_mut().zip(places) {
+            let share = rate.map(|rate| RateShare {
+                rate,
+                place,
+                clients,
+            });
+            client.schedule = StartSchedule::new(since, measured.clone(), share);
+            client.due = Duration::ZERO;
+        }
+        let are_dense = rate.is_none() && all.iter().all(|one| one.driver.has_only_rings());
+        if all.len() == 1 || poll == PollMode::Always || (poll == PollMode::Adaptive && are_dense) {
+            work(&mut all, &self.measured, poll).await?;
+        } else {
+            // The runtime looks at the connections of all these tasks at once.
+            let tasks: JoinSet<_> = all.into_iter().map(|one| self.clone().alone(one)).collect();
+            // No connection closes while another client of this thread still measures.
+            for ended in tasks.join_all().await {
+                ended?;
             }
         }
+        Ok(std::mem::take(&mut *self.measured.lock()))
+    }
+
+    async fn connect(self, place: u16) -> Result<BenchClient, Failure> {
+        let connected_by = now().saturating_add(self.shared.plan.deadline);
+        let _permit = CONNECTING.acquire().await;
+        let client = BenchClient {
+            driver: SessionDriver::new(&self.shared.plan)?,
+            operations: ClientOperations::new(self.shared.clone(), place),
+            schedule: StartSchedule::unmeasured(FIRST_OPERATIONS, connected_by),
+            due: Duration::ZERO,
+        };
+        self.alone(client).await
+    }
+
+    /// Runs one client that sleeps whenever it waits.
+    async fn alone(self, mut client: BenchClient) -> Result<BenchClient, Failure> {
+        work(
+            std::slice::from_mut(&mut client),
+            &self.measured,
+            PollMode::Never,
+        )
+        .await?;
+        Ok(client)
     }
 }

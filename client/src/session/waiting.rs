@@ -93,6 +93,12 @@ impl<L: Clone> ClientSession<L> {
         self.connections.after(None)
     }
 
+    /// Whether `target` owes an answer.
+    #[must_use]
+    pub fn expects(&self, target: Target) -> bool {
+        self.core.expects(target)
+    }
+
     /// The first connection after `after` on which an answer is owed.
     #[must_use]
     pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {
