@@ -29,6 +29,7 @@
 //!    [`MAX_SEQUENCE`] on are rejected, so that incrementing never overflows.
 
 use ramkeep_wire::bytes::{FieldWriter, Reader, Short};
+use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
@@ -190,7 +191,7 @@ impl Superblock {
         writer.u32(self.geometry.frames);
         writer.u32(self.geometry.segment_size);
         debug_assert_eq!(writer.written(), SUPERBLOCK_CRC);
-        let sum = crc32c::crc32c(&bytes[..SUPERBLOCK_CRC]);
+        let sum = crc32c(&bytes[..SUPERBLOCK_CRC]);
         bytes[SUPERBLOCK_CRC..].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
@@ -298,7 +299,7 @@ impl CertificateSlot {
         writer.u8(if self.closed { FLAG_CLOSED } else { 0 });
         self.certificate.write(&mut writer);
         debug_assert_eq!(writer.written(), SLOT_USED);
-        let sum = crc32c::crc32c(&bytes[..SLOT_CRC]);
+        let sum = crc32c(&bytes[..SLOT_CRC]);
         bytes[SLOT_CRC..].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
@@ -381,7 +382,7 @@ impl FrameHeader {
 
 fn check(bytes: &[u8], at: usize) -> Result<(), LayoutError> {
     let stored = Reader(&bytes[at..]).u32()?;
-    if crc32c::crc32c(&bytes[..at]) == stored {
+    if crc32c(&bytes[..at]) == stored {
         Ok(())
     } else {
         Err(LayoutError::Checksum)

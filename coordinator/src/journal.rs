@@ -34,6 +34,7 @@
 
 use ramkeep_wire::PeerId;
 use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::checksum::{crc32c, crc32c_of};
 
 use crate::limits::{MAX_RECORD, MAX_SNAPSHOT};
 
@@ -138,7 +139,7 @@ fn opening(magic: [u8; 8], owner: JournalOwner, slot: u64) -> Vec<u8> {
 #[must_use]
 pub fn header(owner: JournalOwner, after: u64) -> Vec<u8> {
     let mut bytes = opening(JOURNAL_MAGIC, owner, after);
-    let crc = crc32c::crc32c(&bytes);
+    let crc = crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes
 }
@@ -161,9 +162,7 @@ pub fn append_record(out: &mut Vec<u8>, index: u64, payload: &[u8]) -> Result<()
 }
 
 fn record_crc(len: u32, index: u64, payload: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&len.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc, &index.to_le_bytes());
-    crc32c::crc32c_append(crc, payload)
+    crc32c_of([&len.to_le_bytes(), &index.to_le_bytes(), payload])
 }
 
 /// The whole record at the front of `bytes`, if one is there.
@@ -178,7 +177,7 @@ fn record(bytes: &[u8]) -> Option<(u64, &[u8])> {
 /// Reads a whole journal file.
 pub fn read(bytes: &[u8]) -> Result<Journal, JournalError> {
     let (owner, after) = read_opening(bytes, JOURNAL_MAGIC, "journal", HEADER_LEN)?;
-    let crc = crc32c::crc32c(&bytes[..HEADER_LEN - 4]);
+    let crc = crc32c(&bytes[..HEADER_LEN - 4]);
     if bytes[HEADER_LEN - 4..HEADER_LEN] != crc.to_le_bytes() {
         return Err(JournalError::Checksum("journal's header"));
     }
@@ -267,7 +266,7 @@ pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u
     check_snapshot_len(payload.len() as u64)?;
     let mut bytes = opening(SNAPSHOT_MAGIC, owner, index);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes), payload);
+    let crc = crc32c_of([&bytes, payload]);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes.extend_from_slice(payload);
     Ok(bytes)
@@ -282,8 +281,7 @@ pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), Journal
         return Err(JournalError::Foreign("snapshot"));
     };
     check_snapshot_len(len)?;
-    let fits = len == payload.len() as u64
-        && crc32c::crc32c_append(crc32c::crc32c(&head[..48]), payload) == crc;
+    let fits = len == payload.len() as u64 && crc32c_of([&head[..48], payload]) == crc;
     if !fits {
         return Err(JournalError::Checksum("snapshot"));
     }
@@ -401,7 +399,7 @@ mod tests {
         );
         let mut bytes = file(0, &[]);
         bytes[12] = 1;
-        let crc = crc32c::crc32c(&bytes[..HEADER_LEN - 4]);
+        let crc = crc32c(&bytes[..HEADER_LEN - 4]);
         bytes[HEADER_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(read(&bytes), Err(JournalError::Foreign("journal")));
     }

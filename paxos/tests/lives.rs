@@ -332,7 +332,7 @@ fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart()
             slot: last.next().next(),
             group: lab.node(3).group().unwrap().clone(),
             total: 1,
-            crc: crc32c::crc32c(b"s"),
+            crc: crc_fast::crc32_iscsi(b"s"),
             offset: 0,
             bytes: "s".into(),
             decided: last.next().next(),

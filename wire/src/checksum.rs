@@ -1,7 +1,9 @@
-//! Arithmetic on CRC-32C, which saves passes over bytes.
+//! CRC-32C, and arithmetic on it that saves passes over bytes.
 //!
 //! A CRC is the remainder of a polynomial, so it is linear: each part of a message adds its own
 //! remainder, times x to the number of bits that follow. The highest bit of a word stands for x^0.
+
+use crc_fast::{CrcAlgorithm, Digest};
 
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
@@ -17,6 +19,22 @@ const FACTORS: [u32; usize::BITS as usize] = {
     factors
 };
 
+/// The CRC-32C of `bytes`.
+#[must_use]
+#[inline]
+pub fn crc32c(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
+
+/// The CRC-32C of `parts`, one after the other.
+#[must_use]
+#[inline]
+pub fn crc32c_of<const N: usize>(parts: [&[u8]; N]) -> u32 {
+    let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+    parts.iter().for_each(|part| digest.update(part));
+    digest.finalize() as u32
+}
+
 /// The checksum of bytes with which envelopes end, and which lie elsewhere.
 #[derive(Clone, Copy, Debug)]
 pub struct TailSum {
@@ -31,7 +49,7 @@ impl TailSum {
     pub fn of(bytes: &[u8]) -> Self {
         Self {
             len: bytes.len(),
-            sum: crc32c::crc32c(bytes),
+            sum: crc32c(bytes),
             factor: followed_by(ONE, bytes.len()),
         }
     }
@@ -43,23 +61,12 @@ impl TailSum {
 }
 
 /// What a remainder becomes when `bytes` zero bytes follow.
-pub(crate) const fn followed_by(mut remainder: u32, mut bytes: usize) -> u32 {
+fn followed_by(mut remainder: u32, mut bytes: usize) -> u32 {
     while bytes > 0 {
         remainder = times(remainder, FACTORS[bytes.trailing_zeros() as usize]);
         bytes &= bytes - 1;
     }
     remainder
-}
-
-/// For each of the last `N` bytes of a message: what each of its values adds to the checksum.
-pub(crate) const fn byte_shares<const N: usize>() -> [[u32; 256]; N] {
-    let (mut shares, mut next) = ([[0; 256]; N], 0);
-    while next < N * 256 {
-        let (at, value) = (next / 256, next % 256);
-        shares[at][value] = followed_by(value as u32, N - at);
-        next += 1;
-    }
-    shares
 }
 
 const fn times(mut left: u32, mut right: u32) -> u32 {

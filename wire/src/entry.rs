@@ -23,6 +23,7 @@
 
 use crate::bytes::{FieldWriter, Reader, Short};
 use crate::certificate::{Certificate, SegmentKind};
+use crate::checksum::crc32c;
 use crate::hash::{KeyHash, KeyHasher};
 use crate::ids::{ClientId, ClusterId, RpcId, SegmentId, ServerId, TableId, Version};
 use crate::limits::{
@@ -325,7 +326,7 @@ impl NewEntry<'_> {
         writer.u16(key_len);
         writer.u32(body_len);
         self.write_body(&mut writer);
-        let sum = crc32c::crc32c(&buffer[4..]);
+        let sum = crc32c(&buffer[4..]);
         buffer[..4].copy_from_slice(&sum.to_le_bytes());
     }
 
@@ -428,7 +429,7 @@ pub fn read(bytes: &[u8]) -> Result<(Entry<'_>, usize), EntryError> {
     let len = entry_len(bytes)?;
     let entry = bytes.get(..len).ok_or(EntryError::Short)?;
     let mut reader = Reader(entry);
-    if reader.u32()? != crc32c::crc32c(&entry[4..]) {
+    if reader.u32()? != crc32c(&entry[4..]) {
         return Err(EntryError::Checksum);
     }
     read_verified(entry).map(|entry| (entry, len))

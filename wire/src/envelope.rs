@@ -9,7 +9,7 @@
 //! [`Party`]s: a server refuses what is meant for another ServerId (SAFETY 6).
 
 use crate::bytes::{FieldWriter, Reader};
-use crate::checksum::{TailSum, byte_shares, followed_by};
+use crate::checksum::{TailSum, crc32c_of};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
 
@@ -304,17 +304,10 @@ pub fn append(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
     seal(out, start);
 }
 
-/// The checksum of an envelope with our magic and version. Tables give the share of kind and
-/// length, because a call of the library costs as much as a hundred bytes.
+/// The checksum of an envelope: of all bytes but its own.
 #[inline]
 fn checksum(envelope: &[u8]) -> u32 {
-    const OF_CONSTANTS: u32 = !followed_by(followed_by(!MAGIC, 4) ^ PROTOCOL_VERSION as u32, 8);
-    static SHARES: [[u32; 256]; 6] = byte_shares();
-    let bytes = envelope[6..12].iter().zip(&SHARES);
-    let front = bytes.fold(OF_CONSTANTS, |sum, (byte, shares)| {
-        sum ^ shares[usize::from(*byte)]
-    });
-    crc32c::crc32c_append(front, &envelope[16..])
+    crc32c_of([&envelope[..12], &envelope[16..]])
 }
 
 #[cfg(test)]

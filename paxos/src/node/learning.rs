@@ -234,7 +234,7 @@ impl Node {
         }
         if (partial.bytes.len() as u64) < total {
             self.learning.partial = Some(partial);
-        } else if crc32c::crc32c(&partial.bytes) == crc {
+        } else if crc_fast::crc32_iscsi(&partial.bytes) == crc {
             let state = Bytes::from(partial.bytes);
             let snapshot = Snapshot { slot, group, state };
             self.save(snapshot, true);

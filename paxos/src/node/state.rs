@@ -96,7 +96,7 @@ pub(super) struct Learning {
 
 impl Learning {
     pub(super) fn keep(&mut self, snapshot: Snapshot) {
-        self.saved_crc = crc32c::crc32c(&snapshot.state);
+        self.saved_crc = crc_fast::crc32_iscsi(&snapshot.state);
         self.saved = Some(snapshot);
     }
 
