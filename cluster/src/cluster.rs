@@ -18,7 +18,7 @@ use crate::directory::ClusterDirectory;
 use crate::error::ClusterError;
 use crate::event::ClusterEvent;
 use crate::member::{ChildProcess, Planned};
-use crate::watch::{ASK_EVERY, LeaderStatus, PATIENCE, has_caught_up, state, until_leader};
+use crate::watch::{ASK_EVERY, LeaderStatus, OpenDirects, PATIENCE, has_caught_up, state};
 
 /// The processes to start.
 pub struct ClusterPlan {
@@ -44,6 +44,7 @@ pub struct Cluster {
     pub gone: BTreeSet<u64>,
     /// Makes the identity with which this process connects to the coordinators.
     identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
+    directs: OpenDirects,
     /// Removes temporary directories when dropped.
     _place: ClusterDirectory,
 }
@@ -62,6 +63,7 @@ impl Cluster {
             addresses: Vec::new(),
             gone: BTreeSet::new(),
             identity: plan.identity,
+            directs: OpenDirects::default(),
             _place: plan.place,
         };
         let started = cluster.start_all(plan.coordinators, plan.servers, tell);
@@ -228,7 +230,8 @@ impl Cluster {
         for member in &self.coordinators {
             if but.map(u64::from) != Some(member.announcement.id) {
                 let address = member.address().parse().map_err(ClusterError::new)?;
-                asked.spawn(until_leader(Direct::new(address, identity.clone())));
+                let new = Direct::new(address, identity.clone());
+                asked.spawn(self.directs.clone().until_leader(new));
             }
         }
         match tokio::time::timeout(patience, asked.join_next()).await {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -198,6 +198,21 @@ impl ChildProcess {
     /// The process id, unless the process is known to have ended.
     pub fn pid(&self) -> Option<u32> {
         self.process.id()
+    }
+}
+
+impl Drop for ChildProcess {
+    /// Waits for the end, so that the next cluster finds the memory of this one free.
+    fn drop(&mut self) {
+        if let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+            && kill_process(pid, Signal::KILL).is_ok()
+        {
+            // Tokio reaps the process later. An interrupted wait does no harm.
+            let _ = waitid(
+                WaitId::Pid(pid),
+                WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+            );
+        }
     }
 }
 

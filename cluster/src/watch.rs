@@ -1,7 +1,10 @@
 //! Polls the coordinators for the status of a cluster.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use ramkeep_control::shell::Direct;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
@@ -12,6 +15,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const ASK_EVERY: Duration = Duration::from_millis(2);
 /// A coordinator counts as alive if the leader heard from it within this time.
 const HEARD: Duration = Duration::from_millis(500);
+/// A connection is used again for this long after an answer. Later it may be paused or cut.
+const TRUSTED: Duration = Duration::from_millis(100);
 
 /// A leader's answer to a status request.
 #[derive(Debug)]
@@ -24,19 +29,36 @@ pub struct LeaderStatus {
     pub status: ClusterStatus,
 }
 
-/// Polls one coordinator until it answers as the leader.
-pub(crate) async fn until_leader(mut direct: Direct) -> LeaderStatus {
-    loop {
-        if let Ok(response) = direct.ask(&Request::Status).await
-            && let Answer::Status(status) = response.answer
-        {
-            return LeaderStatus {
-                at: Instant::now(),
-                ballot: response.ballot,
-                status: *status,
-            };
+/// Connections to coordinators that have answered, by address. A new connection for each question
+/// took a tenth of the machine from the recovery that was being watched.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OpenDirects(Arc<Mutex<BTreeMap<String, (Direct, Instant)>>>);
+
+impl OpenDirects {
+    /// Polls one coordinator until it answers as the leader. Uses `new` unless a connection is open.
+    pub(crate) async fn until_leader(self, new: Direct) -> LeaderStatus {
+        let address = new.address().to_string();
+        loop {
+            let open = self.0.lock().get(&address).cloned();
+            let open = open.filter(|(_, answered)| answered.elapsed() < TRUSTED);
+            let mut direct = open.map_or_else(|| new.clone(), |(direct, _)| direct);
+            match direct.ask(&Request::Status).await {
+                Ok(response) => {
+                    self.0
+                        .lock()
+                        .insert(address.clone(), (direct, Instant::now()));
+                    if let Answer::Status(status) = response.answer {
+                        return LeaderStatus {
+                            at: Instant::now(),
+                            ballot: response.ballot,
+                            status: *status,
+                        };
+                    }
+                }
+                Err(_) => drop(self.0.lock().remove(&address)),
+            }
+            tokio::time::sleep(ASK_EVERY).await;
         }
-        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
