@@ -8,13 +8,14 @@ use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
 use ramkeep_memory::{Awaited, RING_BYTES, Rings};
 
-const HALF: u64 = 256 << 10;
+const HALF: u64 = 1 << 20;
 
 #[derive(Arbitrary, Debug)]
 enum RingStep {
     Send(u16),
     Receive(u32),
     Trim,
+    Widen,
     Scribble { second: bool, at: u8, word: u64 },
 }
 
@@ -33,6 +34,10 @@ fuzz_target!(|steps: Vec<RingStep>| {
             }
             RingStep::Trim => {
                 rings.trim();
+                continue;
+            }
+            RingStep::Widen => {
+                rings.widen();
                 continue;
             }
             RingStep::Scribble { second, at, word } => {

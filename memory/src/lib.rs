@@ -30,7 +30,7 @@ pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
 pub use guard::Guard;
-pub use heap::give_back_large_buffers;
-pub use rings::{Awaited, BrokenRing, RING_BYTES, Rings};
+pub use heap::{give_back_large_buffers, reserve_huge};
+pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Region, RegionTaken, SharedFile, SharedFileError};

@@ -15,6 +15,8 @@ use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 /// Pages are given back in units of this; larger system pages only make a release fail and fall
 /// back to writing zeros.
 pub(crate) const PAGE: usize = 4096;
+/// Bytes of a huge page.
+pub(crate) const HUGE_PAGE: usize = 2 << 20;
 
 /// A reservation of zeroed memory that takes up room only where it is touched.
 #[derive(Debug)]
@@ -56,10 +58,13 @@ impl Mapping {
     pub(crate) fn populate(&self, range: Range<usize>) {
         debug_assert!(range.end <= self.len, "populate past the end of a mapping");
         #[cfg(target_os = "linux")]
-        if range.start < range.end {
-            let start = range.start / PAGE * PAGE;
-            let advice = memmap2::Advice::PopulateWrite;
-            let _unsupported = self.raw.advise_range(advice, start, range.end - start);
+        // In steps, because no other thread of the process can map or unmap anything meanwhile.
+        for start in range.clone().step_by(HUGE_PAGE) {
+            let (advice, len) = (
+                memmap2::Advice::PopulateWrite,
+                HUGE_PAGE.min(range.end - start),
+            );
+            let _unsupported = self.raw.advise_range(advice, start, len);
         }
     }
 

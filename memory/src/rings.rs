@@ -9,13 +9,15 @@
 //! 3. The file is sealed against shrinking, so touching the mapping never faults.
 //! 4. A sender that finds its ring empty starts again at the ring's first byte. So small messages
 //!    touch one page only.
+//! 5. A ring uses [`NARROW_BYTES`] until its sender widens it. The width changes only while the
+//!    ring is empty.
 
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::ptr::copy_nonoverlapping;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::fs::{self, MemfdFlags, SealFlags};
@@ -24,9 +26,11 @@ use crate::doorbell::Doorbell;
 use crate::mapping::prefetch;
 
 /// Bytes of the file for each direction: a header and a ring.
-const HALF: usize = 256 << 10;
-/// Bytes that a ring holds.
+const HALF: usize = 1 << 20;
+/// Bytes that a wide ring holds.
 pub const RING_BYTES: usize = HALF - size_of::<RingHeader>();
+/// Bytes that any other ring holds.
+pub const NARROW_BYTES: usize = (256 << 10) - size_of::<RingHeader>();
 /// Bytes of one send, so that the peer copies out while this side copies in.
 const MAX_PIECE: usize = 64 << 10;
 /// Bytes at the start of a half that [`Rings::trim`] keeps.
@@ -47,6 +51,8 @@ struct SentPositions {
     written: AtomicU64,
     /// A position that lies at the ring's first byte. Changes only while the ring is empty.
     origin: AtomicU64,
+    /// Not zero if the ring is wide.
+    is_wide: AtomicU64,
 }
 
 #[repr(C, align(64))]
@@ -75,6 +81,7 @@ pub struct Rings {
     is_second: bool,
     written: AtomicU64,
     origin: AtomicU64,
+    is_wide: AtomicBool,
     read: AtomicU64,
     /// How far the outgoing ring was used since the last trim.
     touched: AtomicUsize,
@@ -114,6 +121,7 @@ impl Rings {
             is_second,
             written: AtomicU64::new(0),
             origin: AtomicU64::new(0),
+            is_wide: AtomicBool::new(false),
             read: AtomicU64::new(0),
             touched: AtomicUsize::new(0),
         })
@@ -148,17 +156,33 @@ impl Rings {
         self.written.load(Ordering::Relaxed)
     }
 
+    /// Whether the outgoing ring is wide.
+    #[must_use]
+    #[inline]
+    pub fn is_wide(&self) -> bool {
+        self.is_wide.load(Ordering::Relaxed)
+    }
+
+    /// Widens the outgoing ring until the next [`Rings::trim`], if it is empty. Returns whether it
+    /// did.
+    pub fn widen(&self) -> bool {
+        let is_empty = self.outgoing() == Ok(0);
+        self.is_wide.fetch_or(is_empty, Ordering::Relaxed);
+        is_empty
+    }
+
     /// Bytes in the outgoing ring.
     #[inline]
     fn outgoing(&self) -> Result<usize, BrokenRing> {
-        distance(self.theirs().read.0.load(Ordering::Acquire), self.written())
+        let read = self.theirs().read.0.load(Ordering::Acquire);
+        distance(read, self.written(), capacity(self.is_wide()))
     }
 
     /// Bytes in the incoming ring.
     #[inline]
     fn incoming(&self) -> Result<usize, BrokenRing> {
         let written = self.theirs().sent.0.written.load(Ordering::Acquire);
-        distance(self.read.load(Ordering::Relaxed), written)
+        distance(self.read.load(Ordering::Relaxed), written, RING_BYTES)
     }
 
     /// Copies the first of `bytes` into the outgoing ring, and returns how many: 0 if it is full.
@@ -169,18 +193,20 @@ impl Rings {
     #[inline]
     pub fn send(&self, bytes: &[u8]) -> Result<usize, BrokenRing> {
         let (header, ring) = self.half(self.is_second);
-        let (written, used) = (self.written(), self.outgoing()?);
+        let (written, used, is_wide) = (self.written(), self.outgoing()?, self.is_wide());
         if used == 0 {
             self.origin.store(written, Ordering::Relaxed);
         }
         let origin = self.origin.load(Ordering::Relaxed);
-        let at = offset(origin, written);
-        let count = bytes.len().min(MAX_PIECE).min(RING_BYTES - used.max(at));
+        let at = offset(origin, written, is_wide);
+        let room = capacity(is_wide).saturating_sub(used.max(at));
+        let count = bytes.len().min(MAX_PIECE).min(room);
         // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `bytes.len()`. No
         // reference points into the ring (invariant 2).
         unsafe { copy_nonoverlapping(bytes.as_ptr(), ring.add(at), count) };
         let written = written.wrapping_add(count as u64);
         header.sent.0.origin.store(origin, Ordering::Relaxed);
+        (header.sent.0.is_wide).store(is_wide.into(), Ordering::Relaxed);
         header.sent.0.written.store(written, Ordering::Release);
         self.written.store(written, Ordering::Relaxed);
         let touched = self.touched.load(Ordering::Relaxed).max(at + count);
@@ -203,8 +229,9 @@ impl Rings {
         // An answer needs this line. Fetched now, it comes together with the bytes.
         prefetch(header.read.0.as_ptr().cast());
         let read = self.read.load(Ordering::Relaxed);
-        let at = offset(header.sent.0.origin.load(Ordering::Relaxed), read);
-        let count = into.len().min(there).min(RING_BYTES - at);
+        let is_wide = header.sent.0.is_wide.load(Ordering::Relaxed) != 0;
+        let at = offset(header.sent.0.origin.load(Ordering::Relaxed), read, is_wide);
+        let count = into.len().min(there).min(capacity(is_wide) - at);
         // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `into.len()`. An honest
         // peer leaves these bytes alone until `read` passes them. A hostile process may change
         // them meanwhile. The copy then holds any bytes, and the release below keeps the compiler
@@ -222,7 +249,7 @@ impl Rings {
     pub fn has(&self, what: Awaited) -> bool {
         match what {
             Awaited::Bytes => self.incoming() != Ok(0),
-            Awaited::Room => self.outgoing() != Ok(RING_BYTES),
+            Awaited::Room => self.outgoing() != Ok(capacity(self.is_wide())),
         }
     }
 
@@ -249,15 +276,16 @@ impl Rings {
     #[must_use]
     #[inline]
     pub fn has_grown(&self) -> bool {
-        size_of::<RingHeader>() + self.touched.load(Ordering::Relaxed) > KEPT
+        self.is_wide() || size_of::<RingHeader>() + self.touched.load(Ordering::Relaxed) > KEPT
     }
 
-    /// Gives most of the outgoing ring's memory back to the system, if the ring is empty.
+    /// If the outgoing ring is empty, makes it narrow and gives most of its memory back.
     pub fn trim(&self) {
         if self.outgoing() != Ok(0) {
             return;
         }
         self.touched.store(0, Ordering::Relaxed);
+        self.is_wide.store(false, Ordering::Relaxed);
         let kept = KEPT.next_multiple_of(rustix::param::page_size()).min(HALF);
         let from = usize::from(self.is_second) * HALF + kept;
         // SAFETY: these whole pages lie in the ring, into which no reference points (invariant 2).
@@ -268,15 +296,21 @@ impl Rings {
     }
 }
 
-/// The bytes between two positions of one ring.
+/// Bytes that a ring holds.
 #[inline]
-fn distance(from: u64, to: u64) -> Result<usize, BrokenRing> {
-    let bytes = usize::try_from(to.wrapping_sub(from)).ok();
-    bytes.filter(|bytes| *bytes <= RING_BYTES).ok_or(BrokenRing)
+fn capacity(is_wide: bool) -> usize {
+    if is_wide { RING_BYTES } else { NARROW_BYTES }
 }
 
-/// Where `position` lies in its ring: below [`RING_BYTES`] for any arguments.
+/// The bytes between two positions of a ring that holds at most `most`.
 #[inline]
-fn offset(origin: u64, position: u64) -> usize {
-    (position.wrapping_sub(origin) % RING_BYTES as u64) as usize
+fn distance(from: u64, to: u64, most: usize) -> Result<usize, BrokenRing> {
+    let bytes = usize::try_from(to.wrapping_sub(from)).ok();
+    bytes.filter(|bytes| *bytes <= most).ok_or(BrokenRing)
+}
+
+/// Where `position` lies in its ring: below its capacity for any arguments.
+#[inline]
+fn offset(origin: u64, position: u64, is_wide: bool) -> usize {
+    (position.wrapping_sub(origin) % capacity(is_wide) as u64) as usize
 }

@@ -25,13 +25,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use memmap2::{MmapOptions, MmapRaw};
 
+use crate::mapping::HUGE_PAGE;
 use crate::sigbus;
 
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
 
-/// Bytes of a huge page.
-const HUGE_PAGE: usize = 2 << 20;
 /// The advice that gathers pages into huge ones, since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
 

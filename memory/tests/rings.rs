@@ -6,10 +6,10 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use proptest::prelude::*;
-use ramkeep_memory::{Awaited, BrokenRing, RING_BYTES, Rings};
+use ramkeep_memory::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-const SECOND_HALF: u64 = 256 << 10;
+const SECOND_HALF: u64 = 1 << 20;
 
 fn pair() -> (Rings, Rings, File) {
     let (first, file) = Rings::create().unwrap();
@@ -19,37 +19,41 @@ fn pair() -> (Rings, Rings, File) {
 proptest! {
     #[test]
     fn bytes_arrive_unchanged_and_in_order(
-        steps in prop::collection::vec((0..7, prop_oneof![1..99_usize, 1..150_000_usize]), 1..80),
+        steps in prop::collection::vec((0..9, prop_oneof![1..99_usize, 1..600_000_usize]), 1..80),
     ) {
         let (sender, receiver, _) = pair();
-        let pattern = (0..251).collect::<Vec<u8>>().repeat(600);
+        let pattern = (0..251).collect::<Vec<u8>>().repeat(2_402);
         let (mut sent, mut received) = (0, 0);
         for (step, len) in steps {
-            let (has_room, has_bytes) = (sent - received < RING_BYTES, sent > received);
+            let capacity = if sender.is_wide() { RING_BYTES } else { NARROW_BYTES };
+            let (has_room, has_bytes) = (sent - received < capacity, sent > received);
             prop_assert_eq!(sender.has(Awaited::Room), has_room);
             prop_assert_eq!(receiver.has(Awaited::Bytes), has_bytes);
             match step {
                 0..4 => {
-                    let count = sender.send(&pattern[sent % 251..][..len]).unwrap();
-                    prop_assert_eq!(count > 0, has_room);
-                    sent += count;
+                    let (begin, end) = (sent, sent + len);
+                    while let count @ 1.. = sender.send(&pattern[sent % 251..][..end - sent]).unwrap() {
+                        sent += count;
+                    }
+                    prop_assert_eq!(sent > begin, has_room);
                 }
-                4..6 => {
+                4..7 => {
                     let mut bytes = vec![0; len];
                     let count = receiver.receive(&mut bytes).unwrap();
                     prop_assert_eq!(count > 0, has_bytes);
                     prop_assert!(bytes[..count] == pattern[received % 251..][..count]);
                     received += count;
                 }
+                7 => prop_assert_eq!(sender.widen(), !has_bytes),
                 _ => sender.trim(),
             }
         }
     }
 
     #[test]
-    fn no_origin_leads_out_of_the_ring(origin: u64, written in 1..=RING_BYTES) {
+    fn no_origin_leads_out_of_the_ring(origin: u64, written in 1..=RING_BYTES, wide in 0..3_u64) {
         let (victim, _, file) = pair();
-        let positions = [written as u64, origin].map(u64::to_ne_bytes).concat();
+        let positions = [written as u64, origin, wide].map(u64::to_ne_bytes).concat();
         file.write_all_at(&positions, SECOND_HALF).unwrap();
         file.write_all_at(&vec![7; RING_BYTES], SECOND_HALF + 192).unwrap();
         let mut bytes = vec![0; 2 * RING_BYTES];
@@ -89,9 +93,11 @@ fn small_messages_stay_in_one_page_and_a_grown_ring_is_trimmed() {
         assert_eq!(sender.send(&bytes[..999]), receiver.receive(&mut bytes));
     }
     assert_eq!((pages(), sender.has_grown()), (2, false));
-    while sender.send(&bytes) != Ok(0) {}
-    assert_eq!(receiver.receive(&mut bytes), Ok(RING_BYTES));
-    assert!(pages() > 3 && sender.has_grown());
+    for capacity in [NARROW_BYTES, RING_BYTES] {
+        while sender.send(&bytes) != Ok(0) {}
+        assert_eq!(receiver.receive(&mut bytes), Ok(capacity));
+        assert!(pages() > 3 && sender.has_grown() && sender.widen());
+    }
     sender.trim();
-    assert!(pages() <= 3 && !sender.has_grown());
+    assert!(pages() <= 3 && !sender.has_grown() && !sender.is_wide());
 }

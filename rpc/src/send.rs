@@ -2,14 +2,17 @@
 
 use std::io;
 
-use ramkeep_wire::limits::MAX_UNSENT;
+use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_UNSENT};
 
 use crate::dispatch::Outbox;
 use crate::socket::{Socket, Transferred};
 use crate::spare::{self, SENDING};
 
 /// The capacity that an empty send buffer keeps: enough for the largest object.
-pub(crate) const SEND_BUFFER: usize = (1 << 20) + (128 << 10);
+const SEND_BUFFER: usize = (1 << 20) + (128 << 10);
+/// The same for a link, which queues one large envelope behind another. Growing again would cost a
+/// page fault for every 4 KiB. Unlike accepted connections, links are few.
+const LINK_BUFFER: usize = 2 * MAX_PAYLOAD;
 
 /// Sent bytes are removed from the front when they reach this number or half of the buffer. So
 /// moving the rest costs little beside sending.
@@ -20,6 +23,8 @@ pub(crate) struct SendQueue {
     bytes: Vec<u8>,
     sent: usize,
     most: usize,
+    /// The capacity that its buffer keeps when it is empty.
+    kept: usize,
 }
 
 impl Outbox for SendQueue {
@@ -61,11 +66,20 @@ impl Default for SendQueue {
             bytes: Vec::new(),
             sent: 0,
             most: MAX_UNSENT,
+            kept: SEND_BUFFER,
         }
     }
 }
 
 impl SendQueue {
+    /// The queue of a connection that this process has made.
+    pub(crate) fn of_link() -> Self {
+        Self {
+            kept: LINK_BUFFER,
+            ..Self::default()
+        }
+    }
+
     /// Sets the size above which the queue is full.
     #[inline]
     pub(crate) fn limit(&mut self, most: usize) {
@@ -76,7 +90,7 @@ impl SendQueue {
     #[inline]
     pub(crate) fn rest(&mut self) {
         if self.bytes.is_empty() {
-            self.bytes.shrink_to(SEND_BUFFER);
+            self.bytes.shrink_to(self.kept);
             spare::give_back(&SENDING, &mut self.bytes);
         }
     }

@@ -6,6 +6,8 @@
 //! # Invariants
 //! 1. Each doorbell wakes both waiting tasks. A task that still has to wait arms again.
 //! 2. Bytes that were sent before the end of the socket are received before the end of the stream.
+//! 3. A ring becomes wide only after it was full and its peer has emptied it, and a process has at
+//!    most [`MAX_WIDE_RINGS`]. So peers that read nothing pin little memory.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -24,6 +26,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, Shutdown,
 };
 use tokio::io::Interest;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::AbortHandle;
 
 use crate::poller::{Poller, Watched};
@@ -31,11 +34,15 @@ use crate::watched::WatchedSocket;
 
 /// A ring that has grown gives its memory back when nothing was sent for this long.
 const TRIM_AFTER: Duration = Duration::from_secs(1);
+/// Wide rings in which a process sends. What does not fit a ring costs another copy and a wait.
+const MAX_WIDE_RINGS: usize = 32;
 /// Doorbells that one read takes from the socket.
 const MAX_DOORBELLS: usize = 64;
 /// A worker reads the socket once in this many sleeps. A socket holds over 200 doorbells.
 const SLEEPS_PER_READ: u32 = 8;
 const WITHOUT_WAITING: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
+
+static WIDE_RINGS: Semaphore = Semaphore::const_new(MAX_WIDE_RINGS);
 
 /// One end of a stream through shared memory. Dropping it ends the stream.
 pub(crate) struct ShmStream(Arc<ShmState>);
@@ -48,12 +55,22 @@ struct ShmState {
     /// One for each [`Awaited`].
     sleepers: [Mutex<RingSleeper>; 2],
     /// Held while sending or trimming.
-    sending: Mutex<()>,
+    sending: Mutex<RingWidth>,
     /// Watched for reading only. Otherwise each doorbell that the peer reads would wake this side
     /// to report room.
     socket: WatchedSocket,
     /// The task that reads the socket, unless a worker has the stream.
     listening: Mutex<Option<AbortHandle>>,
+}
+
+/// The width of the outgoing ring.
+enum RingWidth {
+    Narrow,
+    /// Narrow, and it has been full.
+    TooNarrow,
+    Wide {
+        _permit: SemaphorePermit<'static>,
+    },
 }
 
 #[derive(Default)]
@@ -101,7 +118,7 @@ impl ShmStream {
             ended: AtomicBool::new(false),
             arms: AtomicU32::new(0),
             sleepers: Default::default(),
-            sending: Mutex::new(()),
+            sending: Mutex::new(RingWidth::Narrow),
             socket,
             listening: Mutex::new(None),
         }));
@@ -161,12 +178,21 @@ impl ShmStream {
         if state.ended.load(Ordering::Acquire) {
             return Err(Errno::PIPE);
         }
-        let sending = state.sending.lock();
+        let mut width = state.sending.lock();
         let had_grown = state.rings.has_grown();
+        if matches!(*width, RingWidth::TooNarrow)
+            && let Ok(_permit) = WIDE_RINGS.try_acquire()
+            && state.rings.widen()
+        {
+            *width = RingWidth::Wide { _permit };
+        }
         let send = |bytes| state.rings.send(bytes).map_err(|_| Errno::PROTO);
         let mut count = send(front)?;
         if count == front.len() && !back.is_empty() {
             count += send(back)?;
+        }
+        if count == 0 && matches!(*width, RingWidth::Narrow) {
+            *width = RingWidth::TooNarrow;
         }
         if !had_grown && state.rings.has_grown() {
             state
@@ -174,7 +200,7 @@ impl ShmStream {
                 .runtime
                 .spawn(trim_when_idle(Arc::downgrade(state)));
         }
-        drop(sending);
+        drop(width);
         self.moved(count, Awaited::Bytes)
     }
 
@@ -315,12 +341,16 @@ impl Watched for ShmState {
 async fn trim_when_idle(stream: Weak<ShmState>) {
     let mut before = None;
     let mut is_trimmed = |state: Arc<ShmState>| {
-        let _sending = state.sending.lock();
+        let mut width = state.sending.lock();
         let written = state.rings.written();
         if before.replace(written) == Some(written) {
             state.rings.trim();
         }
-        !state.rings.has_grown()
+        let has_grown = state.rings.has_grown();
+        if !has_grown {
+            *width = RingWidth::Narrow;
+        }
+        !has_grown
     };
     while !stream.upgrade().is_none_or(&mut is_trimmed) {
         tokio::time::sleep(TRIM_AFTER).await;
@@ -342,4 +372,31 @@ fn receive_file(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
         _ => None,
     });
     file.ok_or_else(|| io::Error::other("the peer sent no shared memory"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use ramkeep_memory::{NARROW_BYTES, RING_BYTES};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_few_rings_become_wide_and_none_whose_peer_never_read() {
+        let mut bytes = vec![0; RING_BYTES];
+        let mut pairs = Vec::new();
+        for _ in 0..2 * MAX_WIDE_RINGS {
+            let (ours, theirs) = UnixStream::pair().unwrap();
+            let sender = ShmStream::offer(ours.into()).unwrap();
+            let receiver = ShmStream::take(theirs.into()).await.unwrap();
+            let fill =
+                |bytes: &[u8]| std::iter::from_fn(|| sender.send(bytes, &[]).ok()).sum::<usize>();
+            assert_eq!([fill(&bytes), fill(&bytes)], [NARROW_BYTES, 0]);
+            assert_eq!(receiver.receive(&mut bytes), Ok(NARROW_BYTES));
+            pairs.push((fill(&bytes), sender, receiver));
+        }
+        let wide = pairs.iter().filter(|(held, ..)| *held == RING_BYTES);
+        assert!((1..=MAX_WIDE_RINGS).contains(&wide.count()));
+    }
 }

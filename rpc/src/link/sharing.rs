@@ -96,7 +96,7 @@ impl Link {
             runtime: Handle::current(),
             expect: Expect::made(opened.local, opened.peer).proved(&opened.proved),
             cluster: opened.cluster,
-            send: Mutex::default(),
+            send: Mutex::new(SendQueue::of_link()),
             flushing: AtomicBool::new(false),
             worker: OnceLock::new(),
             receive: Mutex::new(ReceiveBuffer::new(&opened.rest)),
