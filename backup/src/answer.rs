@@ -8,9 +8,12 @@
 
 use std::fmt::Display;
 
+use ramkeep_rpc::DirectSender;
 use ramkeep_wire::backup::BackupRequest;
+use ramkeep_wire::checksum::TailSum;
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::limits::LARGE_VALUE;
 use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
@@ -23,7 +26,7 @@ pub const KINDS: &[Kind] = &[Kind::Replicate, Kind::BackupRequest];
 
 impl<S: FrameStore> Backup<S> {
     /// Answers an envelope of [`KINDS`] that came at `now` over the connection number `link`:
-    /// appends the reply to `out`.
+    /// appends the reply to `out`. With `direct`, large parts of a replica leave from their frame.
     ///
     /// # Errors
     /// A refusal closes the connection.
@@ -33,6 +36,7 @@ impl<S: FrameStore> Backup<S> {
         link: u64,
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
+        direct: Option<&DirectSender<'_>>,
     ) -> Result<(), Refusal> {
         let header = &envelope.header;
         let own = self.server().map_or(Party::NONE, Party::server);
@@ -42,7 +46,7 @@ impl<S: FrameStore> Backup<S> {
         }
         match header.kind {
             Kind::Replicate => self.answer_replicate(now, link, envelope, out),
-            Kind::BackupRequest => self.answer_request(now, link, envelope, out),
+            Kind::BackupRequest => self.answer_request(now, link, envelope, out, direct),
             other => Err(malformed(&format_args!("{other:?} sent to a backup"))),
         }
     }
@@ -71,6 +75,7 @@ impl<S: FrameStore> Backup<S> {
         link: u64,
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
+        direct: Option<&DirectSender<'_>>,
     ) -> Result<(), Refusal> {
         let header = &envelope.header;
         let request: BackupRequest =
@@ -81,8 +86,13 @@ impl<S: FrameStore> Backup<S> {
         let answer = self.handle_request(now, header.from, request);
         let start = envelope::begin(out, header.reply(Kind::BackupResponse));
         out.extend_from_slice(&postcards::encode(&answer.response));
-        out.extend_from_slice(answer.bytes);
-        envelope::seal(out, start);
+        if let Some(direct) = direct.filter(|_| answer.bytes.len() >= LARGE_VALUE) {
+            envelope::seal_front(&mut out[start..], Some(TailSum::of(answer.bytes)));
+            direct.send(out, answer.bytes);
+        } else {
+            out.extend_from_slice(answer.bytes);
+            envelope::seal(out, start);
+        }
         Ok(())
     }
 

@@ -48,7 +48,7 @@ impl Frames<MappedStore> {
 
 impl Backup<MappedStore> {
     /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the
-    /// backup holds a crashed master's log, the recovery needs the machine, and two are enough.
+    /// backup holds a crashed master's log, the recovery needs the machine, and the stock waits.
     pub fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
         let is_held = |master| {
             let mut later = self.replicas.range((master, SegmentId(0))..);
@@ -56,9 +56,14 @@ impl Backup<MappedStore> {
         };
         self.frames
             .lend_spare(match self.masters.fenced().any(is_held) {
-                true => wanted.min(SPARES),
+                true => wanted.min(self.spares_for_writes()),
                 false => wanted,
             })
+    }
+
+    /// With this many prepared frames, a worker that opens a replica need not allocate another.
+    pub(crate) fn spares_for_writes(&self) -> usize {
+        self.frames.ahead() + SPARES
     }
 
     /// How many frames are kept prepared when there is time.

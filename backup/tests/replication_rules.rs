@@ -4,7 +4,9 @@
 mod common;
 
 use common::*;
+use ramkeep_backup::{FrameStore, Frames, Geometry, MemoryStore};
 use ramkeep_wire::backup::BackupRequest;
+use ramkeep_wire::envelope::{Envelope, Header, Kind};
 use ramkeep_wire::limits::KEPT_OF_FRAMES;
 use ramkeep_wire::replicate::ReplicateStatus::{self, *};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, flags};
@@ -388,5 +390,49 @@ fn proved_length_after_wait(backup: &mut Memory, segment: &Segment) -> u32 {
     match answer.response {
         BackupResponse::Inventory(shown) => shown[0].length,
         other => panic!("no inventory: {other:?}"),
+    }
+}
+
+#[test]
+fn the_frames_allocated_in_advance_stay_while_a_recovery_is_stuck() {
+    let (mut backup, mut crashed) = (backup(200), Segment::new(ServerId(6), 1));
+    send(&mut backup, crashed.grow(9), 0, OPEN);
+    backup.fence(crashed.master);
+    for id in 1..=30 {
+        let ack = send(&mut backup, Segment::new(MASTER, id).grow(9), 0, OPEN);
+        assert_eq!(ack.status, Done);
+    }
+    // Another program fills the file system. Cleaning needs the frames that are left.
+    let store = backup.store_mut();
+    store.limit_room(0);
+    assert_eq!(store.most_frames() - 31, 16);
+}
+
+#[test]
+fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
+    let mut store = MemoryStore::new(Geometry::new(4, 1 << 20).unwrap());
+    Frames::format(&mut store, BOOT).unwrap();
+    let mut backup = reopen(store);
+    backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
+    send(&mut backup, Segment::new(MASTER, 1).grow(100_000), 0, OPEN);
+    let payload = &postcards::encode(&BackupRequest::Fetch {
+        master: MASTER,
+        segment: SEGMENT,
+        offset: 7,
+        length: 90_000,
+    });
+    let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
+    let header = Header::new(Kind::BackupRequest, 1, to, from);
+    let (request, mut copied) = (Envelope { header, payload }, Vec::new());
+    backup.answer(NOW, 1, &request, &mut copied, None).unwrap();
+    assert!(envelope::parse(&copied).is_ok_and(|whole| whole.is_some()));
+    for room in [0, 20, 50_000, copied.len()] {
+        let socket = |front: &[u8], back: &[u8]| {
+            assert!([front, back].concat() == copied);
+            room
+        };
+        let (direct, mut out) = (ramkeep_rpc::DirectSender::new(&socket, 1), Vec::new());
+        (backup.answer(NOW, 1, &request, &mut out, Some(&direct))).unwrap();
+        assert!(out == copied[room..]);
     }
 }

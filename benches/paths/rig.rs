@@ -59,7 +59,7 @@ impl LinkCarrier for Loopback {
 fn backup_turn(backup: Option<&mut Backup<MemoryStore>>, sent: &[u8], acks: &mut Vec<u8>) {
     if let Some(backup) = backup {
         let envelope = Batch::new(sent).next().unwrap();
-        return backup.answer(NOW, 1, &envelope, acks).unwrap();
+        return backup.answer(NOW, 1, &envelope, acks, None).unwrap();
     }
     let header = envelope::parse_header(sent).unwrap().unwrap();
     if header.kind == Kind::Replicate {

@@ -1,5 +1,5 @@
 //! Threads that make free frames resident, so that no worker waits for page faults. One thread
-//! prepares the few frames that are needed next. The other fills a larger stock at low priority.
+//! replaces the frames that are taken. The other fills a larger stock at low priority.
 
 use std::io;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::spares::SPARES;
 const LOWEST_PRIORITY: i32 = 19;
 
 /// The stock is filled after no frame was taken for this long. During a recovery or a bulk load,
-/// only the next frames are prepared.
-const QUIET: Duration = Duration::from_secs(1);
+/// frames are only replaced as they are taken.
+const QUIET: Duration = Duration::from_millis(100);
 
 /// When the stock of prepared frames is filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stock {
-    /// At low priority, after a second in which no frame was taken.
+    /// At low priority, once no frame was taken for a moment.
     WhenQuiet,
     /// At start, with twice as many frames. Refilled as with [`Stock::WhenQuiet`], so that
     /// refilling does not slow a recovery down.
@@ -42,7 +42,11 @@ impl Keeper {
         let usual = core.lock().stock();
         let keeper = Self {
             next: Preparing::start("frame keeper", core, move |frames| {
-                frames.prepare_always(SPARES, Duration::ZERO);
+                while frames.woken.recv().is_ok() {
+                    let wanted = frames.core.lock().spares_for_writes();
+                    // Replace the frame that was taken, and gain on `wanted`.
+                    let _ = (0..=SPARES).all(|_| prepare_one(&frames.core, wanted));
+                }
             })?,
             stock: Preparing::start("frame stock", core, move |frames| {
                 let wanted = match stock {

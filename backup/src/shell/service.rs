@@ -114,7 +114,7 @@ impl Session for BackupSession {
             let Some(envelope) = batch.next() else { break };
             let mut core = self.shared.core.lock();
             let (free, lacked) = (core.free_frames(), core.lacks_room());
-            core.answer(now, self.link, &envelope, out)?;
+            core.answer(now, self.link, &envelope, out, batch.direct())?;
             if core.lacks_room() && !lacked {
                 warn_of_room(&core);
             }

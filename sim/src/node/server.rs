@@ -283,7 +283,7 @@ impl ServerNode {
             return Ok(());
         }
         let backup = self.core.backup().expect("nothing else is served");
-        backup.lock().answer(now, inbound.0, envelope, out)?;
+        backup.lock().answer(now, inbound.0, envelope, out, None)?;
         if let Some(liar) = &mut self.liar {
             *out = liar.answer(envelope, std::mem::take(out));
         }
