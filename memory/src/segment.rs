@@ -58,6 +58,10 @@ struct FreeList {
     released: Vec<u32>,
     /// Slots from here on were never claimed.
     fresh: u32,
+    /// The never-claimed slots below this one are resident.
+    populated: u32,
+    /// Those below this one will be claimed soon.
+    expected: u32,
     /// Retired slots that guards still hold back, and one whose pages are being given back.
     held_back: u32,
 }
@@ -185,25 +189,34 @@ impl SegmentMemory {
         }
     }
 
-    /// Makes the next never-claimed slot resident, and returns whether there is one. The first call
-    /// for a slot may take tens of milliseconds, so use a background thread.
+    /// Announces claims for so many `bytes`. [`Self::populate_next`] then goes that far ahead.
+    pub fn expect(&self, bytes: u64) {
+        let slots = u32::try_from(bytes / self.inner.slot_size as u64).unwrap_or(u32::MAX);
+        let mut free = self.inner.lock_free();
+        let fresh = slots.saturating_sub(free.reusable.len() as u32);
+        free.expected = free.expected.max(free.fresh.saturating_add(fresh));
+    }
+
+    /// Makes the next never-claimed slot resident, or else one more of those that are expected.
+    /// Returns false if they all are. A slot may take tens of milliseconds, so use a background
+    /// thread.
     pub fn populate_next(&self) -> bool {
-        let fresh = self.inner.lock_free().fresh as usize;
-        let start = fresh * self.inner.slot_size;
-        let exists = fresh < self.slots();
-        if exists {
-            // Harmless if the slot was claimed meanwhile: its contents do not change.
-            self.inner
-                .mapping
-                .populate(start..start + self.inner.slot_size);
+        let mut free = self.inner.lock_free();
+        let next = free.populated.max(free.fresh) as usize;
+        if next >= self.slots().min(free.expected.max(free.fresh + 1) as usize) {
+            return false;
         }
-        exists
+        free.populated = next as u32 + 1;
+        drop(free);
+        // Harmless if the slot was claimed meanwhile: its contents do not change.
+        let start = next * self.inner.slot_size;
+        (self.inner.mapping).populate(start..start + self.inner.slot_size);
+        true
     }
 
     /// Makes all slots resident, as [`populate_next`](Self::populate_next) does with one.
     pub fn populate_all(&self) {
         let (len, step) = (self.inner.mapping.len(), self.inner.slot_size);
-        // Slot by slot: the system lets no other thread of the process map anything meanwhile.
         for start in (0..len).step_by(step) {
             self.inner.mapping.populate(start..(start + step).min(len));
             std::thread::yield_now();

@@ -192,6 +192,17 @@ fn populating_changes_nothing_but_residence() {
 }
 
 #[test]
+fn populating_goes_as_far_ahead_as_claims_are_expected() {
+    let memory = memory(9, 8192);
+    let populated = || (0..99).take_while(|_| memory.populate_next()).count();
+    assert_eq!([populated(), populated()], [1, 0]);
+    memory.expect(4 * 8192);
+    assert_eq!(populated(), 3);
+    memory.expect(u64::MAX);
+    assert_eq!(populated(), 5);
+}
+
+#[test]
 fn readers_never_see_a_byte_change_while_slots_are_reused() {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
     const SIZE: usize = 256;

@@ -223,15 +223,11 @@ impl Store {
 
     /// Faults in the memory that is needed next, and releases log memory that the index now needs.
     /// Call from a background thread, about ten times a second.
-    /// Returns true if it gave memory back instead; there may be more to give.
+    /// Returns true if it took or gave a segment's memory; there may be more to do.
     pub fn populate_ahead(&self) -> bool {
         self.index.populate_ahead();
         let segments = self.writer().segments();
-        let released = self.memory.release_beyond(segments);
-        if !released {
-            self.memory.populate_next();
-        }
-        released
+        self.memory.release_beyond(segments) || self.memory.populate_next()
     }
 
     /// The log's durable position.

@@ -27,11 +27,13 @@ pub(super) fn populate_ahead(
             plane.master().store().populate();
         }
         while let Some(plane) = weak.upgrade() {
-            let is_done = !plane.master().store().populate_ahead() && plane.master().is_calm();
+            let has_more = plane.master().store().populate_ahead();
+            let is_calm = plane.master().is_calm();
             drop(plane);
-            match is_done {
-                true => calm.wait(CALM_WAIT),
-                false => replays.wait(POPULATE),
+            match (has_more, is_calm) {
+                (true, _) => std::thread::yield_now(),
+                (false, true) => calm.wait(CALM_WAIT),
+                (false, false) => replays.wait(POPULATE),
             }
         }
     };

@@ -74,7 +74,7 @@ impl Gather {
             backup.fetches += 1;
         }
         let mut contents = self.spare.pop().unwrap_or_default();
-        contents.reserve_exact(length as usize);
+        ramkeep_memory::reserve_huge(&mut contents, (length as usize).next_power_of_two());
         self.fetches.push(Fetch {
             from,
             claim: self.claim(segment, kind, length),
