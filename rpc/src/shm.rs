@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_memory::{Awaited, Rings};
+use ramkeep_memory::{Awaited, NARROW_BYTES, Rings};
 use rustix::io::Errno;
 use rustix::net::{
     self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -32,7 +32,8 @@ use tokio::task::AbortHandle;
 use crate::poller::{Poller, Watched};
 use crate::watched::WatchedSocket;
 
-/// A ring that has grown gives its memory back when nothing was sent for this long.
+/// A ring that has grown gives its memory back when it took less than [`NARROW_BYTES`] in this
+/// time.
 const TRIM_AFTER: Duration = Duration::from_secs(1);
 /// Wide rings in which a process sends. What does not fit a ring costs another copy and a wait.
 const MAX_WIDE_RINGS: usize = 32;
@@ -337,13 +338,16 @@ impl Watched for ShmState {
     }
 }
 
-/// Trims the outgoing ring once it is idle. Ends then, or with the stream.
+/// Trims the outgoing ring once it is nearly idle. Ends then, or with the stream.
 async fn trim_when_idle(stream: Weak<ShmState>) {
     let mut before = None;
     let mut is_trimmed = |state: Arc<ShmState>| {
         let mut width = state.sending.lock();
         let written = state.rings.written();
-        if before.replace(written) == Some(written) {
+        let sent = before
+            .replace(written)
+            .map(|before| written.wrapping_sub(before));
+        if sent.is_some_and(|sent| sent < NARROW_BYTES as u64) {
             state.rings.trim();
         }
         let has_grown = state.rings.has_grown();
@@ -378,7 +382,7 @@ fn receive_file(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
 mod tests {
     use std::os::unix::net::UnixStream;
 
-    use ramkeep_memory::{NARROW_BYTES, RING_BYTES};
+    use ramkeep_memory::RING_BYTES;
 
     use super::*;
 

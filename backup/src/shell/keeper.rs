@@ -16,8 +16,8 @@ use crate::spares::SPARES;
 /// The lowest priority that there is.
 const LOWEST_PRIORITY: i32 = 19;
 
-/// The stock is filled after no frame was taken for this long. During a recovery or a bulk load,
-/// frames are only replaced as they are taken.
+/// The stock is filled after no frame was taken for this long. During a recovery or a fast
+/// load, frames are only replaced as they are taken.
 const QUIET: Duration = Duration::from_millis(100);
 
 /// When the stock of prepared frames is filled.

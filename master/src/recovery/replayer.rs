@@ -24,7 +24,7 @@ use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
 
 /// After this many bytes a replay waits until its earlier bytes are durable.
-const MAX_AHEAD: usize = 1 << 20;
+const MAX_AHEAD: usize = 1 << 19;
 
 /// The result of a replayer's job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,8 +125,6 @@ pub struct Replayer {
     key: CertificateKey,
     tablets: Vec<LostTablet>,
     sieve: Sieve,
-    /// Each member of the team gets about an equal share of the log.
-    team_size: u64,
     /// Some of the log is lost, and with it versions that were used.
     has_losses: bool,
     replay: Option<Replay>,
@@ -149,7 +147,6 @@ impl Replayer {
             key: order.key,
             tablets: order.tablets.clone(),
             sieve: Sieve::new(&order.team),
-            team_size: order.team.len().max(1) as u64,
             has_losses: order.given_up.is_some(),
             replay: None,
             end: None,
@@ -298,7 +295,6 @@ impl Replayer {
                     return Ok(Stepped::Wait);
                 };
                 tracing::info!(bytes = need.total(), "the live data fits in memory");
-                store.memory().expect(need.bytes);
                 self.admitted = true;
                 self.work = ReplayerState::Idle;
                 Ok(Stepped::Said(ReplayerOutcome::Admitted))
@@ -385,9 +381,6 @@ impl Replayer {
         let last = self.last;
         let admitted = self.replay()?.admit_all(store, bytes, last);
         self.admitted = admitted.is_ok() || mutants::REPLAY_BEFORE_PROOF.is_planted();
-        if self.admitted {
-            store.memory().expect(bytes / self.team_size);
-        }
         self.measure(&end)?;
         self.end = Some(end);
         let admitted = self.admitted;

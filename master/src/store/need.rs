@@ -6,7 +6,7 @@ use super::log::Large;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Need {
     /// Bytes of the log that stay in use.
-    pub(crate) bytes: u64,
+    pub(super) bytes: u64,
     /// The large objects among these bytes; `small` is the length of the longest other object.
     pub(super) large: Large,
     pub(super) small: u64,
