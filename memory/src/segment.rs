@@ -60,8 +60,6 @@ struct FreeList {
     fresh: u32,
     /// The never-claimed slots below this one are resident.
     populated: u32,
-    /// Those below this one will be claimed soon.
-    expected: u32,
     /// Retired slots that guards still hold back, and one whose pages are being given back.
     held_back: u32,
 }
@@ -189,21 +187,14 @@ impl SegmentMemory {
         }
     }
 
-    /// Announces claims for so many `bytes`. [`Self::populate_next`] then goes that far ahead.
-    pub fn expect(&self, bytes: u64) {
-        let slots = u32::try_from(bytes / self.inner.slot_size as u64).unwrap_or(u32::MAX);
+    /// Makes one of the next `ahead` never-claimed slots resident, or returns false if they all
+    /// are. Goes at most one slot beyond `most` resident ones, because nothing releases these. A
+    /// slot may take tens of milliseconds, so use a background thread.
+    pub fn populate_next(&self, ahead: usize, most: usize) -> bool {
         let mut free = self.inner.lock_free();
-        let fresh = slots.saturating_sub(free.reusable.len() as u32);
-        free.expected = free.expected.max(free.fresh.saturating_add(fresh));
-    }
-
-    /// Makes the next never-claimed slot resident, or else one more of those that are expected.
-    /// Returns false if they all are. A slot may take tens of milliseconds, so use a background
-    /// thread.
-    pub fn populate_next(&self) -> bool {
-        let mut free = self.inner.lock_free();
+        let ahead = ahead.min(most.saturating_sub(free.touched()).max(1));
         let next = free.populated.max(free.fresh) as usize;
-        if next >= self.slots().min(free.expected.max(free.fresh + 1) as usize) {
+        if next >= self.slots().min(free.fresh as usize + ahead) {
             return false;
         }
         free.populated = next as u32 + 1;

@@ -178,28 +178,30 @@ fn slots_whose_pages_were_given_back_are_as_good_as_before() {
 #[test]
 fn populating_changes_nothing_but_residence() {
     let memory = memory(2, 8192);
-    assert!(memory.populate_next());
+    assert!(memory.populate_next(1, 2));
     let mut appender = memory.claim().unwrap();
     appender.append(b"kept").unwrap();
-    assert!(memory.populate_next());
+    assert!(memory.populate_next(1, 2));
     assert_eq!(
         memory.slice(&memory.pin(), appender.slot(), 0..4),
         Some(&b"kept"[..])
     );
     let _second = memory.claim().unwrap();
-    assert!(!memory.populate_next());
+    assert!(!memory.populate_next(1, 2));
     assert_eq!(memory.touched_slots(), 2);
 }
 
 #[test]
-fn populating_goes_as_far_ahead_as_claims_are_expected() {
+fn populating_goes_ahead_only_within_the_budget() {
     let memory = memory(9, 8192);
-    let populated = || (0..99).take_while(|_| memory.populate_next()).count();
-    assert_eq!([populated(), populated()], [1, 0]);
-    memory.expect(4 * 8192);
-    assert_eq!(populated(), 3);
-    memory.expect(u64::MAX);
-    assert_eq!(populated(), 5);
+    let _first = memory.claim().unwrap();
+    let populated = |(ahead, most)| {
+        (0..99)
+            .take_while(|_| memory.populate_next(ahead, most))
+            .count()
+    };
+    let asked = [(5, 1), (5, 1), (5, 4), (5, 9), (99, 99)];
+    assert_eq!(asked.map(populated), [1, 0, 2, 2, 3]);
 }
 
 #[test]

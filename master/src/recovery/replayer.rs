@@ -24,7 +24,7 @@ use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
 
 /// After this many bytes a replay waits until its earlier bytes are durable.
-const MAX_AHEAD: usize = 1 << 19;
+const MAX_AHEAD: usize = 1 << 20;
 
 /// The result of a replayer's job.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -34,6 +34,9 @@ use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
 
+/// Further segments that are made resident ahead for replays, which fill one in milliseconds.
+const POPULATED_FOR_REPLAYS: usize = 4;
+
 /// The index's buckets may take `1 / INDEX_SHARE` of the memory.
 const INDEX_SHARE: u64 = 2;
 
@@ -226,8 +229,11 @@ impl Store {
     /// Returns true if it took or gave a segment's memory; there may be more to do.
     pub fn populate_ahead(&self) -> bool {
         self.index.populate_ahead();
-        let segments = self.writer().segments();
-        self.memory.release_beyond(segments) || self.memory.populate_next()
+        let writer = self.writer();
+        let (segments, promised) = (writer.segments(), writer.account.promised.bytes);
+        drop(writer);
+        let for_replays = POPULATED_FOR_REPLAYS.min(promised as usize / self.memory.slot_size());
+        self.memory.release_beyond(segments) || self.memory.populate_next(1 + for_replays, segments)
     }
 
     /// The log's durable position.
