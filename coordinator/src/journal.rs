@@ -162,7 +162,7 @@ pub fn append_record(out: &mut Vec<u8>, index: u64, payload: &[u8]) -> Result<()
 }
 
 fn record_crc(len: u32, index: u64, payload: &[u8]) -> u32 {
-    crc32c_of([&len.to_le_bytes(), &index.to_le_bytes(), payload])
+    crc32c_of(&[&len.to_le_bytes(), &index.to_le_bytes(), payload])
 }
 
 /// The whole record at the front of `bytes`, if one is there.
@@ -266,7 +266,7 @@ pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u
     check_snapshot_len(payload.len() as u64)?;
     let mut bytes = opening(SNAPSHOT_MAGIC, owner, index);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
-    let crc = crc32c_of([&bytes, payload]);
+    let crc = crc32c_of(&[&bytes, payload]);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes.extend_from_slice(payload);
     Ok(bytes)
@@ -281,7 +281,7 @@ pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), Journal
         return Err(JournalError::Foreign("snapshot"));
     };
     check_snapshot_len(len)?;
-    let fits = len == payload.len() as u64 && crc32c_of([&head[..48], payload]) == crc;
+    let fits = len == payload.len() as u64 && crc32c_of(&[&head[..48], payload]) == crc;
     if !fits {
         return Err(JournalError::Checksum("snapshot"));
     }

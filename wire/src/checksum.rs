@@ -1,5 +1,8 @@
 //! CRC-32C, and arithmetic on it that saves passes over bytes.
 //!
+//! The library's loops are compiled with their caller, and are 30 times slower without optimisation.
+//! So they stay in this crate, which is optimised in debug builds too.
+//!
 //! A CRC is the remainder of a polynomial, so it is linear: each part of a message adds its own
 //! remainder, times x to the number of bits that follow. The highest bit of a word stands for x^0.
 
@@ -21,15 +24,15 @@ const FACTORS: [u32; usize::BITS as usize] = {
 
 /// The CRC-32C of `bytes`.
 #[must_use]
-#[inline]
+#[inline(never)]
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
 /// The CRC-32C of `parts`, one after the other.
 #[must_use]
-#[inline]
-pub fn crc32c_of<const N: usize>(parts: [&[u8]; N]) -> u32 {
+#[inline(never)]
+pub fn crc32c_of(parts: &[&[u8]]) -> u32 {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     parts.iter().for_each(|part| digest.update(part));
     digest.finalize() as u32

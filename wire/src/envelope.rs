@@ -307,7 +307,7 @@ pub fn append(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
 /// The checksum of an envelope: of all bytes but its own.
 #[inline]
 fn checksum(envelope: &[u8]) -> u32 {
-    crc32c_of([&envelope[..12], &envelope[16..]])
+    crc32c_of(&[&envelope[..12], &envelope[16..]])
 }
 
 #[cfg(test)]
