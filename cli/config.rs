@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::json;
 
+use crate::args::CliCommand;
+use crate::cluster::plan;
 use crate::columns::Columns;
-use crate::connect::ConnectArgs;
+use crate::connect::{self, ConnectArgs};
 use crate::constants;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
@@ -17,6 +19,8 @@ use crate::settings::{Layers, Setting, SettingSource};
 
 /// How long `config show` waits for a cluster. The command is of use without one too.
 const SHOW_PATIENCE: Duration = Duration::from_secs(1);
+/// The commands whose settings `config show` lists beside those of clients.
+const SHOWN_COMMANDS: [&str; 3] = ["up", "coordinator", "server"];
 
 /// `config`.
 #[derive(Clone, Debug, Subcommand)]
@@ -39,14 +43,21 @@ impl ShowArgs {
     /// Prints the settings of one command, or those of clients, of processes and of the cluster.
     pub(crate) async fn run(&self, layers: &Layers, output: Printer) -> Result<(), Failure> {
         if !self.command.is_empty() {
-            return print(&layers.of_command(&self.command)?, "", output);
+            return print(&layers.of_command(&self.command, check)?, "", output);
         }
+        connect::parse(&self.connect.addresses())?;
         let mut settings = layers.own();
         // Every command that talks to a cluster has the flags of this one.
         settings.iter_mut().for_each(|one| one.command.clear());
-        for command in ["up", "coordinator", "server"] {
-            let all = layers.of_command(&[command.into()])?;
-            settings.extend(all.into_iter().filter(|one| one.command == command));
+        for (name, has_table) in layers.command_names() {
+            let (words, name) = (Vec::from_iter(name.iter().map(Into::into)), name.join(" "));
+            // Values that are meant for other commands need not fit together in this one.
+            let all = layers
+                .of_command(&words, |all| if has_table { check(all) } else { Ok(()) })
+                .map_err(|failure| failure.because(format_args!("`{name}` refuses this")))?;
+            if SHOWN_COMMANDS.contains(&name.as_str()) {
+                settings.extend(all.into_iter().filter(|one| one.command == name));
+            }
         }
         let Some(kept) = self.of_cluster().await else {
             let note = "\nNo cluster told its settings; `ramkeep status` says why.";
@@ -70,6 +81,21 @@ impl ShowArgs {
                 source: SettingSource::Cluster,
             }),
         )
+    }
+}
+
+/// Refuses what a command refuses of its flags before it opens a file or a port.
+fn check(matches: &ArgMatches) -> Result<(), Failure> {
+    let own = std::iter::successors(Some(matches), |above| Some(above.subcommand()?.1)).last();
+    // The flag of `up` and of drills with this name is a number.
+    if let Some(Ok(Some(addresses))) = own.map(|own| own.try_get_many::<String>("coordinators")) {
+        connect::parse(&Vec::from_iter(addresses.cloned()))?;
+    }
+    match CliCommand::from_arg_matches(matches) {
+        Ok(CliCommand::Up(args)) => plan::check(&args),
+        Ok(CliCommand::Coordinator(args)) => args.check(),
+        // The parser has checked all values. An error here is a missing argument.
+        _ => Ok(()),
     }
 }
 

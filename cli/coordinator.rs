@@ -36,6 +36,15 @@ pub(crate) struct CoordinatorArgs {
     credentials: CredentialArgs,
 }
 
+impl CoordinatorArgs {
+    /// Refuses a group or a duration that no coordinator starts with.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        self.run.group()?;
+        self.run.timing()?;
+        self.run.settings().map(drop)
+    }
+}
+
 #[derive(Clone, Debug, Subcommand)]
 enum CoordinatorSubcommand {
     /// Replace a lost coordinator with one that has asked to join

@@ -207,7 +207,8 @@ fn credentials(
     })
 }
 
-fn check(args: &UpArgs) -> Result<(), Failure> {
+/// Refuses numbers of processes and copies that make no cluster.
+pub(crate) fn check(args: &UpArgs) -> Result<(), Failure> {
     if !GROUP_SIZES.contains(&(args.coordinators as usize)) {
         return Err(Failure::usage(format_args!(
             "--coordinators {}: a group has 1, 3 or 5",

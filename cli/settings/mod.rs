@@ -6,15 +6,17 @@
 //! named after a command applies to that command only, and wins. An unknown name is refused, so
 //! that typos are noticed. An unknown variable causes only a warning: others set variables too.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod choice;
+mod file;
+
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::builder::FalseyValueParser;
-use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, value_parser};
-use toml::{Table, Value};
+use clap::{Arg, ArgMatches, Command, FromArgMatches, Id, value_parser};
 
+use self::choice::{Choice, Choices};
+use self::file::ConfigFile;
 use crate::failure::{Failure, FailureKind};
 use crate::output::Printer;
 
@@ -23,6 +25,7 @@ const CONFIG_FLAG: &str = "--config";
 const CONFIG_VARIABLE: &str = "RAMKEEP_CONFIG";
 
 /// Where the value of a setting comes from.
+#[derive(Clone)]
 pub(crate) enum SettingSource {
     Flag,
     /// With the name of the variable.
@@ -83,32 +86,40 @@ impl Setting {
 /// The command line over the environment, the configuration file and the defaults.
 pub(crate) struct Layers {
     arguments: Vec<OsString>,
+    /// The parser. It knows which variable a flag has, but reads none.
     command: Command,
-    file: File,
+    file: ConfigFile,
+    /// The variables of all flags.
+    variables: BTreeSet<OsString>,
 }
 
 impl Layers {
-    /// Reads the configuration file and the variables for the flags of `command`.
+    /// Reads the configuration file for the flags of `command`.
     pub(crate) fn read(command: Command, arguments: Vec<OsString>) -> Result<Self, Failure> {
-        let mut file = File::default();
-        if let Some(path) = config_path(&arguments) {
-            file.flatten(&read(&path)?, "");
-            file.path = path;
+        let (mut keys, mut variables) = (BTreeSet::new(), BTreeSet::new());
+        for (path, one) in commands(&command, &[]) {
+            for (arg, long) in (one.get_arguments()).filter_map(|arg| Some((arg, arg.get_long()?)))
+            {
+                keys.insert([&path[..], &[long]].concat().join("."));
+                keys.extend(takes_top_level_key(arg).then(|| long.to_owned()));
+                variables.extend(variable(arg));
+            }
         }
-        let command = file.apply(command, "");
-        file.check().map_err(Failure::usage)?;
+        let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys));
         Ok(Self {
+            file: file.transpose()?.unwrap_or_default(),
             arguments,
             command,
-            file,
+            variables,
         })
     }
 
     /// Parses the command line.
     pub(crate) fn parse<T: FromArgMatches>(&self) -> Result<T, Failure> {
-        let matches = self.command.clone().try_get_matches_from(&self.arguments);
-        let parsed = matches.and_then(|matches| T::from_arg_matches(&matches));
-        parsed.map_err(|error| self.explain(error.into()))
+        let choices = self.choose(&self.arguments)?;
+        let matches = self.matches(self.parser(), &choices, &self.arguments);
+        let parsed = matches.and_then(|matches| Ok(T::from_arg_matches(&matches)?));
+        parsed.map_err(|failure| self.explain(failure))
     }
 
     /// Adds to a failure which variables and keys of the file gave the settings that it names.
@@ -117,31 +128,13 @@ impl Layers {
         if matches!(failure, Failure::Failed(FailureKind::NoQuorum, _)) {
             return failure;
         }
-        match self.origins(&failure.to_string()) {
-            Some(origins) => failure.because(origins),
-            None => failure,
-        }
-    }
-
-    fn origins(&self, message: &str) -> Option<String> {
-        let named = self
-            .own()
-            .into_iter()
-            .filter(|one| one.is_named_in(message));
-        let origins = named.filter_map(|Setting { name, source, .. }| {
-            Some(format!(
-                "--{name} comes from the {} {}",
-                source.kind(),
-                source.origin()?
-            ))
-        });
-        origins.reduce(|all, next| format!("{all}; {next}"))
+        with_origins(failure, &self.own())
     }
 
     /// Warns of each `RAMKEEP_*` variable that no command reads.
     pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
         for (name, value) in std::env::vars_os() {
-            let is_known = self.file.variables.contains(&name);
+            let is_known = self.variables.contains(&name);
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
             // Kubernetes sets these for each service whose name begins with `ramkeep`.
             let is_of_service = name.contains("_SERVICE_")
@@ -157,72 +150,159 @@ impl Layers {
 
     /// The settings of this process, even if they are wrong.
     pub(crate) fn own(&self) -> Vec<Setting> {
-        let parser = lenient(self.command.clone()).ignore_errors(true);
-        let matches = parser.try_get_matches_from(&self.arguments);
-        matches.map_or(Vec::new(), |matches| {
-            self.settings(&self.command, &matches, "")
-        })
+        let choices = self.choose(&self.arguments);
+        choices.map_or(Vec::new(), |all| self.settings(&all, &self.arguments))
     }
 
-    /// The settings that another command would get. `words` are its name and its flags.
-    pub(crate) fn of_command(&self, words: &[OsString]) -> Result<Vec<Setting>, Failure> {
-        let arguments = self.arguments.iter().take(1).chain(words);
-        let matches = lenient(self.command.clone()).try_get_matches_from(arguments)?;
-        Ok(self.settings(&self.command, &matches, ""))
+    /// The settings that another command would get. `words` are its name and its flags. Refuses
+    /// what its parser or `check` refuses, except that a required argument may be missing.
+    pub(crate) fn of_command(
+        &self,
+        words: &[OsString],
+        check: impl FnOnce(&ArgMatches) -> Result<(), Failure>,
+    ) -> Result<Vec<Setting>, Failure> {
+        let line: Vec<_> = self
+            .arguments
+            .iter()
+            .take(1)
+            .chain(words)
+            .cloned()
+            .collect();
+        let choices = self.choose(&line)?;
+        let settings = self.settings(&choices, &line);
+        let checked = self
+            .matches(undemanding(self.parser()), &choices, &line)
+            .and_then(|matches| choices.check_excluded().and_then(|()| check(&matches)));
+        checked.map_err(|failure| with_origins(failure, &settings))?;
+        Ok(settings)
     }
 
-    /// The settings of `command`, whose keys begin with `prefix`, and of its chosen subcommand.
-    fn settings(&self, command: &Command, matches: &ArgMatches, prefix: &str) -> Vec<Setting> {
-        let setting = |arg: &Arg| {
-            let (id, name) = (arg.get_id().as_str(), arg.get_long()?.to_owned());
-            let key = self.file.used.get(&format!("{prefix}{name}"));
-            let source = match (matches.value_source(id), key) {
-                (Some(ValueSource::CommandLine), _) => SettingSource::Flag,
-                (Some(ValueSource::EnvVariable), _) => {
-                    SettingSource::Variable(arg.get_env()?.display().to_string())
-                }
-                (_, Some(key)) => {
-                    SettingSource::File(format!("{} ({key})", self.file.path.display()))
-                }
-                (_, None) => SettingSource::Default,
-            };
-            let values = matches.get_raw(id).into_iter().flatten();
-            Some(Setting {
-                command: prefix.trim_end_matches('.').replace('.', " "),
-                name,
-                values: values.map(|value| value.display().to_string()).collect(),
-                source,
-            })
-        };
-        let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
-        let mut settings: Vec<_> = shown.filter_map(setting).collect();
-        if let Some((name, matches)) = matches.subcommand()
-            && let Some(below) = command.find_subcommand(name)
-        {
-            // `coordinator replace` has some flags of `coordinator` again.
-            let own = self.settings(below, matches, &format!("{prefix}{name}."));
-            settings.retain(|above| own.iter().all(|one| one.name != above.name));
-            settings.extend(own);
+    /// The name of each command that has flags, and whether the file has a table for it.
+    pub(crate) fn command_names(&self) -> Vec<(Vec<&str>, bool)> {
+        let all = commands(&self.command, &[]).into_iter().skip(1);
+        all.filter(|(_, one)| one.get_arguments().next().is_some())
+            .map(|(path, _)| (path.clone(), self.file.has_table(&(path.join(".") + "."))))
+            .collect()
+    }
+
+    /// A parser of the command line alone.
+    fn parser(&self) -> Command {
+        with_each_arg(self.command.clone(), |arg| arg.env(None))
+    }
+
+    /// Fails only to show the help or the version.
+    fn choose(&self, line: &[OsString]) -> Result<Choices, Failure> {
+        match lenient(self.parser()).try_get_matches_from(line) {
+            Ok(typed) => Ok(Choices::make(&self.command, &typed, &self.file)),
+            Err(help) => {
+                let described = with_each_arg(self.command.clone(), |arg| match variable(&arg) {
+                    Some(name) => arg.env(name).hide_env_values(true),
+                    None => arg,
+                });
+                let full = described.try_get_matches_from(line).err();
+                Err(full.unwrap_or(help).into())
+            }
         }
-        settings
+    }
+
+    fn matches(
+        &self,
+        parser: Command,
+        choices: &Choices,
+        line: &[OsString],
+    ) -> Result<ArgMatches, Failure> {
+        Ok(parser.try_get_matches_from(choices.complete(&self.command, line)?)?)
+    }
+
+    /// The values of all flags that help shows.
+    fn settings(&self, choices: &Choices, line: &[OsString]) -> Vec<Setting> {
+        let typed = lenient(self.parser()).try_get_matches_from(line).ok();
+        let below = std::iter::successors(typed.as_ref(), |above| Some(above.subcommand()?.1));
+        let typed = below.last();
+        let setting = |flag: &Choice| {
+            let values: Vec<_> = match flag.source.origin() {
+                Some(_) => flag.values.iter().map(OsString::as_os_str).collect(),
+                None => {
+                    let raw = typed.and_then(|typed| typed.get_raw(flag.arg.get_id().as_str()));
+                    raw.into_iter().flatten().collect()
+                }
+            };
+            Setting {
+                command: match flag.arg.is_global_set() {
+                    true => String::new(),
+                    false => choices.path.join(" "),
+                },
+                name: flag.name.clone(),
+                values: values.iter().map(|one| one.display().to_string()).collect(),
+                source: flag.source.clone(),
+            }
+        };
+        let shown = choices.flags.iter().filter(|flag| !flag.arg.is_hide_set());
+        shown.map(setting).collect()
     }
 }
 
-/// The same parser, but it takes any value and requires none.
+/// Adds to a failure where those of `settings` that it names come from.
+fn with_origins(failure: Failure, settings: &[Setting]) -> Failure {
+    let message = failure.to_string();
+    let named = settings.iter().filter(|one| one.is_named_in(&message));
+    let origins = named.filter_map(|Setting { name, source, .. }| {
+        let (kind, origin) = (source.kind(), source.origin()?);
+        Some(format!("--{name} comes from the {kind} {origin}"))
+    });
+    let new = origins.filter(|origin| !message.contains(origin));
+    new.fold(failure, Failure::because)
+}
+
+/// `command`, whose name is `path`, and all commands below it.
+fn commands<'a>(command: &'a Command, path: &[&'a str]) -> Vec<(Vec<&'a str>, &'a Command)> {
+    let below = command.get_subcommands();
+    let below = below.flat_map(|one| commands(one, &[path, &[one.get_name()]].concat()));
+    [(path.to_vec(), command)]
+        .into_iter()
+        .chain(below)
+        .collect()
+}
+
+fn with_each_arg(command: Command, change: fn(Arg) -> Arg) -> Command {
+    let command = command.mut_args(change);
+    command.mut_subcommands(|below| with_each_arg(below, change))
+}
+
+/// The same parser, but it takes any value and goes on after an error.
 fn lenient(command: Command) -> Command {
     let relax = |arg: Arg| match arg.get_action().takes_values() {
-        true => arg.required(false).value_parser(value_parser!(OsString)),
+        true => arg.value_parser(value_parser!(OsString)),
         false => arg,
     };
-    command.mut_args(relax).mut_subcommands(lenient)
+    with_each_arg(command, relax).ignore_errors(true)
+}
+
+/// The same parser, but it requires no argument.
+fn undemanding(command: Command) -> Command {
+    let groups: Vec<Id> = (command.get_groups().map(|group| group.get_id().clone())).collect();
+    let command = groups.iter().fold(command, |command, id| {
+        command.mut_group(id, |group| group.required(false))
+    });
+    let command = command.mut_args(|arg| arg.required(false));
+    command.mut_subcommands(undemanding)
 }
 
 /// The environment variable of a long flag.
-fn variable(long: &str) -> String {
-    format!("{PREFIX}{}", long.to_uppercase().replace('-', "_"))
+fn variable(arg: &Arg) -> Option<OsString> {
+    let usual = format!(
+        "{PREFIX}{}",
+        arg.get_long()?.to_uppercase().replace('-', "_")
+    );
+    Some(arg.get_env().map_or(usual.into(), OsString::from))
 }
 
-/// Finds `--config` before the arguments are parsed, because the file supplies their defaults.
+/// A flag that names its own variable means something else than other flags of its name.
+fn takes_top_level_key(arg: &Arg) -> bool {
+    arg.get_env().is_none()
+}
+
+/// Finds `--config` before the arguments are parsed, because the file supplies some of them.
 fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
     let mut rest = arguments
         .iter()
@@ -242,121 +322,4 @@ fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
     std::env::var_os(CONFIG_VARIABLE)
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
-}
-
-fn read(path: &Path) -> Result<Table, Failure> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::usage(format_args!("cannot read {}: {error}", path.display())))?;
-    text.parse().map_err(|error: toml::de::Error| {
-        Failure::usage(format_args!("{} is not TOML: {error}", path.display()))
-    })
-}
-
-/// The file's values by dotted name: `port`, `up.port`, `table.create.deadline`.
-#[derive(Default)]
-struct File {
-    path: PathBuf,
-    values: BTreeMap<String, Value>,
-    /// Names that no flag has asked for.
-    unused: BTreeSet<String>,
-    /// A name with a value that no flag can have.
-    wrong: Option<String>,
-    /// For each flag that the file sets, by the flag's dotted name: the key that sets it.
-    used: BTreeMap<String, String>,
-    /// The variables of all flags.
-    variables: BTreeSet<OsString>,
-}
-
-impl File {
-    fn check(&self) -> Result<(), String> {
-        let path = self.path.display();
-        match (&self.wrong, self.unused.first()) {
-            (Some(name), _) => Err(format!(
-                "`{name}` in {path} must be text, a number, true or false"
-            )),
-            (None, Some(name)) => Err(format!(
-                "{path} sets `{name}`, which is not a known flag there; see `ramkeep help`"
-            )),
-            (None, None) => Ok(()),
-        }
-    }
-
-    fn flatten(&mut self, table: &Table, prefix: &str) {
-        for (name, value) in table {
-            let dotted = format!("{prefix}{name}");
-            match value {
-                Value::Table(inner) => self.flatten(inner, &format!("{dotted}.")),
-                _ => {
-                    self.unused.insert(dotted.clone());
-                    self.values.insert(dotted, value.clone());
-                }
-            }
-        }
-    }
-
-    /// Sets the flags of `command`, whose own values begin with `prefix`, and of those below it.
-    fn apply(&mut self, command: Command, prefix: &str) -> Command {
-        let mut command = command.mut_args(|arg| match arg.get_long().map(str::to_owned) {
-            Some(long) => self.set(with_variable(arg, &long), &long, prefix),
-            None => arg,
-        });
-        let below: Vec<String> = command
-            .get_subcommands()
-            .map(|sub| sub.get_name().to_owned())
-            .collect();
-        for name in below {
-            let prefix = format!("{prefix}{name}.");
-            command = command.mut_subcommand(&name, |sub| self.apply(sub, &prefix));
-        }
-        command
-    }
-
-    fn set(&mut self, arg: Arg, long: &str, prefix: &str) -> Arg {
-        self.variables.extend(arg.get_env().map(OsString::from));
-        let own = format!("{prefix}{long}");
-        self.unused.remove(&own);
-        let mut found = self.values.get(&own).map(|value| (own, value));
-        // A flag with a custom variable has a different meaning, so top-level keys do not apply.
-        if arg.get_env() == Some(variable(long).as_ref()) {
-            self.unused.remove(long);
-            found = found.or_else(|| self.values.get(long).map(|value| (long.to_owned(), value)));
-        }
-        let Some((name, value)) = found else {
-            return arg;
-        };
-        self.used.insert(format!("{prefix}{long}"), name.clone());
-        match texts(value) {
-            Some(texts) => arg.required(false).default_values(texts),
-            None => {
-                self.wrong = Some(name);
-                arg
-            }
-        }
-    }
-}
-
-fn with_variable(arg: Arg, long: &str) -> Arg {
-    let arg = match arg.get_action() {
-        ArgAction::SetTrue => arg.value_parser(FalseyValueParser::new()),
-        _ => arg,
-    };
-    let arg = arg.hide_env_values(true);
-    match arg.get_env() {
-        Some(_) => arg,
-        None => arg.env(variable(long)),
-    }
-}
-
-fn texts(value: &Value) -> Option<Vec<String>> {
-    match value {
-        Value::String(text) => Some(vec![text.clone()]),
-        Value::Integer(number) => Some(vec![number.to_string()]),
-        Value::Float(number) => Some(vec![number.to_string()]),
-        Value::Boolean(flag) => Some(vec![flag.to_string()]),
-        Value::Array(values) => {
-            let nested: Option<Vec<_>> = values.iter().map(texts).collect();
-            nested.map(|texts| texts.into_iter().flatten().collect())
-        }
-        Value::Datetime(_) | Value::Table(_) => None,
-    }
 }

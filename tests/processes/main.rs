@@ -20,6 +20,7 @@ mod loading;
 mod memory;
 mod once;
 mod rights;
+mod settings;
 mod starting;
 mod supervision;
 mod tables;

@@ -1,0 +1,234 @@
+//! Chooses the source of each flag of one command line, and writes the flags that variables and the
+//! file set into that line. So the parser checks all settings alike, wherever they come from.
+//!
+//! # Invariants
+//! 1. Of two settings that exclude each other, the one from the weaker source is left out. Two from
+//!    the same source are both passed on, to be refused.
+//! 2. A switch that is off excludes nothing. A switch that is neither on nor off is refused.
+//! 3. Only the command line lets `--insecure` win over a key or a certificate.
+
+use std::ffi::{OsStr, OsString};
+
+use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+
+use super::file::ConfigFile;
+use super::{SettingSource, takes_top_level_key, variable};
+use crate::failure::Failure;
+
+/// Flags that exclude each other although the parser does not know it: the commands refuse them.
+const EXCLUDED: [[&str; 2]; 5] = [
+    ["insecure", "key-file"],
+    ["insecure", "certificate"],
+    ["insecure", "authority"],
+    ["insecure", "encrypt"],
+    ["prometheus", "json"],
+];
+
+/// The sources, from the weakest to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Strength {
+    Unset,
+    TopOfFile,
+    TableOfFile,
+    Variable,
+    CommandLine,
+}
+
+/// One flag, and the source that sets it.
+pub(super) struct Choice {
+    pub(super) arg: Arg,
+    /// The flag without its dashes.
+    pub(super) name: String,
+    pub(super) source: SettingSource,
+    /// From a variable or the file.
+    pub(super) values: Vec<OsString>,
+    strength: Strength,
+}
+
+/// The flags of one command line.
+pub(super) struct Choices {
+    /// The command's name, as in `table create`.
+    pub(super) path: Vec<String>,
+    /// The common flags, then the command's own.
+    pub(super) flags: Vec<Choice>,
+}
+
+impl Choices {
+    /// `typed` is what `root` makes of the command line alone.
+    pub(super) fn make(root: &Command, typed: &ArgMatches, file: &ConfigFile) -> Self {
+        let (mut path, mut command, mut matches) = (Vec::new(), root, typed);
+        while let Some((name, below)) = matches.subcommand()
+            && let Some(found) = command.find_subcommand(name)
+        {
+            path.push(name.to_owned());
+            (command, matches) = (found, below);
+        }
+        let prefix = path.join(".") + ".";
+        let common = root.get_arguments().map(|arg| (arg, ""));
+        let own = command.get_arguments().filter(|_| !path.is_empty());
+        let all = common.chain(own.map(|arg| (arg, prefix.as_str())));
+        let flags = all.filter_map(|(arg, prefix)| Choice::make(arg, prefix, matches, file));
+        let mut choices = Self {
+            flags: flags.collect(),
+            path,
+        };
+        choices.settle(command.clone());
+        choices
+    }
+
+    /// Leaves out each setting that a stronger one excludes.
+    fn settle(&mut self, mut command: Command) {
+        // Only a built command knows the members of its groups.
+        command.build();
+        let mut order: Vec<usize> = (0..self.flags.len()).collect();
+        // From the strongest down, so that a setting that has lost overrules nothing.
+        order.sort_by_key(|at| std::cmp::Reverse(self.flags[*at].strength));
+        for at in order {
+            let weak = &self.flags[at];
+            let wins = |one: &Choice| one.outranks(weak) && one.excludes(weak, &command);
+            if self.flags.iter().any(wins) {
+                let lost = &mut self.flags[at];
+                (lost.source, lost.strength) = (SettingSource::Default, Strength::Unset);
+                lost.values.clear();
+            }
+        }
+    }
+
+    /// The command line with the flags that variables and the file add.
+    pub(super) fn complete(
+        &self,
+        root: &Command,
+        typed: &[OsString],
+    ) -> Result<Vec<OsString>, Failure> {
+        let (name, rest) = typed.split_at(self.end_of_name(root, typed));
+        let mut line = name.to_vec();
+        for flag in &self.flags {
+            line.extend(flag.words()?);
+        }
+        line.extend_from_slice(rest);
+        Ok(line)
+    }
+
+    /// Where the command's name ends. Only common flags can stand before that place.
+    fn end_of_name(&self, root: &Command, typed: &[OsString]) -> usize {
+        let has_value = |word: &OsString| {
+            let long = word.to_str().and_then(|word| word.strip_prefix("--"));
+            let mut flags = root.get_arguments();
+            flags.any(|arg| arg.get_long() == long && arg.get_action().takes_values())
+        };
+        let mut end = 1;
+        for name in &self.path {
+            while let Some(word) = typed.get(end).filter(|word| *word != name.as_str()) {
+                end += 1 + usize::from(has_value(word));
+            }
+            end += 1;
+        }
+        end.min(typed.len())
+    }
+
+    /// Refuses what the parser lets through, and the command then refuses.
+    pub(super) fn check_excluded(&self) -> Result<(), Failure> {
+        let is_set = |name: &&str| self.flags.iter().any(|f| f.name == *name && f.is_set());
+        match EXCLUDED.iter().find(|pair| pair.iter().all(is_set)) {
+            Some([one, other]) => Err(Failure::usage(format_args!(
+                "--{one} cannot be used with --{other}"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Choice {
+    /// `None` for an argument that is no long flag. The keys of its table begin with `prefix`.
+    fn make(arg: &Arg, prefix: &str, typed: &ArgMatches, file: &ConfigFile) -> Option<Self> {
+        let name = arg.get_long()?;
+        let from_line = || {
+            let source = typed.value_source(arg.get_id().as_str());
+            let found = (Strength::CommandLine, SettingSource::Flag, Vec::new());
+            (source == Some(ValueSource::CommandLine)).then_some(found)
+        };
+        let from_variable = || {
+            let variable = variable(arg)?;
+            let value = std::env::var_os(&variable)?;
+            let source = SettingSource::Variable(variable.display().to_string());
+            Some((Strength::Variable, source, vec![value]))
+        };
+        let from_file = |key: &str, strength| {
+            let (values, origin) = file.get(key)?;
+            let values = values.iter().map(OsString::from).collect();
+            Some((strength, SettingSource::File(origin), values))
+        };
+        let from_top = || from_file(name, Strength::TopOfFile).filter(|_| takes_top_level_key(arg));
+        let (strength, source, values) = from_line()
+            .or_else(from_variable)
+            .or_else(|| from_file(&format!("{prefix}{name}"), Strength::TableOfFile))
+            .or_else(from_top)
+            .unwrap_or((Strength::Unset, SettingSource::Default, Vec::new()));
+        Some(Self {
+            arg: arg.clone(),
+            name: name.to_owned(),
+            source,
+            values,
+            strength,
+        })
+    }
+
+    fn is_set(&self) -> bool {
+        self.strength == Strength::CommandLine || self.words().is_ok_and(|all| !all.is_empty())
+    }
+
+    fn outranks(&self, other: &Self) -> bool {
+        let is_stronger = match (self.name.as_str(), self.strength) {
+            (_, Strength::CommandLine) => self.strength > other.strength,
+            ("insecure", _) => false,
+            // In a file with both, the certificate replaces the shared key.
+            ("certificate", Strength::TopOfFile | Strength::TableOfFile)
+                if other.name == "key-file" =>
+            {
+                self.strength >= other.strength
+            }
+            _ => self.strength > other.strength,
+        };
+        is_stronger && self.is_set() && other.is_set()
+    }
+
+    fn excludes(&self, other: &Self, command: &Command) -> bool {
+        let names = |one: &Self, other: &Self| {
+            let mut own = command.get_arguments();
+            let own = own.find(|arg| arg.get_id() == one.arg.get_id());
+            let conflicts = own.map(|arg| command.get_arg_conflicts_with(arg));
+            let mut conflicts = conflicts.into_iter().flatten();
+            conflicts.any(|arg| arg.get_id() == other.arg.get_id())
+                || EXCLUDED.contains(&[&one.name, &other.name])
+        };
+        let share_group = command.get_groups().any(|group| {
+            let has = |one: &Self| group.get_args().any(|id| id == one.arg.get_id());
+            has(self) && has(other) && !group.clone().is_multiple()
+        });
+        share_group || names(self, other) || names(other, self)
+    }
+
+    /// What a person would type for the values of a variable or the file.
+    fn words(&self) -> Result<Vec<OsString>, Failure> {
+        let flag = format!("--{}", self.name);
+        if self.arg.get_action().takes_values() {
+            let word = |value: &OsString| [flag.as_ref(), &**value].join(OsStr::new("="));
+            // An empty RAMKEEP_CONFIG names no file.
+            let is_meant = |value: &&OsString| self.name != "config" || !value.is_empty();
+            return Ok(self.values.iter().filter(is_meant).map(word).collect());
+        }
+        let value = self.values.join(OsStr::new(","));
+        if value.is_empty() && !matches!(self.source, SettingSource::File(_)) {
+            return Ok(Vec::new());
+        }
+        match BoolishValueParser::new().parse_ref(&Command::default(), None, &value) {
+            Ok(is_on) => Ok(is_on.then(|| flag.into()).into_iter().collect()),
+            Err(_) => Err(Failure::usage(format_args!(
+                "{flag} is a switch, and '{}' is neither true nor false; write true or false",
+                value.display()
+            ))),
+        }
+    }
+}
