@@ -31,7 +31,7 @@ pub enum HandshakeError {
     #[error("the connection broke during the handshake: {0}")]
     Io(io::Error),
     /// One side rejects the other's certificate, or has none.
-    #[error("the two sides do not accept each other's key or certificate: {0}")]
+    #[error("the two sides do not accept each other's key or certificate: {}", tls::explain(.0))]
     Tls(rustls::Error),
     /// The peer can only be reached over TLS, and this process has no key or certificate.
     #[error("connecting to another user or machine needs a key file or a certificate")]
@@ -124,7 +124,7 @@ async fn prove_accepted(
     let credentials = identity.credentials();
     let refusal = match (first[0], credentials) {
         (tls::FIRST_BYTE, Some(credentials)) => {
-            match tls::handshake(socket, credentials.accept(), &first).await? {
+            match tls::handshake(socket, credentials.accept().await, &first).await? {
                 Some(proved) => return Ok(proved),
                 None => without_role(),
             }
@@ -153,7 +153,8 @@ fn trusts(socket: &Socket, identity: &Identity) -> io::Result<bool> {
 }
 
 fn without_role() -> Refusal {
-    Refusal::Role("certificate that names no role".to_owned())
+    let expected = "its DNS name must be NAME.ROLE.ramkeep.internal";
+    Refusal::Role(format!("certificate that names no role: {expected}"))
 }
 
 /// The connecting side, over TLS unless `in_plain`. It expects the party `to` (`NONE`: any).
@@ -180,7 +181,7 @@ async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved,
     let credentials = identity
         .credentials()
         .ok_or(HandshakeError::NoCredentials)?;
-    match tls::handshake(socket, credentials.connect(), &[]).await {
+    match tls::handshake(socket, credentials.connect().await, &[]).await {
         Ok(Some(proved)) => Ok(proved),
         Ok(None) => Err(HelloError::Refuse(without_role()).into()),
         Err(error) => Err(plaintext_refusal(socket).unwrap_or(error.into())),

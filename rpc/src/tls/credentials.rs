@@ -1,27 +1,29 @@
 //! A process's certificate and key, and the authorities that it trusts.
+//!
+//! # Invariants
+//! 1. A new connection uses what the files hold when it begins. If they do not fit together, or
+//!    the disk takes longer than [`LOOK_PATIENCE`], it uses what they held last.
+//! 2. After the start, the files are read on threads that do nothing else.
 
-use std::error::Error;
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ramkeep_wire::hello::SharedKey;
-use rcgen::{CertificateParams, KeyPair};
-use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
-use zeroize::{Zeroize, Zeroizing};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, ServerConnection};
+use tokio::sync::oneshot;
 
-use super::names::{KEY_HOLDER, MEMBER, proved_by};
-use super::verifier::{Believed, authorities};
-use crate::private::{check, read_key};
+use super::configs::Configs;
+use super::expiry::CertificateExpiry;
+use super::names::MEMBER;
+use super::verifier::SeenExpiries;
+use crate::identity::Identity;
+use crate::private::read_key;
 use crate::proved::Proved;
 
 /// The certificate of the cluster's authority.
@@ -60,40 +62,42 @@ pub enum CredentialsError {
 /// A certificate with its key, and the trusted authorities.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    current: Arc<Mutex<LoadedConfigs>>,
-    /// The directory to reload from.
-    directory: Option<PathBuf>,
+    shared: Arc<Reloading>,
     everywhere: bool,
 }
 
-/// The shortest time between two checks for changed files.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long new connections wait for a look at the files.
+const LOOK_PATIENCE: Duration = Duration::from_millis(500);
+/// How often a server or coordinator looks at its files and the clock by itself.
+const WATCH_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-struct LoadedConfigs {
-    configs: Configs,
-    /// When the files were last checked.
-    looked: Instant,
-    is_looking: bool,
-    written: Written,
+struct Reloading {
+    /// `None` with a shared key.
+    directory: Option<PathBuf>,
+    configs: Mutex<Configs>,
+    /// Locked during a look.
+    last_look: Arc<tokio::sync::Mutex<LastLook>>,
+    /// When the look that is under way began.
+    looking_since: Mutex<Option<Instant>>,
+    seen: SeenExpiries,
 }
 
-/// When each of the files was written.
-type Written = [Option<SystemTime>; 4];
-
-/// The TLS configurations for new connections.
-#[derive(Clone, Debug)]
-struct Configs {
-    /// The identity that peers read from the certificate.
-    proves: Option<Proved>,
-    accepting: Arc<ServerConfig>,
-    connecting: Arc<ClientConfig>,
+#[derive(Debug)]
+struct LastLook {
+    began: Instant,
+    loaded: FileStamps,
+    /// The files that the log has said cannot be loaded.
+    refused: Option<FileStamps>,
 }
+
+/// The inode, size and time of change of each file. A copy can keep the time of writing.
+type FileStamps = [Option<(u64, u64, i64, i64)>; 4];
 
 impl Credentials {
     /// What the certificate says.
     pub(crate) fn proves(&self) -> Option<Proved> {
-        self.current.lock().configs.proves.clone()
+        self.shared.configs.lock().proves.clone()
     }
 
     /// From [`AUTHORITY_FILE`], [`CLIENTS_FILE`], [`CERTIFICATE_FILE`] and [`KEY_FILE`] in
@@ -103,28 +107,43 @@ impl Credentials {
     /// When one is missing or holds something else, when others may read the key, and when they do
     /// not fit.
     pub fn from_directory(directory: &Path) -> Result<Self, CredentialsError> {
-        let written = written(directory);
-        let configs = Configs::load(directory)?;
-        Ok(Self::new(configs, written, Some(directory.to_owned())))
+        let (stamps, seen) = (stamps(directory), SeenExpiries::default());
+        let configs = Configs::load(directory, &seen)?;
+        configs.expiries.iter().for_each(CertificateExpiry::log);
+        Ok(Self::new(configs, stamps, Some(directory.to_owned()), seen))
     }
 
     /// Derives a self-signed certificate from the shared key. All holders of the key trust it.
     #[must_use]
     pub fn of_key(key: &SharedKey) -> Self {
-        Self::new(Configs::of_key(key), [None; 4], None)
+        Self::new(
+            Configs::of_key(key),
+            [None; 4],
+            None,
+            SeenExpiries::default(),
+        )
     }
 
-    fn new(configs: Configs, written: Written, directory: Option<PathBuf>) -> Self {
-        let looked = Instant::now();
-        let current = LoadedConfigs {
-            configs,
-            looked,
-            is_looking: false,
-            written,
+    fn new(
+        configs: Configs,
+        loaded: FileStamps,
+        directory: Option<PathBuf>,
+        seen: SeenExpiries,
+    ) -> Self {
+        let last_look = LastLook {
+            began: Instant::now(),
+            loaded,
+            refused: None,
+        };
+        let shared = Reloading {
+            directory,
+            configs: Mutex::new(configs),
+            last_look: Arc::new(last_look.into()),
+            looking_since: Mutex::new(None),
+            seen,
         };
         Self {
-            current: Arc::new(Mutex::new(current)),
-            directory,
+            shared: Arc::new(shared),
             everywhere: false,
         }
     }
@@ -140,160 +159,117 @@ impl Credentials {
         self.everywhere
     }
 
-    pub(crate) fn accept(&self) -> Result<rustls::Connection, rustls::Error> {
-        ServerConnection::new(self.configs().accepting).map(Into::into)
+    pub(crate) async fn accept(&self) -> Result<rustls::Connection, rustls::Error> {
+        ServerConnection::new(self.configs().await.accepting).map(Into::into)
     }
 
-    pub(crate) fn connect(&self) -> Result<rustls::Connection, rustls::Error> {
+    pub(crate) async fn connect(&self) -> Result<rustls::Connection, rustls::Error> {
         let member = ServerName::try_from(MEMBER).expect("is a name");
-        ClientConnection::new(self.configs().connecting, member).map(Into::into)
+        ClientConnection::new(self.configs().await.connecting, member).map(Into::into)
     }
 
-    /// The last valid configurations. Starts a reload in the background when one is due.
-    fn configs(&self) -> Configs {
-        let mut current = self.current.lock();
-        let is_due = self.directory.is_some() && current.looked.elapsed() >= LOOK_EVERY;
-        if is_due && !current.is_looking {
-            let looking = self.clone();
-            // A disk that hangs holds up this thread only.
-            let thread = std::thread::Builder::new().name("certificates".to_owned());
-            let begun = thread.spawn(move || {
-                looking.reload();
-                looking.current.lock().is_looking = false;
-            });
-            (current.looked, current.is_looking) = (Instant::now(), begun.is_ok());
+    async fn configs(&self) -> Configs {
+        let since = *self.shared.looking_since.lock();
+        let hangs = since.is_some_and(|since| since.elapsed() > LOOK_PATIENCE);
+        if self.shared.directory.is_some() && !hangs {
+            // Without an answer in time, the last configurations serve.
+            let _ = tokio::time::timeout(LOOK_PATIENCE, self.await_look()).await;
         }
-        current.configs.clone()
+        self.shared.configs.lock().clone()
     }
 
-    /// Reloads the files if they have changed.
-    fn reload(&self) {
+    /// Waits for a look that begins after this call. Connections that wait together share one.
+    async fn await_look(&self) {
+        let asked = Instant::now();
+        let mut last = self.shared.last_look.clone().lock_owned().await;
+        if last.began > asked {
+            return;
+        }
+        let (shared, (looking, looked)) = (self.shared.clone(), oneshot::channel::<()>());
+        // The channel closes when the look ends, and also if no thread can be started.
+        drop(spawn(move || {
+            shared.look(&mut last);
+            drop(looking);
+        }));
+        let _ = looked.await;
+    }
+}
+
+impl Reloading {
+    /// Loads the files if they have changed, and warns of expiries.
+    fn look(&self, last: &mut LastLook) {
         let Some(directory) = &self.directory else {
             return;
         };
-        let written = written(directory);
-        let before = self.current.lock().written;
-        if written == before {
-            return;
+        last.began = Instant::now();
+        *self.looking_since.lock() = Some(last.began);
+        let stamps = stamps(directory);
+        if stamps != last.loaded {
+            match Configs::load(directory, &self.seen) {
+                Ok(configs) => (*self.configs.lock(), last.loaded) = (configs, stamps),
+                // The next look tries again.
+                Err(_) if last.refused == Some(stamps) => {}
+                Err(error) => {
+                    last.refused = Some(stamps);
+                    tracing::warn!(%error, "cannot load the new certificate; keeping the old one");
+                }
+            }
         }
-        match Configs::load(directory) {
-            Ok(configs) => {
-                let mut current = self.current.lock();
-                (current.configs, current.written) = (configs, written);
-            }
-            // The next check tries again.
-            Err(error) => {
-                tracing::warn!(%error, "cannot load the new certificate; keeping the old one");
-            }
+        *self.looking_since.lock() = None;
+        let expiries = self.configs.lock().expiries.clone();
+        expiries.iter().for_each(CertificateExpiry::log);
+    }
+
+    /// Looks regularly, as long as the credentials are in use.
+    fn watch(weak: &Weak<Self>) {
+        while let Some(shared) = weak.upgrade() {
+            shared.look(&mut shared.last_look.blocking_lock());
+            drop(shared);
+            thread::sleep(WATCH_EVERY);
         }
     }
 }
 
-fn written(directory: &Path) -> Written {
+impl Identity {
+    /// When this process's certificate expires, and then when each of its authorities does. Follows
+    /// renewals, and touches no file. Empty without a certificate.
+    #[must_use]
+    pub fn own_expiries(&self) -> Vec<CertificateExpiry> {
+        let of = |own: &Credentials| own.shared.configs.lock().expiries.to_vec();
+        self.credentials().map(of).unwrap_or_default()
+    }
+
+    /// When the certificates expire that listeners have shown to this process, also those that
+    /// were refused because they had expired.
+    #[must_use]
+    pub fn seen_expiries(&self) -> Vec<CertificateExpiry> {
+        let of = |own: &Credentials| own.shared.seen.lock().iter().cloned().collect();
+        self.credentials().map(of).unwrap_or_default()
+    }
+
+    /// Logs the warnings of expiry even when no connection is made. For long-lived processes.
+    ///
+    /// # Errors
+    /// When no thread can be started.
+    pub fn watch_certificate(&self) -> io::Result<()> {
+        let own = self
+            .credentials()
+            .filter(|own| own.shared.directory.is_some());
+        let weak = own.map(|own| Arc::downgrade(&own.shared));
+        weak.map_or(Ok(()), |weak| spawn(move || Reloading::watch(&weak)))
+    }
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let thread = thread::Builder::new().name("certificates".to_owned());
+    thread.spawn(work).map(drop)
+}
+
+fn stamps(directory: &Path) -> FileStamps {
     [AUTHORITY_FILE, CLIENTS_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
-        let metadata = std::fs::metadata(directory.join(name)).ok()?;
-        metadata.modified().ok()
+        let file = std::fs::metadata(directory.join(name)).ok()?;
+        Some((file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
     })
-}
-
-impl Configs {
-    fn load(directory: &Path) -> Result<Self, CredentialsError> {
-        check(directory).map_err(in_file(directory))?;
-        let key_path = directory.join(KEY_FILE);
-        let pem = read_key(&key_path).map_err(in_file(&key_path))?;
-        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(in_file(&key_path))?;
-        let members = certificates(&directory.join(AUTHORITY_FILE))?;
-        let clients = directory.join(CLIENTS_FILE);
-        let clients = match clients.exists() {
-            true => certificates(&clients)?,
-            false => members.clone(),
-        };
-        let chain = certificates(&directory.join(CERTIFICATE_FILE))?;
-        Self::new([members, clients], chain, key)
-            .map_err(|error| CredentialsError::Unfit(error.to_string()))
-    }
-
-    fn of_key(key: &SharedKey) -> Self {
-        /// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
-        const PKCS8: [u8; 16] = [
-            0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
-        ];
-        let secret = Zeroizing::new(key.derive("ramkeep certificate of a shared key v1"));
-        let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8[..], &*secret].concat());
-        let made = || -> Result<Self, Box<dyn Error>> {
-            let mut pair = KeyPair::try_from(&pkcs8)?;
-            let names = [MEMBER, KEY_HOLDER].map(str::to_owned);
-            let certificate = CertificateParams::new(names)?.self_signed(&pair)?;
-            pair.zeroize();
-            let chain = vec![certificate.der().clone()];
-            Self::new([chain.clone(), chain.clone()], chain, pkcs8.into())
-        };
-        made().expect("any 32 bytes are a key, and what is made here is well-formed")
-    }
-
-    /// `members` and `clients` are the authorities of each.
-    fn new(
-        [members, clients]: [Vec<CertificateDer<'static>>; 2],
-        chain: Vec<CertificateDer<'static>>,
-        mut key: PrivateKeyDer<'static>,
-    ) -> Result<Self, Box<dyn Error>> {
-        let proves = chain.first().and_then(proved_by);
-        let signing = ring::sign::any_supported_type(&key);
-        key.zeroize();
-        let certified = CertifiedKey::new(chain, signing?);
-        certified.keys_match()?;
-        let (members, clients) = (authorities(members)?, authorities(clients)?);
-        let provider = Arc::new(provider());
-        let believed = Believed::new(&members, &clients, &provider)?;
-        check_expiry(&believed, certified.cert.as_slice())?;
-        let certified = Arc::new(SingleCertAndKey::from(certified));
-        let mut accepting = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(believed))
-            .with_cert_resolver(certified.clone());
-        let mut connecting = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])?
-            .with_root_certificates(members)
-            .with_client_cert_resolver(certified);
-        // No resumption: all servers share one TLS name, but not their sessions.
-        connecting.resumption = Resumption::disabled();
-        accepting.session_storage = Arc::new(NoServerSessionStorage {});
-        accepting.send_tls13_tickets = 0;
-        Ok(Self {
-            proves,
-            accepting: Arc::new(accepting),
-            connecting: Arc::new(connecting),
-        })
-    }
-}
-
-/// Refuses a certificate that is expired or not yet valid. Warns if it expires soon.
-fn check_expiry(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
-    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
-    const SOON: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-    let Some((certificate, others)) = chain.split_first() else {
-        return Ok(());
-    };
-    let now = Duration::from_secs(UnixTime::now().as_secs());
-    let over = |after| {
-        let then = UnixTime::since_unix_epoch(now + after);
-        let judged = believed.verify_client_cert(certificate, others, then).err();
-        judged.filter(|error| {
-            matches!(
-                error,
-                rustls::Error::InvalidCertificate(
-                    ExpiredContext { .. } | NotValidYetContext { .. }
-                )
-            )
-        })
-    };
-    if let Some(error) = over(Duration::ZERO) {
-        return Err(error);
-    }
-    if over(SOON).is_some() {
-        tracing::warn!("the certificate expires within 30 days: replace it");
-    }
-    Ok(())
 }
 
 /// Reads the shared key from a key file.
@@ -304,34 +280,9 @@ pub(crate) fn shared_key(path: &Path) -> Result<SharedKey, CredentialsError> {
         .ok_or_else(|| in_file(path)(format!("a key has at least {least} bytes")))
 }
 
-/// AES for 128 bits first, which is fastest where machines have it, and strong enough.
-fn provider() -> CryptoProvider {
-    use ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
-    #[expect(
-        deprecated,
-        reason = "it is for its lack of key exchanges that quantum computers can't break"
-    )]
-    let default = ring::default_provider();
-    CryptoProvider {
-        cipher_suites: vec![TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256],
-        kx_groups: vec![ring::kx_group::X25519],
-        ..default
-    }
-}
-
-fn in_file<T: ToString>(path: &Path) -> impl Fn(T) -> CredentialsError {
+pub(super) fn in_file<T: ToString>(path: &Path) -> impl Fn(T) -> CredentialsError {
     |what| CredentialsError::File {
         path: path.to_owned(),
         what: what.to_string(),
     }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    check(path).map_err(in_file(path))?;
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = read.map_err(in_file(path))?;
-    if found.is_empty() {
-        return Err(in_file(path)("the file holds no certificate"));
-    }
-    Ok(found)
 }

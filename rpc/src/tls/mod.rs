@@ -1,9 +1,14 @@
 //! TLS 1.3 between processes, both sides certified (RFC 8446).
 
 mod channel;
+mod configs;
 mod credentials;
+mod expiry;
+mod explain;
+pub mod issue;
 mod names;
 mod verifier;
+mod x509;
 
 use std::io;
 
@@ -14,6 +19,8 @@ pub(crate) use self::credentials::shared_key;
 pub use self::credentials::{
     AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, Credentials, CredentialsError, KEY_FILE,
 };
+pub use self::expiry::CertificateExpiry;
+pub(crate) use self::explain::explain;
 pub use self::names::names;
 use crate::proved::Proved;
 use crate::socket::{Socket, Transferred};
