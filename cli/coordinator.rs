@@ -205,7 +205,7 @@ impl RunArgs {
             process::die_with(parent, Signal::KILL)?;
         }
         process::allow_connections(1);
-        let identity = credentials.identity()?;
+        let identity = credentials.watched_identity()?;
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(FailureKind::Credentials.saying(
                 "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",

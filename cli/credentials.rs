@@ -51,6 +51,15 @@ impl CredentialArgs {
             .transport(self.transport)
     }
 
+    /// The identity of a server or coordinator, which warns in its log before its certificate
+    /// expires.
+    pub(crate) fn watched_identity(&self) -> Result<Identity, Failure> {
+        let identity = self.identity()?;
+        let watched = identity.watch_certificate();
+        watched.map_err(|error| Failure::new(error).within("cannot start a thread"))?;
+        Ok(identity)
+    }
+
     /// Reads the identity of this process from the key or certificate.
     pub(crate) fn identity(&self) -> Result<Identity, Failure> {
         Identity::from_files(

@@ -192,7 +192,7 @@ async fn serve(
     output: Printer,
 ) -> Result<ServerExit, Failure> {
     let mut signals = StopSignals::listen()?;
-    let identity = args.credentials.identity()?;
+    let identity = args.credentials.watched_identity()?;
     let backup = open_backup(args)?;
     let shell = ServerShell::new(
         args.options()?,

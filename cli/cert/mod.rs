@@ -1,29 +1,29 @@
 //! `ramkeep cert`: makes a cluster's two certificate authorities and issues certificates. One
 //! authority is for clients only: its key cannot certify any other role.
+//!
+//! No key is ever replaced: a renewal certifies the key that the directory has.
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+mod files;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use ramkeep_rpc::private::read_key;
-use ramkeep_rpc::tls::{AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, KEY_FILE, names};
+use ramkeep_rpc::tls::issue::{Authority, PrivateKey, is_certificate_of, share_an_authority};
+use ramkeep_rpc::tls::{AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, KEY_FILE};
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::MAX_NAME;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ED25519,
-};
 use serde_json::json;
 
+use self::files::{StagedFiles, is_vacant};
 use crate::failure::Failure;
 use crate::output::Printer;
 
 /// The private key of the clients' authority.
 const CLIENTS_KEY_FILE: &str = "clients-key.pem";
-const DAY: Duration = Duration::from_hours(24);
 
 /// What to make.
 #[derive(Clone, Debug, Subcommand)]
@@ -58,7 +58,8 @@ pub(crate) struct MakeArgs {
     /// Directory of the authority
     #[arg(long, value_name = "DIR", default_value = "authority")]
     authority: PathBuf,
-    /// Directory to make, for --certificate on the machine where it is used [default: NAME]
+    /// Directory for --certificate on the machine where it is used. If it holds this name's
+    /// certificate, that is renewed [default: NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Days until the certificate expires
@@ -92,10 +93,7 @@ pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
             "--out holds one certificate: give one name, or leave out --out",
         ));
     }
-    for name in &args.names {
-        args.issue(role, name, output)?;
-    }
-    Ok(())
+    args.run(role, output)
 }
 
 impl InitArgs {
@@ -111,33 +109,56 @@ impl InitArgs {
 }
 
 impl MakeArgs {
-    fn issue(&self, role: Role, name: &str, output: Printer) -> Result<(), Failure> {
-        let days = self.days;
-        let directory = self.out.clone().unwrap_or_else(|| name.into());
-        certify(&self.authority, role, name, days, &directory)?;
+    /// Prepares all certificates before it puts any in place.
+    fn run(&self, role: Role, output: Printer) -> Result<(), Failure> {
+        let (issuer, days) = (Issuing::read(&self.authority, role)?, self.days);
+        let directory = |name: &str| self.out.clone().unwrap_or_else(|| name.into());
+        let mut seen = BTreeSet::new();
+        let names: Vec<_> = self
+            .names
+            .iter()
+            .filter(|name| seen.insert(*name))
+            .collect();
+        let staged = names
+            .iter()
+            .map(|name| issuer.stage(name, days, &directory(name)));
+        let staged: Vec<_> = staged.collect::<Result<_, _>>()?;
+        let renewed: Vec<_> = staged.iter().map(StagedFiles::replaces).collect();
+        staged.into_iter().try_for_each(StagedFiles::commit)?;
         let role = format!("{role:?}").to_lowercase();
-        let text = format!(
-            "{role} {name} proves itself with --certificate {}",
-            directory.display()
-        );
-        let json = json!({ "role": role, "name": name, "certificate": directory, "days": days });
-        Ok(output.line(text, &json)?)
+        for (name, renewed) in names.into_iter().zip(renewed) {
+            let directory = directory(name);
+            let text = format!(
+                "{role} {name} proves itself with --certificate {}{}",
+                directory.display(),
+                if renewed { " (renewed)" } else { "" }
+            );
+            let json = json!({
+                "role": role, "name": name, "certificate": directory, "days": days, "renewed": renewed,
+            });
+            output.line(text, &json)?;
+        }
+        Ok(())
     }
 }
 
 /// Makes the two authorities in a new directory.
 pub(crate) fn make_authority(directory: &Path) -> Result<(), Failure> {
+    if !is_vacant(directory)? {
+        return Err(at(directory)(
+            "it exists, and an authority is never replaced; give another --authority",
+        ));
+    }
     let mut files = Vec::new();
     for (key_file, file) in [(KEY_FILE, AUTHORITY_FILE), (CLIENTS_KEY_FILE, CLIENTS_FILE)] {
-        let key = KeyPair::generate_for(&PKCS_ED25519).map_err(Failure::new)?;
-        let certificate = authority(&key).self_signed(&key).map_err(Failure::new)?;
-        files.push((key_file, key.serialize_pem()));
-        files.push((file, certificate.pem()));
+        let key = PrivateKey::generate().map_err(Failure::new)?;
+        files.push((key_file, key.pem().map_err(Failure::new)?));
+        files.push((file, key.authority_pem().map_err(Failure::new)?));
     }
-    write(directory, &files)
+    StagedFiles::write(directory, &files)?.commit()
 }
 
-/// Makes a new directory with a key and a certificate for `name`, signed by the authority in `by`.
+/// Makes or renews the certificate of `name` in `directory`, signed by the authority in `by`.
 pub(crate) fn certify(
     by: &Path,
     role: Role,
@@ -145,64 +166,93 @@ pub(crate) fn certify(
     days: u32,
     directory: &Path,
 ) -> Result<(), Failure> {
-    let failed = |file: &str, error| {
-        let path = by.join(file);
-        let path = path.display();
-        Failure::new(format_args!(
-            "{path}: {error}; `ramkeep cert init` makes an authority"
-        ))
-    };
-    let read = |file| std::fs::read_to_string(by.join(file)).map_err(|error| failed(file, error));
-    let key_file = match role {
-        Role::Client => CLIENTS_KEY_FILE,
-        _ => KEY_FILE,
-    };
-    let issuer_key = read_key(&by.join(key_file)).map_err(|error| failed(key_file, error))?;
-    let issuer_key = KeyPair::from_pem(&String::from_utf8_lossy(&issuer_key));
-    let issuer_key = issuer_key.map_err(Failure::new)?;
-    let issuer = Issuer::new(authority(&issuer_key), issuer_key);
-    let key = KeyPair::generate_for(&PKCS_ED25519).map_err(Failure::new)?;
-    let mut params = CertificateParams::new(names(role, name)).map_err(Failure::new)?;
-    params.distinguished_name.push(DnType::CommonName, name);
-    let now = SystemTime::now();
-    // Valid since yesterday, because the clocks of machines differ.
-    params.not_before = (now - DAY).into();
-    params.not_after = (now + DAY * days).into();
-    let certificate = params.signed_by(&key, &issuer).map_err(Failure::new)?;
-    let files = [
-        (KEY_FILE, key.serialize_pem()),
-        (CERTIFICATE_FILE, certificate.pem()),
-        (AUTHORITY_FILE, read(AUTHORITY_FILE)?),
-        (CLIENTS_FILE, read(CLIENTS_FILE)?),
-    ];
-    write(directory, &files)
+    let issuer = Issuing::read(by, role)?;
+    issuer.stage(name, days, directory)?.commit()
 }
 
-/// The parameters of the authority with this key. Its name is derived from the key.
-fn authority(key: &KeyPair) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let tail = key.public_key_raw().iter().rev().take(8);
-    let tail: String = tail.map(|byte| format!("{byte:02x}")).collect();
-    (params.distinguished_name).push(DnType::CommonName, format!("Ramkeep authority {tail}"));
-    params
+/// What an authority's directory gives to the holders of one role.
+struct Issuing {
+    role: Role,
+    authority: Authority,
+    /// The text of [`AUTHORITY_FILE`].
+    members: String,
+    /// The text of [`CLIENTS_FILE`]. Without that file, one authority signs for all roles.
+    clients: Option<String>,
 }
 
-/// Makes a directory with these files, readable by its owner only. Never overwrites anything.
-fn write(directory: &Path, files: &[(&str, String)]) -> Result<(), Failure> {
-    let failed = |path: &Path, error| Failure::new(format_args!("{}: {error}", path.display()));
-    let made = DirBuilder::new().mode(0o700).create(directory);
-    made.map_err(|error| failed(directory, error))?;
-    for (name, text) in files {
-        let path = directory.join(name);
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path);
-        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| failed(&path, error))?;
+impl Issuing {
+    fn read(by: &Path, role: Role) -> Result<Self, Failure> {
+        let failed = |file: &str, error: io::Error| {
+            at(&by.join(file))(error).because("`ramkeep cert init` makes an authority")
+        };
+        let read = |file| std::fs::read_to_string(by.join(file));
+        let members = read(AUTHORITY_FILE).map_err(|error| failed(AUTHORITY_FILE, error))?;
+        let clients = if_there(read(CLIENTS_FILE)).map_err(|error| failed(CLIENTS_FILE, error))?;
+        let (key_file, file, certificates) = match (role, &clients) {
+            (Role::Client, Some(clients)) => (CLIENTS_KEY_FILE, CLIENTS_FILE, clients),
+            _ => (KEY_FILE, AUTHORITY_FILE, &members),
+        };
+        let key = read_key(&by.join(key_file)).map_err(|error| failed(key_file, error))?;
+        let key = PrivateKey::from_pem(&key).map_err(at(&by.join(key_file)))?;
+        Ok(Self {
+            authority: Authority::new(key, certificates).map_err(at(&by.join(file)))?,
+            role,
+            members,
+            clients,
+        })
     }
-    Ok(())
+
+    fn stage(&self, name: &str, days: u32, directory: &Path) -> Result<StagedFiles, Failure> {
+        let key = match is_vacant(directory)? {
+            true => None,
+            false => self.key_to_renew(name, directory)?,
+        };
+        let key = key
+            .map_or_else(PrivateKey::generate, Ok)
+            .map_err(Failure::new)?;
+        let certificate = self.authority.certify(&key, self.role, name, days);
+        // In this order a process can use the directory after each file.
+        let mut files = vec![(AUTHORITY_FILE, self.members.clone())];
+        files.extend(self.clients.clone().map(|clients| (CLIENTS_FILE, clients)));
+        files.push((KEY_FILE, key.pem().map_err(Failure::new)?));
+        files.push((CERTIFICATE_FILE, certificate.map_err(Failure::new)?));
+        StagedFiles::write(directory, &files)
+    }
+
+    /// The key in a directory that is not empty. That must be this holder's, in this cluster.
+    fn key_to_renew(&self, name: &str, directory: &Path) -> Result<Option<PrivateKey>, Failure> {
+        let read = |file| {
+            let path = directory.join(file);
+            let text = if_there(std::fs::read_to_string(&path)).map_err(at(&path));
+            text.map(Option::unwrap_or_default)
+        };
+        let refuse =
+            |why: &str| Err(at(directory)(why).because("give another --out, or remove it"));
+        if !is_certificate_of(read(CERTIFICATE_FILE)?.as_bytes(), self.role, name) {
+            let role = format!("{:?}", self.role).to_lowercase();
+            return refuse(&format!(
+                "it exists, and holds no certificate of {role} {name} to renew"
+            ));
+        }
+        if !share_an_authority(&read(AUTHORITY_FILE)?, &self.members) {
+            return refuse("it exists, and belongs to another authority");
+        }
+        let path = directory.join(KEY_FILE);
+        let key = if_there(read_key(&path)).map_err(at(&path))?;
+        let key = key.map(|pem| PrivateKey::from_pem(&pem));
+        key.transpose().map_err(at(&path))
+    }
+}
+
+/// `None` for a file that does not exist.
+fn if_there<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Makes the failure for an error of this file or directory.
+fn at<E: Display>(path: &Path) -> impl Fn(E) -> Failure {
+    move |error| Failure::new(error).within(path.display())
 }

@@ -1,5 +1,6 @@
 //! `ramkeep status`: the state of the cluster.
 
+mod certificates;
 mod figures;
 mod json;
 mod prometheus;
@@ -14,6 +15,7 @@ use ramkeep_rpc::Address;
 use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::Value;
 
+use self::certificates::Certificates;
 use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
@@ -53,33 +55,56 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
     // Only an insecure cluster answers an insecure client.
     let insecure = args.connect.credentials.insecure;
     let warning = if insecure { INSECURE } else { "" };
-    let line = |text: &str, mut json: Value| {
+    let credentials = &args.connect.credentials;
+    let line = |text: &str, mut json: Value, certificates: &Certificates| {
         json["insecure"] = insecure.into();
-        output.line(format_args!("{warning}{}", text.trim_end()), &json)
+        json["certificates"] = certificates.json();
+        let expiring = certificates.warnings();
+        output.line(
+            format_args!("{warning}{expiring}{}", text.trim_end()),
+            &json,
+        )
     };
     if let Some(address) = &args.server {
-        let identity = args.connect.credentials.identity()?;
-        let status = servers::ask(address, &identity, None, args.connect.deadline).await?;
-        return Ok(line(&server::text(&status), server::json(&status))?);
+        let status = servers::ask(
+            address,
+            &credentials.identity()?,
+            None,
+            args.connect.deadline,
+        )
+        .await?;
+        let certificates = Certificates::collect(credentials, [address.clone()]).await?;
+        return Ok(line(
+            &server::text(&status),
+            server::json(&status),
+            &certificates,
+        )?);
     }
     let coordinators = CoordinatorClient::of(&args.connect)?;
     let mut response = coordinators.ask(&Request::Status).await?;
     let Answer::Status(status) = &mut response.answer else {
         return Err(Failure::unexpected(&response.answer));
     };
+    let certificates = Certificates::collect(credentials, certificates::listeners(status));
     if args.prometheus {
-        let text = prometheus::status(status, response.ballot).map_err(Failure::new)?;
-        return Ok(output.line(text.trim_end(), &Value::Null)?);
+        let text = prometheus::status(status, response.ballot, &certificates.await?);
+        return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
     }
-    servers::update_figures(status, &args.connect.credentials.identity()?).await;
+    let identity = credentials.identity()?;
+    let (certificates, ()) = tokio::join!(certificates, servers::update_figures(status, &identity));
+    let certificates = certificates?;
     if output.is_json() {
         let tables = coordinators.tables().await?;
-        return Ok(line("", json::status(status, &tables, response.ballot))?);
+        return Ok(line(
+            "",
+            json::status(status, &tables, response.ballot),
+            &certificates,
+        )?);
     }
     let tables = match args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN {
         true => coordinators.tables().await?,
         false => Vec::new(),
     };
     let text = text::status(status, &tables, args.all, response.ballot);
-    Ok(line(&text, Value::Null)?)
+    Ok(line(&text, Value::Null, &certificates)?)
 }

@@ -16,6 +16,7 @@ use ramkeep_wire::coordinator::{
     BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
 };
 
+use super::certificates::Certificates;
 use super::figures::frames_bound;
 use super::json::{server_state, shortage_kind, tablet_state};
 
@@ -34,7 +35,11 @@ const TABLET_STATES: [TabletState; 5] = [
 type Labels = Vec<(&'static str, String)>;
 
 /// All metrics of the cluster.
-pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Result<String, fmt::Error> {
+pub(super) fn status(
+    status: &ClusterStatus,
+    ballot: Ballot,
+    certificates: &Certificates,
+) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
     metrics.servers(status);
@@ -43,6 +48,7 @@ pub(super) fn status(status: &ClusterStatus, ballot: Ballot) -> Result<String, f
     metrics.health(status);
     metrics.tablets(status);
     metrics.recoveries(status);
+    metrics.certificates(certificates);
     let mut text = String::new();
     encode(&mut text, &metrics.0)?;
     Ok(text)
@@ -226,6 +232,19 @@ impl Metrics {
         });
         let help = "Damaged replicas on this server reported to this leader, replaced or not";
         self.count("damaged_replicas", help).set(damaged);
+    }
+
+    fn certificates(&mut self, certificates: &Certificates) {
+        let help = "When the first certificate of this holder expires, in Unix time";
+        // Of several values with one label, the last one stays.
+        let all = certificates.unix_times().rev();
+        self.gauge(
+            "certificate_expiry_timestamp",
+            help,
+            Some(Unit::Seconds),
+            1.0,
+        )
+        .set(all.map(|(holder, at)| (label("holder", &holder), at)));
     }
 
     fn tablets(&mut self, status: &ClusterStatus) {

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod backups;
+mod certificates;
 mod cluster;
 mod cold;
 mod command_line;

@@ -1,0 +1,91 @@
+//! The certificates that `status` can see: its own, its authorities', and those that coordinators
+//! and servers show in a TLS handshake.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use ramkeep_rpc::Address;
+use ramkeep_rpc::tls::CertificateExpiry;
+use ramkeep_wire::Party;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::connect::link_to_server;
+use crate::credentials::CredentialArgs;
+use crate::failure::Failure;
+
+/// How long `status` waits for a process to show its certificate.
+const CERTIFICATE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// By holder, then by time. Empty if `status` has no certificate itself.
+#[derive(Default)]
+pub(super) struct Certificates(BTreeSet<CertificateExpiry>);
+
+/// The addresses of the coordinators and of the living servers.
+pub(super) fn listeners(status: &ClusterStatus) -> Vec<Address> {
+    let servers = status.servers.iter().map(|report| &report.entry);
+    let living = servers.filter(|entry| entry.state != ServerState::Crashed);
+    let coordinators = status.coordinators.iter().map(|one| &one.address);
+    let all = coordinators.chain(living.filter_map(|entry| entry.addresses.first()));
+    all.filter_map(|address| address.parse().ok()).collect()
+}
+
+impl Certificates {
+    /// Connects to each listener over TLS, also where plaintext would do.
+    pub(super) async fn collect(
+        credentials: &CredentialArgs,
+        listeners: impl IntoIterator<Item = Address>,
+    ) -> Result<Self, Failure> {
+        if credentials.certificate.is_none() {
+            return Ok(Self::default());
+        }
+        let mut encrypting = credentials.clone();
+        encrypting.encrypt = true;
+        let identity = encrypting.identity()?;
+        let mut handshakes = JoinSet::new();
+        for address in listeners {
+            let identity = identity.clone();
+            // The certificate is seen even if the handshake fails afterwards.
+            handshakes.spawn(async move {
+                let link = link_to_server(&address, &identity, Party::NONE);
+                drop(timeout(CERTIFICATE_PATIENCE, link).await);
+            });
+        }
+        handshakes.join_all().await;
+        let own = identity.own_expiries().into_iter();
+        Ok(Self(own.chain(identity.seen_expiries()).collect()))
+    }
+
+    /// A line for each certificate that expires soon or has expired.
+    pub(super) fn warnings(&self) -> String {
+        let all = self
+            .0
+            .iter()
+            .filter_map(|one| one.warning(SystemTime::now()));
+        all.map(|warning| format!("warning: {warning}\n")).collect()
+    }
+
+    /// For programs.
+    pub(super) fn json(&self) -> Value {
+        let now = SystemTime::now();
+        let object = |one: &CertificateExpiry| {
+            json!({
+                "holder": one.holder,
+                "expires": humantime::format_rfc3339_seconds(one.at).to_string(),
+                "expired": one.at < now,
+                "warning": one.warning(now),
+            })
+        };
+        self.0.iter().map(object).collect()
+    }
+
+    /// Each holder with its expiry in seconds since 1970.
+    pub(super) fn unix_times(&self) -> impl DoubleEndedIterator<Item = (&str, u64)> {
+        self.0.iter().map(|one| {
+            let since = one.at.duration_since(SystemTime::UNIX_EPOCH);
+            (one.holder.as_str(), since.unwrap_or_default().as_secs())
+        })
+    }
+}
