@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use ramkeep_rpc::Address;
+use ramkeep_rpc::{Address, LookupError};
 
 use crate::failure::Failure;
 
@@ -24,7 +24,8 @@ pub(crate) fn is_wildcard(address: &Address) -> bool {
 /// Resolves the host name of `--listen`. Prefers an address that other machines reach, then IPv4.
 /// A name that does not resolve stays, and the listener reports it.
 pub(crate) fn to_bind(listen: &Address) -> Address {
-    let best = resolve(listen).min_by_key(|at| (at.ip().is_loopback(), at.is_ipv6()));
+    let found = resolve(listen).unwrap_or_default();
+    let best = found.min_by_key(|at| (at.ip().is_loopback(), at.is_ipv6()));
     let (Some(best), Address::Tcp { host, .. }, None) = (best, listen, listen.as_ip()) else {
         return listen.clone();
     };
@@ -45,7 +46,9 @@ pub(crate) fn reachable(own: &Address, coordinators: &[Address]) -> Result<Addre
     let Some(at) = own.as_ip().filter(is_doubtful) else {
         return Ok(own.clone());
     };
-    let targets = coordinators.iter().flat_map(resolve);
+    let found: Vec<_> = coordinators.iter().map(resolve).collect();
+    let unresolved = found.iter().find_map(|one| one.clone().err());
+    let targets = found.into_iter().flatten().flatten();
     let targets = targets.filter(|to| !to.ip().is_unspecified() && (at.is_ipv6() || to.is_ipv4()));
     let source = targets
         .filter_map(source_for)
@@ -54,10 +57,11 @@ pub(crate) fn reachable(own: &Address, coordinators: &[Address]) -> Result<Addre
         _ if at.ip().is_loopback() => at.ip(),
         Some(source) => source,
         None => {
-            return Err(Failure::usage(format_args!(
+            let failure = Failure::usage(format_args!(
                 "--listen {own} does not say where others reach this process, and no route to a \
                  coordinator shows it: add --advertise HOST:PORT"
-            )));
+            ));
+            return Err(unresolved.into_iter().fold(failure, Failure::because));
         }
     };
     let told = SocketAddr::new(ip, at.port());
@@ -71,11 +75,12 @@ pub(crate) fn reachable(own: &Address, coordinators: &[Address]) -> Result<Addre
     Ok(told.into())
 }
 
-fn resolve(address: &Address) -> std::vec::IntoIter<SocketAddr> {
-    match address {
-        Address::Tcp { host, port } => (host.as_str(), *port).to_socket_addrs().unwrap_or_default(),
-        Address::Unix(_) => Vec::new().into_iter(),
-    }
+fn resolve(address: &Address) -> Result<std::vec::IntoIter<SocketAddr>, LookupError> {
+    let Address::Tcp { host, port } = address else {
+        return Ok(Vec::new().into_iter());
+    };
+    let found = (host.as_str(), *port).to_socket_addrs();
+    found.map_err(|error| LookupError::Failed(host.clone(), error.to_string()))
 }
 
 /// The address from which this machine would send to `to`. Connecting a UDP socket sends nothing.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::{Client, Error, Table};
-use ramkeep_rpc::{Address, ConnectError, Identity, Link, PollMode};
+use ramkeep_rpc::{Address, ConnectError, Identity, Link, PollMode, unresolved_names};
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
@@ -119,8 +119,12 @@ pub(crate) fn operation_failed(name: &str, error: &Error) -> Failure {
         Error::Unavailable { reason } => FailureKind::Unavailable.saying(format_args!(
             "table {name} can't be used now ({reason}); `ramkeep status` shows more"
         )),
-        Error::Timeout { .. } => Failure::from(error.clone())
-            .because("see `ramkeep status`, or allow a longer --deadline"),
+        Error::Timeout { .. } => {
+            let lookup = unresolved_names().into_iter().take(1);
+            lookup
+                .fold(Failure::from(error.clone()), Failure::because)
+                .because("see `ramkeep status`, or allow a longer --deadline")
+        }
         error => error.clone().into(),
     }
 }

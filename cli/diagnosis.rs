@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 
 use ramkeep_control::peers::PATIENCE;
 use ramkeep_rpc::{Address, Caller, ConnectError, HandshakeError, Identity, Link, PollMode};
+use ramkeep_rpc::{LookupError, unresolved_names};
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
@@ -18,7 +19,9 @@ use crate::failure::{Failure, FailureKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     NobodyListens,
+    UnknownName,
     Unreachable,
+    SlowLookup,
     Silence,
     Version,
     Credentials,
@@ -61,6 +64,7 @@ impl Obstacle {
             Self::NobodyListens | Self::Unreachable | Self::Silence => {
                 (NoCluster, "no cluster answers")
             }
+            Self::UnknownName | Self::SlowLookup => (NoCluster, "no cluster is found"),
             Self::Version => (Usage, "another version runs"),
             Self::Credentials => (Credentials, "authentication fails"),
             Self::NoLeader | Self::NoElection => (NoQuorum, "no leader with a quorum answers"),
@@ -76,6 +80,8 @@ impl Obstacle {
             Self::Unreachable | Self::Silence => {
                 "check --coordinators, the network, and that the coordinators run"
             }
+            Self::UnknownName => "check the names in --coordinators, and this machine's resolver",
+            Self::SlowLookup => "check this machine's resolver, or allow a longer --deadline",
             Self::Version => "use the same build of ramkeep as the cluster",
             Self::Credentials => {
                 "give the cluster's --key-file or a --certificate of its authority"
@@ -126,8 +132,11 @@ impl Diagnosis {
 
     /// Whether a coordinator may be there that is only slow, or waits for an election.
     pub(crate) fn may_pass(&self) -> bool {
-        use Obstacle::{NoElection, NoLeader, NotReady, Silence};
-        matches!(self.obstacle, Silence | NoLeader | NoElection | NotReady)
+        use Obstacle::{NoElection, NoLeader, NotReady, Silence, SlowLookup};
+        matches!(
+            self.obstacle,
+            SlowLookup | Silence | NoLeader | NoElection | NotReady
+        )
     }
 }
 
@@ -175,6 +184,9 @@ async fn examine(address: &Address, identity: &Identity) -> (Obstacle, String) {
 }
 
 async fn ask(address: &Address, identity: &Identity) -> Result<Answer, (Obstacle, String)> {
+    if let Some(met) = lookup_obstacle(address) {
+        return Err(met);
+    }
     let asked = timeout(PATIENCE, async {
         let link = Link::connect(address, identity, Party::NONE, PollMode::Never).await;
         let caller = Caller::new(link.map_err(|error| (Obstacle::of(&error), cause(&error)))?);
@@ -186,8 +198,26 @@ async fn ask(address: &Address, identity: &Identity) -> Result<Answer, (Obstacle
         let response = postcards::decode::<Response>(&answer);
         response.map_err(|error| (Obstacle::Version, error.to_string()))
     });
-    let late = |_| (Obstacle::Silence, "no answer in time".to_owned());
-    Ok(asked.await.map_err(late)??.answer)
+    let late = |_| Err((Obstacle::Silence, "no answer in time".to_owned()));
+    let answered = asked.await.unwrap_or_else(late);
+    Ok(answered
+        .map_err(|met| lookup_obstacle(address).unwrap_or(met))?
+        .answer)
+}
+
+/// What is known of a name that has no address. Asking again would only wait for the resolver.
+fn lookup_obstacle(address: &Address) -> Option<(Obstacle, String)> {
+    let Address::Tcp { host, .. } = address else {
+        return None;
+    };
+    let error = unresolved_names()
+        .into_iter()
+        .find(|error| error.host() == host)?;
+    let obstacle = match error {
+        LookupError::Slow(_) => Obstacle::SlowLookup,
+        LookupError::Failed(..) => Obstacle::UnknownName,
+    };
+    Some((obstacle, error.to_string()))
 }
 
 /// The error without the address, so that several coordinators can share it.

@@ -79,6 +79,8 @@ pub use identity::Identity;
 #[cfg(feature = "sockets")]
 pub use link::{ConnectError, Link, SendError, WaitError, poll_until};
 #[cfg(feature = "sockets")]
+pub use link::{LookupError, unresolved_names};
+#[cfg(feature = "sockets")]
 pub use polling::PollMode;
 pub use proved::Proved;
 pub use receive::{Batch, Expect};

@@ -68,6 +68,9 @@ pub(crate) struct Stream {
     medium: Medium,
     /// The socket may hold bytes for which no event will come.
     left: AtomicBool,
+    /// The user at the other end of a Unix socket, as the kernel named it. It is read while tokio has
+    /// the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
+    peer_user: Option<u32>,
 }
 
 enum Medium {
@@ -81,16 +84,17 @@ enum Medium {
 #[derive(Debug)]
 pub(crate) enum Unwatched {
     Tcp(StdTcp),
-    Unix(StdUnix),
-    /// The peer waits for shared memory.
-    Shm(StdUnix),
+    /// With the peer's user.
+    Unix(StdUnix, u32),
+    /// The same, and the peer waits for shared memory.
+    Shm(StdUnix, u32),
 }
 
 impl AsFd for Unwatched {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(stream) => stream.as_fd(),
-            Self::Unix(stream) | Self::Shm(stream) => stream.as_fd(),
+            Self::Unix(stream, _) | Self::Shm(stream, _) => stream.as_fd(),
         }
     }
 }
@@ -100,10 +104,11 @@ impl Unwatched {
     pub(crate) fn watch(self) -> io::Result<Stream> {
         match self {
             Self::Tcp(stream) => Stream::tcp(stream),
-            Self::Unix(stream) => Stream::unix(stream),
-            Self::Shm(stream) => Ok(Stream::shm(
+            Self::Unix(stream, user) => Stream::unix(stream, user),
+            Self::Shm(stream, user) => Ok(Stream::shm(
                 ShmStream::offer(stream.into())?,
                 PollMode::Never,
+                user,
             )),
         }
     }
@@ -137,24 +142,31 @@ impl Stream {
         sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
         sockopt::set_tcp_keepintvl(fd, KEEPALIVE_EVERY)?;
         sockopt::set_tcp_keepcnt(fd, KEEPALIVE_TRIES)?;
-        Ok(Self::new(Medium::Tcp(watched(stream.into()))))
+        Ok(Self::new(Medium::Tcp(watched(stream.into())), None))
     }
 
     /// Takes over a connected Unix stream and enlarges its send buffer. The default is smaller than
     /// one replication message, so each send would block halfway.
-    pub(crate) fn unix(stream: StdUnix) -> io::Result<Self> {
+    pub(crate) fn unix(stream: StdUnix, peer_user: u32) -> io::Result<Self> {
         sockopt::set_socket_send_buffer_size(stream.as_fd(), SOCKET_BUFFER)?;
-        Ok(Self::new(Medium::Unix(watched(stream.into()))))
+        Ok(Self::new(
+            Medium::Unix(watched(stream.into())),
+            Some(peer_user),
+        ))
     }
 
     /// Takes over rings. `mode` counts only on a runtime that has no poller yet.
-    pub(crate) fn shm(rings: ShmStream, mode: PollMode) -> Self {
-        Self::new(Medium::Shm(rings, Poller::for_rings(mode)))
+    pub(crate) fn shm(rings: ShmStream, mode: PollMode, peer_user: u32) -> Self {
+        Self::new(Medium::Shm(rings, Poller::for_rings(mode)), Some(peer_user))
     }
 
-    fn new(medium: Medium) -> Self {
+    fn new(medium: Medium, peer_user: Option<u32>) -> Self {
         let left = AtomicBool::new(false);
-        Self { medium, left }
+        Self {
+            medium,
+            left,
+            peer_user,
+        }
     }
 
     pub(crate) fn transport(&self) -> Transport {
@@ -173,7 +185,7 @@ impl Stream {
                 peer_of(socket)?,
                 rustix::net::getsockname(socket)?.try_into()?,
             )?,
-            _ => Some(sockopt::socket_peercred(self.fd())?.uid.as_raw()),
+            _ => self.peer_user,
         };
         Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
     }

@@ -112,6 +112,16 @@ async fn a_server_that_cannot_give_shared_memory_is_reached_by_a_socket() {
 }
 
 #[tokio::test]
+async fn a_transport_that_breaks_or_is_silent_is_passed_over() {
+    let server = offering(Transport::Tcp);
+    let _silent = UnixListener::bind_addr(&shm_name(&server)).unwrap();
+    let name = SocketAddr::from_abstract_name(format!("ramkeep/unix/{}", server.address));
+    let breaking = UnixListener::bind_addr(&name.unwrap()).unwrap();
+    std::thread::spawn(move || drop(breaking.accept()));
+    assert_eq!(used(&server.address, &member(None)).await, Transport::Tcp);
+}
+
+#[tokio::test]
 async fn another_user_neither_gets_nor_gives_shared_memory() {
     if !geteuid().is_root() {
         return eprintln!("skipped: only root can act as another user");

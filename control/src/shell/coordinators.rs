@@ -6,6 +6,7 @@
 //! 3. Actions on wires run under the conversation's lock, so they keep their order.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ struct SharedConversation {
     handler: Arc<ConversationHandler>,
     /// Notified after each input, because the next timeout may have changed.
     moved: Notify,
+    /// Set when the first wire is up.
+    has_connected: AtomicBool,
 }
 
 /// Passes the events of wires to the conversation, while that exists.
@@ -74,12 +77,13 @@ impl Coordinators {
             wiring: OnceLock::new(),
             handler: Arc::new(ConversationHandler(shared.clone())),
             moved: Notify::new(),
+            has_connected: AtomicBool::new(false),
         });
         Self { shared }
     }
 
-    /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more. The
-    /// request may be sent more than once.
+    /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more, if
+    /// a coordinator was reached. The request may be sent more than once.
     ///
     /// # Errors
     /// If none answers as leader in time.
@@ -93,8 +97,18 @@ impl Coordinators {
         } else {
             Duration::ZERO
         };
-        let answered = self.shared.wait_for(request, time + extra).await;
-        answered.map_err(|unanswered| Unreachable(unanswered.why().to_owned()))
+        let has_connected = async {
+            tokio::time::sleep(time).await;
+            self.shared.has_connected.load(Ordering::Acquire)
+        };
+        tokio::select! {
+            answered = self.shared.wait_for(request, time + extra) => {
+                answered.map_err(|unanswered| Unreachable(unanswered.why().to_owned()))
+            }
+            false = has_connected, if !extra.is_zero() => {
+                Err(Unreachable("no connection in time".to_owned()))
+            }
+        }
     }
 }
 
@@ -199,6 +213,9 @@ impl ConversationHandler {
 
 impl WireHandler for ConversationHandler {
     fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.has_connected.store(true, Ordering::Release);
+        }
         self.step(|state, now| state.asking.handle_up(now, wire, (local, peer), cluster));
     }
 

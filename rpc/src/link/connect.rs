@@ -1,31 +1,42 @@
-//! Making a link.
+//! Making a link: to the first address of a name that answers, by the fastest transport that works.
+//!
+//! # Invariants
+//! 1. The address decides whether plaintext may be used. The transport does not.
+//! 2. A refusal ends the attempt. After any other failure the next transport or address is tried.
+//! 3. "Nobody listens" is reported only if no address is silent.
 
+use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Party, Role};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
-use super::dial::dial;
+use super::dial::Endpoint;
+use super::names::{LookupError, NAMES, Names};
 use super::sharing::Link;
 use crate::address::Address;
+use crate::clock;
 use crate::handshake::{self, HandshakeError};
-use crate::hello::HANDSHAKE_DEADLINE;
 use crate::identity::Identity;
 use crate::polling::PollMode;
 use crate::socket::Socket;
+use crate::throttle::LogThrottle;
 use crate::tls::Credentials;
 use crate::transport::Transport;
 
-/// The timeout for connecting, without the handshake. It is shorter than the kernel's first
-/// retransmission, so a new attempt is quicker than waiting.
-pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
+/// The tries at the addresses of a name begin one after the other, all within this time. Those who
+/// look for a coordinator give it half a second.
+const STAGGER: Duration = Duration::from_millis(200);
 
 /// Why there is no link.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nothing answers there.
+    /// Nothing answers there, or the name has no address.
     #[error("cannot connect to {address}: {error}")]
     Io {
         /// The address that was tried.
@@ -58,6 +69,34 @@ impl ConnectError {
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Handshake { error, .. } if error.is_final())
     }
+
+    /// Whether the peer was reached, so that another way to it would end the same.
+    fn is_verdict(&self) -> bool {
+        use HandshakeError::{Hello, Tls};
+        matches!(
+            self,
+            Self::Handshake {
+                error: Hello(_) | Tls(_),
+                ..
+            }
+        )
+    }
+
+    /// Of the failures at several addresses, the one with the highest rank is reported.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Handshake {
+                error: HandshakeError::NoCredentials,
+                ..
+            } => 0,
+            Self::Io { error, .. } => match error.kind() {
+                io::ErrorKind::TimedOut => 3,
+                io::ErrorKind::ConnectionRefused => 2,
+                _ => 1,
+            },
+            Self::Handshake { .. } => 4,
+        }
+    }
 }
 
 impl Link {
@@ -65,73 +104,189 @@ impl Link {
     /// the tokio runtime that this is called on, and may be used from any.
     ///
     /// # Errors
-    /// When nothing answers in 0.7 seconds, or the handshake fails.
+    /// When the name has no address, no address answers in 0.7 seconds, or the handshake fails.
     pub async fn connect(
         address: &Address,
         identity: &Identity,
         to: Party,
         mode: PollMode,
     ) -> Result<Self, ConnectError> {
-        match connect_once(address, identity, to, mode, true).await {
-            // The peer is local, but plaintext was refused: try TLS.
-            Err(error)
-                if error.refusal() == Some(&Refusal::Stranger)
-                    && identity.credentials().is_some() =>
-            {
-                connect_once(address, identity, to, mode, false).await
-            }
-            connected => connected,
+        Connector {
+            address,
+            identity,
+            to,
+            mode,
         }
+        .connect(&NAMES)
+        .await
     }
 }
 
-/// Makes one attempt. Uses plaintext with a local peer if `may_be_plain`.
-async fn connect_once(
-    address: &Address,
-    identity: &Identity,
+/// The arguments of [`Link::connect`].
+struct Connector<'a> {
+    address: &'a Address,
+    identity: &'a Identity,
     to: Party,
     mode: PollMode,
-    may_be_plain: bool,
-) -> Result<Link, ConnectError> {
-    let failed = |error| ConnectError::Io {
-        address: address.clone(),
-        error,
-    };
-    let handshake = |error| ConnectError::Handshake {
-        address: address.clone(),
-        error,
-    };
-    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
-    // Only servers offer more than TCP.
-    let mut fastest = to
-        .as_coordinator()
-        .map_or(identity.transport(), |_| Transport::Tcp);
-    let (socket, is_loopback) = loop {
-        let dialed = timeout(CONNECT_DEADLINE, dial(address, identity, fastest)).await;
-        let Some((dialed, is_loopback)) = dialed.unwrap_or_else(late).map_err(failed)? else {
-            return Err(handshake(HandshakeError::NoCredentials));
-        };
-        match timeout(HANDSHAKE_DEADLINE, dialed.into_stream(mode)).await {
-            Ok(Ok(stream)) => break (Socket::from(stream), is_loopback),
-            // Only shared memory can fail here, so the next round is the last.
-            Ok(Err(error)) => tracing::debug!(%address, %error, "no shared memory"),
-            Err(_) => return Err(handshake(HandshakeError::Timeout)),
+}
+
+impl Connector<'_> {
+    async fn connect(&self, names: &Names) -> Result<Link, ConnectError> {
+        match self.address {
+            Address::Unix(path) => self.by_endpoint(Endpoint::Path(path), true).await,
+            Address::Tcp { host, port } => match names.resolve(host, *port).await {
+                Ok(addresses) => self.by_any_ip(&addresses).await,
+                Err(error) => Err(self.unresolved(error)),
+            },
         }
-        fastest = Transport::Unix;
-    };
-    let may_be_plain = may_be_plain
-        && is_loopback
-        && !identity
-            .credentials()
-            .is_some_and(Credentials::are_used_everywhere);
-    let in_plain = may_be_plain || identity.is_insecure();
-    let opened = handshake::connect(&socket, identity, to, in_plain).await;
-    // A client reports the error to its caller. Servers and coordinators only try again.
-    if let Err(error) = &opened
-        && error.is_about_credentials()
-        && matches!(identity.party().role(), Role::Server | Role::Coordinator)
-    {
-        error.log(address);
     }
-    Ok(Link::new(socket, &opened.map_err(handshake)?, mode))
+
+    /// Begins the next try when one fails or is slow. Slow tries go on.
+    async fn by_any_ip(&self, addresses: &[SocketAddr]) -> Result<Link, ConnectError> {
+        let head_start = STAGGER / u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+        let mut waiting = addresses.iter().map(|at| Box::pin(self.by_ip(*at)));
+        let mut tries: Vec<_> = waiting.next().into_iter().collect();
+        let mut next = pin!(sleep(head_start));
+        let mut failures = Vec::new();
+        while !tries.is_empty() {
+            let first_end = poll_fn(|cx| {
+                let mut polled = tries
+                    .iter_mut()
+                    .map(|one| one.as_mut().poll(cx))
+                    .enumerate();
+                let ended = polled.find_map(|(at, poll)| match poll {
+                    Poll::Ready(end) => Some((at, end)),
+                    Poll::Pending => None,
+                });
+                ended.map_or(Poll::Pending, Poll::Ready)
+            });
+            tokio::select! {
+                biased;
+                (at, end) = first_end => match end {
+                    Err(error) if !error.is_verdict() => {
+                        drop(tries.remove(at));
+                        failures.push(error);
+                    }
+                    end => return end,
+                },
+                () = &mut next, if waiting.len() > 0 => {}
+            }
+            tries.extend(waiting.next());
+            next.as_mut().reset(Instant::now() + head_start);
+        }
+        let failure = failures.into_iter().max_by_key(ConnectError::rank);
+        Err(failure.expect("a name that is resolved has an address"))
+    }
+
+    async fn by_ip(&self, at: SocketAddr) -> Result<Link, ConnectError> {
+        let is_loopback = at.ip().to_canonical().is_loopback();
+        if !is_loopback && !self.identity.talks_to_others() {
+            return Err(self.no_link(HandshakeError::NoCredentials));
+        }
+        let is_local = is_loopback || at.ip().is_unspecified();
+        // Only servers offer more than TCP.
+        let fastest = match self.to.as_coordinator() {
+            Some(_) => Transport::Tcp,
+            None => self.identity.transport(),
+        };
+        for transport in fastest.local_ones() {
+            match self
+                .by_endpoint(Endpoint::Ip(at, transport), is_local)
+                .await
+            {
+                Err(error) if !error.is_verdict() => {
+                    tracing::trace!(%transport, %error, "trying the next transport");
+                }
+                end => return end,
+            }
+        }
+        self.by_endpoint(Endpoint::Ip(at, Transport::Tcp), is_local)
+            .await
+    }
+
+    async fn by_endpoint(&self, at: Endpoint<'_>, is_local: bool) -> Result<Link, ConnectError> {
+        let credentials = self.identity.credentials();
+        let may_be_plain = is_local && !credentials.is_some_and(Credentials::are_used_everywhere);
+        match self.open(at, may_be_plain).await {
+            // The peer is local, but plaintext was refused: try TLS.
+            Err(error) if error.refusal() == Some(&Refusal::Stranger) && credentials.is_some() => {
+                self.open(at, false).await
+            }
+            end => end,
+        }
+    }
+
+    async fn open(&self, at: Endpoint<'_>, may_be_plain: bool) -> Result<Link, ConnectError> {
+        let stream = at.dial(self.mode).await;
+        let socket = Socket::from(stream.map_err(|error| self.no_stream(error))?);
+        let in_plain = may_be_plain || self.identity.is_insecure();
+        match handshake::connect(&socket, self.identity, self.to, in_plain).await {
+            Ok(opened) => Ok(Link::new(socket, &opened, self.mode)),
+            Err(error) => {
+                if error.is_about_credentials() && self.logs_failures() {
+                    error.log(self.address);
+                }
+                Err(self.no_link(error))
+            }
+        }
+    }
+
+    /// A client reports a failure to its caller. Servers and coordinators only try again.
+    fn logs_failures(&self) -> bool {
+        matches!(
+            self.identity.party().role(),
+            Role::Server | Role::Coordinator
+        )
+    }
+
+    fn unresolved(&self, error: LookupError) -> ConnectError {
+        static UNRESOLVED: LogThrottle = LogThrottle::new();
+        if self.logs_failures()
+            && let Some(times) = UNRESOLVED.count(clock::now())
+        {
+            tracing::warn!(%error, times, "a peer has no address: check its name and the resolver");
+        }
+        self.no_stream(io::Error::other(error))
+    }
+
+    fn no_stream(&self, error: io::Error) -> ConnectError {
+        let address = self.address.clone();
+        ConnectError::Io { address, error }
+    }
+
+    fn no_link(&self, error: HandshakeError) -> ConnectError {
+        let address = self.address.clone();
+        ConnectError::Handshake { address, error }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::{Router, WorkerPool};
+
+    #[tokio::test]
+    async fn a_silent_first_address_is_passed_over_and_proves_no_absence() {
+        let names = Names::new(|_| Ok([2, 1].map(|last| ([127, 0, 0, last], 0).into()).into()));
+        let (pool, identity) = (
+            WorkerPool::start(1, PollMode::Never).unwrap(),
+            Identity::new(None),
+        );
+        let serving = pool.serve(&"127.0.0.1:0".parse().unwrap(), &identity, Router::new());
+        let serving = serving.unwrap();
+        let port = serving.address().as_ip().unwrap().port();
+        let _silent = TcpListener::bind(("127.0.0.2", port)).unwrap();
+        let connector = Connector {
+            address: &format!("db:{port}").parse().unwrap(),
+            identity: &identity,
+            to: Party::NONE,
+            mode: PollMode::Never,
+        };
+        connector.connect(&names).await.unwrap();
+        serving.stop(Duration::ZERO).await;
+        let error = connector.connect(&names).await.unwrap_err().to_string();
+        assert!(error.contains("did not finish the handshake"), "{error}");
+    }
 }

@@ -1,101 +1,78 @@
-//! Opens a stream to an address, by the fastest transport that both sides allow.
+//! Opens a stream to an address by one transport.
 //!
 //! # Invariants
 //! 1. Any user can take the name of an abstract socket. So the owner is checked before a byte is
 //!    exchanged, and another user's socket is passed over.
-//! 2. The address decides whether plaintext may be used. The transport does not.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
 
 use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
 
-use crate::address::Address;
-use crate::identity::Identity;
+use crate::hello::HANDSHAKE_DEADLINE;
 use crate::polling::PollMode;
 use crate::same_user;
 use crate::shm::ShmStream;
 use crate::stream::Stream;
 use crate::transport::Transport;
 
-/// A connected socket.
-pub(super) enum Dialed {
-    /// The handshake can begin.
-    Stream(Stream),
-    /// The peer will send shared memory over this socket.
-    ForShm(UnixStream),
+/// The timeout for connecting to one address, without lookup and handshake. It is shorter than the
+/// kernel's first retransmission, so a new attempt is quicker than waiting.
+const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
+
+/// Where a stream leads, and what carries it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Endpoint<'a> {
+    Ip(SocketAddr, Transport),
+    Path(&'a Path),
 }
 
-impl Dialed {
-    pub(super) async fn into_stream(self, mode: PollMode) -> io::Result<Stream> {
-        match self {
-            Self::Stream(stream) => Ok(stream),
-            Self::ForShm(socket) => {
-                let rings = ShmStream::take(socket.into_std()?.into()).await?;
-                Ok(Stream::shm(rings, mode))
+impl Endpoint<'_> {
+    /// Connects, so that the handshake can begin.
+    pub(super) async fn dial(self, mode: PollMode) -> io::Result<Stream> {
+        let socket = match self {
+            Self::Ip(address, Transport::Tcp) => {
+                let socket = within(CONNECT_DEADLINE, TcpStream::connect(address)).await?;
+                return Stream::tcp(socket.into_std()?);
             }
+            Self::Ip(address, transport) => {
+                within(CONNECT_DEADLINE, dial_beside(address, transport)).await?
+            }
+            Self::Path(path) => within(CONNECT_DEADLINE, UnixStream::connect(path)).await?,
+        };
+        let (user, socket) = (socket.peer_cred()?.uid(), socket.into_std()?);
+        if let Self::Ip(_, Transport::Shm) = self {
+            let rings = within(HANDSHAKE_DEADLINE, ShmStream::take(socket.into())).await?;
+            return Ok(Stream::shm(rings, mode, user));
         }
+        Stream::unix(socket, user)
     }
 }
 
-/// Connects to the first IP address that answers, or else reports the last one's failure. Also
-/// returns whether the address is loopback or a Unix socket. `None`: it is neither, and this process
-/// has no credentials.
-pub(super) async fn dial(
-    address: &Address,
-    identity: &Identity,
-    fastest: Transport,
-) -> io::Result<Option<(Dialed, bool)>> {
-    let resolved = match address {
-        Address::Tcp { host, port } => tokio::net::lookup_host((host.as_str(), *port)).await?,
-        Address::Unix(path) => {
-            let stream = Stream::unix(UnixStream::connect(path).await?.into_std()?)?;
-            return Ok(Some((Dialed::Stream(stream), true)));
-        }
-    };
-    let mut last = Err(io::ErrorKind::NotFound.into());
-    for address in resolved {
-        let is_loopback = address.ip().to_canonical().is_loopback();
-        if !is_loopback && !identity.talks_to_others() {
-            last = Ok(None);
-            continue;
-        }
-        match dial_ip(address, fastest).await {
-            Ok(dialed) => return Ok(Some((dialed, is_loopback || address.ip().is_unspecified()))),
-            Err(error) => last = Err(error),
-        }
-    }
-    last
-}
-
-async fn dial_ip(address: SocketAddr, fastest: Transport) -> io::Result<Dialed> {
-    for transport in fastest.local_ones() {
-        match dial_beside(address, transport).await {
-            Some(socket) if transport == Transport::Shm => return Ok(Dialed::ForShm(socket)),
-            Some(socket) => return Stream::unix(socket.into_std()?).map(Dialed::Stream),
-            None => {}
-        }
-    }
-    Stream::tcp(TcpStream::connect(address).await?.into_std()?).map(Dialed::Stream)
+async fn within<T>(time: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+    timeout(time, step).await.unwrap_or_else(late)
 }
 
 /// Connects to a process of this user that listens at `address`, or at its port on all addresses.
-async fn dial_beside(address: SocketAddr, transport: Transport) -> Option<UnixStream> {
+async fn dial_beside(address: SocketAddr, transport: Transport) -> io::Result<UnixStream> {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    if !address.ip().is_loopback() && source_for(address, any).ok()? != address.ip() {
-        return None;
-    }
-    for bound in [address, SocketAddr::new(any, address.port())] {
-        if let Ok(socket) = UnixStream::connect_addr(&transport.beside(bound).ok()?).await
-            && same_user::is_mine(socket.peer_cred().ok()?.uid(), false)
-        {
-            return Some(socket);
+    if address.ip().is_loopback() || source_for(address, any)? == address.ip() {
+        for bound in [address, SocketAddr::new(any, address.port())] {
+            if let Ok(socket) = UnixStream::connect_addr(&transport.beside(bound)?).await
+                && same_user::is_mine(socket.peer_cred()?.uid(), false)
+            {
+                return Ok(socket);
+            }
         }
     }
-    None
+    Err(io::Error::other("no process of this user offers it here"))
 }
 
 /// The address from which this machine would send to `address`: the same if it is its own. Sends

@@ -87,8 +87,11 @@ impl Listener {
             }
             Self::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
-                let user = Source::User(stream.peer_cred()?.uid());
-                Ok((Unwatched::Unix(stream.into_std()?), user))
+                let user = stream.peer_cred()?.uid();
+                Ok((
+                    Unwatched::Unix(stream.into_std()?, user),
+                    Source::User(user),
+                ))
             }
             Self::Beside(listener, transport) => {
                 let (stream, _) = listener.accept().await?;
@@ -97,8 +100,8 @@ impl Listener {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 let socket = match transport {
-                    Transport::Shm => Unwatched::Shm(stream.into_std()?),
-                    _ => Unwatched::Unix(stream.into_std()?),
+                    Transport::Shm => Unwatched::Shm(stream.into_std()?, user),
+                    _ => Unwatched::Unix(stream.into_std()?, user),
                 };
                 Ok((socket, Source::User(user)))
             }

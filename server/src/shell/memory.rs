@@ -47,10 +47,12 @@ pub(super) fn populate_ahead(
 
 /// A field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes; `None` if unavailable.
 pub fn memory_of(pid: u32, name: &str) -> Option<u64> {
-    parse(
-        &fs::read_to_string(format!("/proc/{pid}/status")).ok()?,
-        name,
-    )
+    // /proc may belong to an outer PID namespace, where this process has another number.
+    let path = match pid == std::process::id() {
+        true => "/proc/self/status".to_owned(),
+        false => format!("/proc/{pid}/status"),
+    };
+    parse(&fs::read_to_string(path).ok()?, name)
 }
 
 fn parse(status: &str, name: &str) -> Option<u64> {
