@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FsWord, statfs, statvfs};
+use rustix::fs::{statfs, statvfs};
 use rustix::process::{Resource, getrlimit};
 
 use crate::units::Size;
@@ -15,8 +15,8 @@ use crate::units::Size;
 const RELEASE_PATIENCE: Duration = Duration::from_secs(3);
 /// The pause between two attempts.
 const RELEASE_RETRY: Duration = Duration::from_millis(10);
-/// The type of a file system in memory, as `statfs` reports it.
-const TMPFS: FsWord = 0x0102_1994;
+/// The types of the file systems in memory, as `statfs` reports them: tmpfs and ramfs.
+const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Repeats `take` while its error `is_held`, for at most [`RELEASE_PATIENCE`]. A killed process
 /// keeps its locks and ports until the kernel has freed its memory.
@@ -55,14 +55,15 @@ pub(crate) fn file_limit() -> Option<Size> {
 /// both take memory only when data arrives.
 pub(crate) fn check_room(masters: Size, frames: Size, directory: &Path) {
     let room = statvfs(directory).map(|found| Size(found.f_blocks.saturating_mul(found.f_frsize)));
-    if let Some(room) = room.ok().filter(|room| *room < frames) {
+    // A file system without a limit reports no blocks.
+    if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
         tracing::warn!(
             "the frames need up to {frames}, but the file system of {} has {room}, so writes will \
              be refused early: enlarge it, choose another --data, or lower --memory",
             directory.display()
         );
     }
-    let in_memory = statfs(directory).is_ok_and(|found| found.f_type == TMPFS);
+    let in_memory = statfs(directory).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)));
     let frames = if in_memory { frames } else { Size(0) };
     let sum = Size(masters.0.saturating_add(frames.0));
     let limits = [

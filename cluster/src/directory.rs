@@ -84,10 +84,15 @@ impl Drop for ClusterDirectory {
     }
 }
 
-/// Shared memory if it has room, else the directory for temporary files.
+/// Shared memory if it is writable and has room, else the directory for temporary files.
 fn roomy(bytes: u64) -> PathBuf {
-    let free = rustix::fs::statvfs(SHARED_MEMORY)
-        .map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+    let writable = rustix::fs::access(SHARED_MEMORY, rustix::fs::Access::WRITE_OK);
+    let found = writable.and_then(|()| rustix::fs::statvfs(SHARED_MEMORY));
+    let free = found.map_or(0, |stat| match stat.f_blocks {
+        // A ramfs, or a tmpfs without a limit.
+        0 => u64::MAX,
+        _ => stat.f_bavail.saturating_mul(stat.f_frsize),
+    });
     if free >= bytes {
         return SHARED_MEMORY.into();
     }

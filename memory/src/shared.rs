@@ -24,12 +24,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use memmap2::{MmapOptions, MmapRaw};
+use rustix::io::Errno;
 
 use crate::mapping::HUGE_PAGE;
 use crate::sigbus;
 
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
+
+/// The type of a ramfs, as `statfs` reports it.
+const RAMFS: u32 = 0x8584_58f6;
 
 /// The advice that gathers pages into huge ones, since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
@@ -213,13 +217,16 @@ impl Region {
     /// An IO error, such as no space left.
     pub fn reserve(&self) -> io::Result<()> {
         let (start, len) = (self.start as u64, self.len as u64);
-        rustix::fs::fallocate(
-            &self.file.file,
-            rustix::fs::FallocateFlags::KEEP_SIZE,
-            start,
-            len,
-        )?;
-        Ok(())
+        let (file, flags) = (&self.file.file, rustix::fs::FallocateFlags::KEEP_SIZE);
+        match rustix::fs::fallocate(file, flags, start, len) {
+            // A ramfs has no size, so it is never full.
+            Err(Errno::OPNOTSUPP) if rustix::fs::fstatfs(file)?.f_type as u32 == RAMFS => Ok(()),
+            Err(Errno::OPNOTSUPP) => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "this file system cannot reserve space (fallocate): use a directory on tmpfs, ext4 or XFS",
+            )),
+            reserved => Ok(reserved?),
+        }
     }
 
     /// The most bytes that the file can hold: its allocated bytes plus the file system's free
@@ -236,7 +243,7 @@ impl Region {
     fn free_space(&self) -> io::Result<u64> {
         let system = rustix::fs::fstatvfs(&self.file.file)?;
         Ok(match system.f_blocks {
-            // A tmpfs without a limit.
+            // A ramfs, or a tmpfs without a limit.
             0 => u64::MAX,
             _ => system.f_bavail * system.f_frsize,
         })
