@@ -22,7 +22,7 @@ use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::rescue::RescueArgs;
 use crate::runtime::block_on;
-use crate::{addresses, constants, machine, units};
+use crate::{addresses, constants, data_watch, machine, units};
 
 /// `coordinator`: run one, or replace one.
 #[derive(Clone, Debug, Args)]
@@ -42,6 +42,11 @@ impl CoordinatorArgs {
         self.run.group()?;
         self.run.timing()?;
         self.run.settings().map(drop)
+    }
+
+    /// Whether the command runs a coordinator.
+    pub(crate) fn serves(&self) -> bool {
+        self.action.is_none()
     }
 }
 
@@ -229,6 +234,7 @@ impl RunArgs {
                 ShellError::Bind(error) => error.into(),
                 error => Failure::new(error),
             })?;
+            data_watch::of_coordinator(data);
             let (asked, kept) = (config.settings.clone(), running.settings());
             tokio::spawn(async move { constants::warn_of_ignored(&asked, kept.wait().await) });
             let announcement = Announcement {

@@ -13,6 +13,7 @@ use ramkeep_wire::coordinator::Answer;
 use serde_json::{Value, json};
 
 use crate::output::{Printer, parent_reports, printable};
+use crate::spool;
 
 /// The kinds of failure that a script can tell apart. `docs/errors.md` lists their causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,8 +126,8 @@ impl Failure {
                 let _ = error.print();
             }
             failure if parent_reports() => drop(Printer::new(true).line("", &failure.json())),
-            failure if output.is_json() => eprintln!("{}", failure.json()),
-            failure => eprintln!("ramkeep: {failure}"),
+            failure if output.is_json() => spool::say(failure.json()),
+            failure => spool::say(format_args!("ramkeep: {failure}")),
         }
         ExitCode::from(code)
     }

@@ -5,6 +5,8 @@
 //!    go to standard error, a failure in one line, which with `--json` is a JSON object.
 //! 2. The exit code says what kind of failure it is, as `docs/errors.md` lists them.
 #![forbid(unsafe_code)]
+// These macros panic when their output fails. See `output` and `spool`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod access;
 mod addresses;
@@ -20,6 +22,7 @@ mod coordinator;
 mod coordinators;
 mod credentials;
 mod data;
+mod data_watch;
 mod diagnosis;
 mod drill;
 mod failure;
@@ -36,6 +39,7 @@ mod scan;
 mod server;
 mod servers;
 mod settings;
+mod spool;
 mod status;
 mod table;
 mod trace;
@@ -64,15 +68,34 @@ fn main() -> ExitCode {
             return failure.report(Printer::new(json));
         }
     };
-    trace::start(cli.global.trace.as_deref(), cli.global.verbose);
     let output = Printer::new(cli.global.json && !cli.global.text_errors);
+    if serves(&cli.command)
+        && let Err(error) = spool::start()
+    {
+        return Failure::new(format_args!("cannot start a thread: {error}")).report(output);
+    }
+    trace::start(cli.global.trace.as_deref(), cli.global.verbose);
     layers.warn_of_unknown_variables(output);
     if !cli.global.core_dumps {
         process::leave_no_core();
+        // The programs that a drill runs open its network namespaces through /proc.
+        if !matches!(cli.command, CliCommand::Drill(_)) {
+            process::forbid_dumps();
+        }
     }
-    match run(cli, &layers) {
+    let code = match run(cli, &layers) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => layers.explain(failure).report(output),
+    };
+    spool::flush();
+    code
+}
+
+/// Whether the command runs until it is stopped, and others depend on it.
+fn serves(command: &CliCommand) -> bool {
+    match command {
+        CliCommand::Coordinator(args) => args.serves(),
+        other => matches!(other, CliCommand::Up(_) | CliCommand::Server(_)),
     }
 }
 

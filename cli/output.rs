@@ -13,6 +13,8 @@ use ramkeep_client::Object;
 use ramkeep_cluster::PARENT_REPORTS;
 use serde_json::{Map, Value, json};
 
+use crate::spool;
+
 /// The largest integer that every reader of JSON keeps exact.
 const MAX_JSON_INTEGER: u64 = 1 << 53;
 
@@ -69,23 +71,28 @@ impl Printer {
         self.json
     }
 
-    /// Writes one result, as `json` or as `text`, and flushes it.
+    /// Writes one result, as `json` or as `text`, and flushes it. A process that serves only queues
+    /// it, which cannot fail.
     pub(crate) fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
         HAS_PRINTED.store(true, Relaxed);
-        let mut out = StandardOutput::lock();
-        if self.json {
-            writeln!(out, "{}", json_text(json))?;
-        } else {
-            writeln!(out, "{}", printable(&text.to_string()))?;
+        let line = match self.json {
+            true => json_text(json),
+            false => printable(&text.to_string()),
+        };
+        if spool::is_started() {
+            spool::announce(&line);
+            return Ok(());
         }
+        let mut out = StandardOutput::lock();
+        writeln!(out, "{line}")?;
         out.flush()
     }
 
     /// Writes a warning to standard error. `kind` names it in JSON.
     pub(crate) fn warn(self, kind: &str, message: &str) {
         match self.json {
-            true => eprintln!("{}", json!({ "warning": kind, "message": message })),
-            false => eprintln!("ramkeep: warning: {}", printable(message)),
+            true => spool::say(json!({ "warning": kind, "message": message })),
+            false => spool::say(format_args!("ramkeep: warning: {}", printable(message))),
         }
     }
 

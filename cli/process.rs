@@ -7,7 +7,8 @@ use ramkeep_cluster::PARENT_REPORTS;
 pub(crate) use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_dumpable_behavior,
+    set_parent_process_death_signal, setrlimit,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -40,6 +41,14 @@ pub(crate) fn leave_no_core() {
         maximum,
     };
     if let Err(error) = setrlimit(Resource::Core, limit) {
+        tracing::warn!(%error, "cannot disable core dumps");
+    }
+}
+
+/// Rules out a dump of this process also where the limit does not count: if dumps go to a socket, or
+/// to a program while the hard limit is 0. Only root can then attach a debugger.
+pub(crate) fn forbid_dumps() {
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         tracing::warn!(%error, "cannot disable core dumps");
     }
 }

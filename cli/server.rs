@@ -21,11 +21,13 @@ use tokio::task::JoinHandle;
 use crate::addresses;
 use crate::connect::{self, DEFAULT_COORDINATORS};
 use crate::credentials::CredentialArgs;
+use crate::data_watch;
 use crate::failure::Failure;
 use crate::machine;
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
 use crate::runtime;
+use crate::spool;
 use crate::units::{self, Size};
 
 /// How long a stopping server waits for backups, to finish its held replies.
@@ -172,7 +174,8 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     match ended? {
         ServerExit::Stopped => Ok(()),
         ServerExit::Crashed(end) => {
-            eprintln!("ramkeep: {end}; joining again as a new one");
+            spool::say(format_args!("ramkeep: {end}; joining again as a new one"));
+            spool::flush();
             Err(process::begin_again())
         }
     }
@@ -274,6 +277,7 @@ fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
     let open = || BackupService::open_with(&args.data, geometry, clock::now(), stock);
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
+    data_watch::of_server(&args.data);
     Ok(Some(backup))
 }
 

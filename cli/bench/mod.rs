@@ -135,10 +135,10 @@ impl BenchArgs {
             ..UpArgs::default()
         };
         if !global.json {
-            eprintln!(
+            crate::spool::say(format_args!(
                 "starting a cluster: {} servers, {} backups, {} copies",
                 self.servers, self.backups, self.replicas
-            );
+            ));
         }
         Ok(Cluster::start(plan_cluster(&args, global, &[])?, |_| {}).await?)
     }

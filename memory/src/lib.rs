@@ -24,6 +24,7 @@ mod rings;
 mod segment;
 mod shared;
 mod sigbus;
+mod signals;
 mod sync;
 
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
@@ -34,3 +35,4 @@ pub use heap::{give_back_large_buffers, reserve_huge};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Region, RegionTaken, SharedFile, SharedFileError};
+pub use signals::block_signals_of_writes;

@@ -12,6 +12,9 @@ use std::sync::Once;
 
 const MESSAGE: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
 
+/// Seconds after which SIGALRM ends a process whose standard error does not take the message.
+const MESSAGE_PATIENCE: u32 = 2;
+
 /// Installs the signal handler, once.
 pub(crate) fn install_handler() {
     static PREPARED: Once = Once::new();
@@ -37,8 +40,9 @@ fn handle() {
 }
 
 extern "C" fn say(signal: c_int) {
-    // SAFETY: both are async-signal-safe, and the text is a part of the program.
+    // SAFETY: all three are async-signal-safe, and the text is a part of the program.
     unsafe {
+        libc::alarm(MESSAGE_PATIENCE);
         libc::write(libc::STDERR_FILENO, MESSAGE.as_ptr().cast(), MESSAGE.len());
         libc::raise(signal);
     }

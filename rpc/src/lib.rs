@@ -21,6 +21,7 @@ mod direct;
 mod dispatch;
 #[cfg(feature = "sockets")]
 mod handshake;
+mod health;
 pub mod hello;
 pub mod identity;
 #[cfg(feature = "sockets")]
@@ -74,6 +75,7 @@ pub use direct::DirectSender;
 pub use dispatch::{Dispatch, Dispatched, Outbox};
 #[cfg(feature = "sockets")]
 pub use handshake::HandshakeError;
+pub use health::ProcessHealth;
 pub use hello::{Handshake, HelloError, Opened};
 pub use identity::Identity;
 #[cfg(feature = "sockets")]

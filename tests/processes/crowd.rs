@@ -138,7 +138,9 @@ fn is_up(status: &Value, server: u64) -> bool {
 #[test]
 fn idle_connections_leave_a_process_the_files_that_it_needs() {
     const FILES: usize = 512;
-    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "1", "--replicas", "0"]);
+    // Without --core-dumps, only root may list the files of a process.
+    let flags = "--coordinators 1 --servers 1 --replicas 0 --core-dumps";
+    let cluster = Cluster::start(&flags.split(' ').collect::<Vec<_>>());
     let coordinator = cluster.of_role("coordinator")[0];
     let few = Rlimit {
         current: Some(FILES as u64),

@@ -176,7 +176,10 @@ fn who_changed_what_is_written_down() {
     assert_eq!(shown["quota_bytes"], 1_024);
     guarded.may("olga", "user block bob");
     guarded.may("olga", "table drop orders");
-    let written = std::fs::read_to_string(&log).unwrap();
+    let read = || std::fs::read_to_string(&log).unwrap();
+    let last = r#"what="drop table orders" outcome="done""#;
+    crate::harness::await_that("the last line is written", || read().contains(last));
+    let written = read();
     let acts = written
         .lines()
         .filter_map(|line| Some(line.split_once("audit: ")?.1));

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use ramkeep_rpc::private::take_directory;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
+use super::LOCK;
 use super::error::FilesError;
 use crate::journal::JournalError;
 
-const LOCK: &str = "lock";
 /// Only the owner may read journal and snapshot: they hold all certificate keys.
 const PRIVATE: u32 = 0o600;
 /// Largest file that is read back.

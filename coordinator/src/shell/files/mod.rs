@@ -35,8 +35,11 @@ use disk::{Directory, InPlace};
 
 pub use error::FilesError;
 
+/// The name of the file whose lock a coordinator holds.
+pub const LOCK: &str = "lock";
 const JOURNAL_NEW: &str = "journal.new";
-const SNAPSHOT: &str = "snapshot";
+/// The name of the snapshot in a directory.
+pub const SNAPSHOT: &str = "snapshot";
 const SNAPSHOT_NEW: &str = "snapshot.new";
 /// Bytes of a journal that are made ahead of its records.
 const SPACE_AHEAD: usize = if cfg!(test) { 64 } else { 1 << 20 };
