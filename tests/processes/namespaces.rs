@@ -1,0 +1,230 @@
+//! Containers, resolvers and file systems. Each test runs in namespaces of its own, from which no
+//! packet leaves.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use ramkeep_cluster::blocking::Supervised;
+
+use crate::harness::{Cluster, Done, await_that, run};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ramkeep");
+const SMALL: [&str; 6] = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
+
+/// Runs the calling test again as root of new user, mount and network namespaces, and `test` there.
+fn isolated(test: fn()) {
+    const INSIDE: &str = "TEST_IS_ISOLATED";
+    if std::env::var_os(INSIDE).is_some() {
+        shell("ip link set lo up");
+        return test();
+    }
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "--net"]);
+        command
+    };
+    let may = unshare()
+        .arg("true")
+        .status()
+        .is_ok_and(|end| end.success());
+    if !may && std::env::var_os("CI").is_none() {
+        return eprintln!("skipped: needs the right to make namespaces");
+    }
+    let mut again = unshare();
+    again.arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
+    again.args(["--exact", std::thread::current().name().unwrap()]);
+    let done = Done(again.output().unwrap());
+    assert!(
+        done.stdout().contains("1 passed"),
+        "{}{}",
+        done.stdout(),
+        done.stderr()
+    );
+}
+
+fn shell(script: &str) {
+    let status = Command::new("sh").args(["-ec", script]).status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+/// The program in a container that shares only the network, with a /dev/shm of its own.
+fn contained(arguments: &str) -> Command {
+    let script = format!("mount -t tmpfs -o ro none /dev/shm; exec \"$0\" {arguments}");
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--ipc", "--uts", "--mount", "--kill-child"]);
+    command.args(["sh", "-ec", &script, PROGRAM]);
+    command
+}
+
+/// A container that is killed with its test. `unshare` ignores SIGTERM.
+struct Container(Supervised);
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        drop(self.0.child.kill());
+        drop(self.0.child.wait());
+    }
+}
+
+#[test]
+fn clients_and_servers_in_pid_namespaces_reach_each_other() {
+    isolated(|| {
+        shell("mount -t tmpfs none /mnt");
+        let start = |arguments: &str| {
+            let mut command = contained(arguments);
+            Container(Supervised::start(command.env("TMPDIR", "/mnt")).unwrap())
+        };
+        let up = start(
+            "up --json --port 0 --memory 32MiB --coordinators 1 --servers 2 --replicas 1 \
+             --suspect-after 5s",
+        );
+        let coordinator = up.0.until_ready().unwrap().1.remove(0);
+        let cluster = format!("--coordinators {coordinator}");
+        let server = start(&format!(
+            "server --json --listen 127.0.0.1:0 --memory 32MiB --data $TMPDIR/s {cluster}"
+        ));
+        assert!(server.0.line().unwrap().contains(r#""id":3"#));
+        let run = |line: &str| Done(contained(&format!("{line} {cluster}")).output().unwrap());
+        run("table create t --json").json();
+        for transport in ["shm", "unix", "tcp"] {
+            run(&format!(
+                "put t k {transport} --json --transport {transport}"
+            ))
+            .json();
+            let got = run(&format!("get t k --transport {transport}"));
+            assert_eq!(got.stdout(), transport, "{got:?}");
+        }
+    });
+}
+
+#[test]
+fn a_cluster_runs_on_ramfs() {
+    isolated(|| {
+        shell("mount -t ramfs none /dev/shm");
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let flags = "--coordinators 1 --servers 2 --replicas 1 --data /dev/shm/d";
+        let flags: Vec<_> = flags.split(' ').collect();
+        let cluster = Cluster::start_logging(&flags, log.reopen().unwrap().into());
+        cluster.json(&["table", "create", "t"]);
+        cluster.json(&["put", "t", "k", "v"]);
+        assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v");
+        let log = fs::read_to_string(log.path()).unwrap();
+        assert!(!log.contains("the file system of"), "{log}");
+    });
+}
+
+/// Makes a name server on loopback the only source of names. It answers `slow.test` after 800 ms,
+/// `two.test` with 127.0.0.2 and 127.0.0.3, and `hangs.test` never. Other names do not exist.
+fn serve_names() {
+    shell(
+        "mount -t tmpfs none /mnt
+        printf 'nameserver 127.0.0.1\\noptions timeout:30 attempts:5\\n' >/mnt/resolv.conf
+        echo 'hosts: dns' >/mnt/nsswitch.conf
+        for file in resolv.conf nsswitch.conf; do mount --bind /mnt/$file /etc/$file; done
+        if [ -d /var/run/nscd ]; then mount -t tmpfs none /var/run/nscd; fi",
+    );
+    let socket = UdpSocket::bind("127.0.0.1:53").unwrap();
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((len, from)) = socket.recv_from(&mut query) {
+            let (socket, query) = (socket.try_clone().unwrap(), query[..len].to_vec());
+            std::thread::spawn(move || answer(&query).map(|bytes| socket.send_to(&bytes, from)));
+        }
+    });
+}
+
+/// The answer to a query of RFC 1035: its header and question, then records of type A.
+fn answer(query: &[u8]) -> Option<Vec<u8>> {
+    const HEADER: usize = 12;
+    const NO_SUCH_NAME: u8 = 3;
+    let label = &query[HEADER + 1..][..query[HEADER].into()];
+    let (code, hosts): (u8, &[u8]) = match label {
+        b"hangs" => return None,
+        b"slow" => {
+            std::thread::sleep(Duration::from_millis(800));
+            (0, &[1])
+        }
+        b"two" => (0, &[2, 3]),
+        _ => (NO_SUCH_NAME, &[]),
+    };
+    let end = HEADER + query[HEADER..].iter().position(|byte| *byte == 0)? + 5;
+    let hosts = if query[end - 3] == 1 { hosts } else { &[] };
+    let mut bytes = query[..end].to_vec();
+    let count = hosts.len() as u8;
+    bytes[2..HEADER].copy_from_slice(&[0x81, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0]);
+    for host in hosts {
+        bytes.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4, 127, 0, 0, *host]);
+    }
+    Some(bytes)
+}
+
+#[test]
+fn a_slow_resolver_only_delays_clients_and_servers() {
+    isolated(|| {
+        serve_names();
+        let cluster = Cluster::start(&SMALL);
+        let named = cluster.coordinators.replace("127.0.0.1", "slow.test");
+        let server =
+            "server --listen 127.0.0.1:7110 --advertise slow.test:0 --no-backup --data /mnt/s";
+        let mut command = Command::new(PROGRAM);
+        command
+            .args(server.split(' '))
+            .args(["--coordinators", &named]);
+        let server = Supervised::start(&mut command).unwrap();
+        server.line().unwrap();
+        await_that("the server is up", || {
+            cluster.json(&["status"])["servers"][1]["state"] == "up"
+        });
+        let run = |line: &str| {
+            let line = format!("{line} --json --deadline 30s --coordinators {named}");
+            run(&line.split(' ').collect::<Vec<_>>()).json()
+        };
+        run("table create t");
+        run("put t k v");
+        assert_eq!(run("scan t")["value"], "v");
+    });
+}
+
+#[test]
+fn an_address_that_drops_packets_is_passed_over() {
+    isolated(|| {
+        serve_names();
+        // A listener with a full queue drops what comes.
+        let silent = TcpListener::bind("127.0.0.2:7100").unwrap();
+        rustix::net::listen(&silent, 0).unwrap();
+        let _queued = TcpStream::connect("127.0.0.2:7100").unwrap();
+        let line = "coordinator --new-cluster --listen 127.0.0.3:7100 --data /mnt/c";
+        let coordinator = Supervised::start(Command::new(PROGRAM).args(line.split(' '))).unwrap();
+        coordinator.line().unwrap();
+        run(&["status", "--json", "--coordinators", "two.test:7100"]).json();
+    });
+}
+
+#[test]
+fn a_command_ends_by_its_deadline_and_names_the_lookup() {
+    isolated(|| {
+        serve_names();
+        for (host, words) in [("hangs", "has no answer yet"), ("none", "failed")] {
+            for line in [
+                "get t k",
+                "status",
+                "table drop t",
+                "revoke all --everyone --all-tables",
+            ] {
+                // The resolver would wait for minutes.
+                let mut command = Command::new("timeout");
+                command.args(["9", PROGRAM]).args(line.split(' '));
+                command.args([
+                    "--deadline",
+                    "1s",
+                    "--coordinators",
+                    &format!("{host}.test:1"),
+                ]);
+                let done = Done(command.stdin(Stdio::null()).output().unwrap());
+                done.assert_failed(4, &format!("the lookup of the name {host}.test {words}"));
+            }
+        }
+    });
+}
