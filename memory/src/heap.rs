@@ -3,7 +3,7 @@
 
 use std::ffi::c_int;
 
-use crate::mapping::HUGE_PAGE;
+use crate::pages::{self, HUGE_PAGE};
 
 /// Buffers from this size on are mappings of their own.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -36,10 +36,10 @@ pub fn reserve_huge(buffer: &mut Vec<u8>, capacity: usize) {
         return;
     }
     *buffer = Vec::with_capacity(capacity);
-    if capacity < 2 * HUGE_PAGE {
+    if capacity < 2 * HUGE_PAGE || !pages::wants_huge_pages() {
         return;
     }
-    let skipped = buffer.as_ptr().addr() % rustix::param::page_size();
+    let skipped = buffer.as_ptr().addr() % pages::page_size();
     let start = buffer.as_mut_ptr().wrapping_sub(skipped);
     // SAFETY: this advice changes no byte, and makes no address invalid.
     let _refused = unsafe { libc::madvise(start.cast(), skipped + capacity, libc::MADV_HUGEPAGE) };

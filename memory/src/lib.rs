@@ -20,6 +20,7 @@ mod epoch;
 mod guard;
 mod heap;
 mod mapping;
+mod pages;
 mod rings;
 mod segment;
 mod shared;

@@ -12,11 +12,7 @@ use std::ops::Range;
 
 use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 
-/// Pages are given back in units of this; larger system pages only make a release fail and fall
-/// back to writing zeros.
-pub(crate) const PAGE: usize = 4096;
-/// Bytes of a huge page.
-pub(crate) const HUGE_PAGE: usize = 2 << 20;
+use crate::pages::{self, HUGE_PAGE};
 
 /// A reservation of zeroed memory that takes up room only where it is touched.
 #[derive(Debug)]
@@ -26,15 +22,18 @@ pub(crate) struct Mapping {
 }
 
 impl Mapping {
-    /// Reserves `len` bytes of address space (at least one page), asking for huge pages.
+    /// Reserves `len` bytes of address space (at least one page), in huge pages if they suit.
     pub(crate) fn reserve(len: usize) -> io::Result<Self> {
         let map = MmapOptions::new()
-            .len(len.max(PAGE))
+            .len(len.max(1))
             .no_reserve_swap()
             .map_anon()?;
         // Only a hint: a system without transparent huge pages refuses it and works as well.
         #[cfg(target_os = "linux")]
-        let _refused = map.advise(memmap2::Advice::HugePage);
+        let _refused = map.advise(match pages::wants_huge_pages() {
+            true => memmap2::Advice::HugePage,
+            false => memmap2::Advice::NoHugePage,
+        });
         Ok(Self {
             raw: MmapRaw::from(map),
             len,
@@ -76,14 +75,13 @@ impl Mapping {
     /// References to atomics may live; to them this is a relaxed store of zero.
     pub(crate) unsafe fn release(&self, range: Range<usize>) -> Range<usize> {
         debug_assert!(range.end <= self.len, "release past the end of a mapping");
-        let start = range.start.next_multiple_of(PAGE);
-        let end = range.end.min(self.len) / PAGE * PAGE;
+        let Range { start, end } = pages::inside(&(range.start..range.end.min(self.len)));
         if start >= end {
             return range.start..range.start;
         }
-        // SAFETY: the pages lie inside this anonymous private mapping (invariant 1), so dropping
-        // them makes them zero and nothing else; that nobody borrows them as plain bytes is the
-        // caller's promise.
+        // SAFETY: these are whole pages of the kernel inside this anonymous private mapping
+        // (invariant 1), so dropping them makes them zero and nothing else; that nobody borrows
+        // them as plain bytes is the caller's promise.
         let done = unsafe {
             self.raw
                 .unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start)

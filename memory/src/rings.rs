@@ -24,6 +24,7 @@ use rustix::fs::{self, MemfdFlags, SealFlags};
 
 use crate::doorbell::Doorbell;
 use crate::mapping::prefetch;
+use crate::pages::page_size;
 
 /// Bytes of the file for each direction: a header and a ring.
 const HALF: usize = 1 << 20;
@@ -286,7 +287,7 @@ impl Rings {
         }
         self.touched.store(0, Ordering::Relaxed);
         self.is_wide.store(false, Ordering::Relaxed);
-        let kept = KEPT.next_multiple_of(rustix::param::page_size()).min(HALF);
+        let kept = KEPT.next_multiple_of(page_size()).min(HALF);
         let from = usize::from(self.is_second) * HALF + kept;
         // SAFETY: these whole pages lie in the ring, into which no reference points (invariant 2).
         // If the system refuses, they merely stay.

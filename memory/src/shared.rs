@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::io::Errno;
 
-use crate::mapping::HUGE_PAGE;
+use crate::pages::{self, HUGE_PAGE};
 use crate::sigbus;
 
 /// The file mode: only the owner may read and write.
@@ -216,7 +216,10 @@ impl Region {
     /// # Errors
     /// An IO error, such as no space left.
     pub fn reserve(&self) -> io::Result<()> {
-        let (start, len) = (self.start as u64, self.len as u64);
+        // A write to a page needs the disk's blocks under all of it, also those of a neighbour.
+        let touched = pages::around(&(self.start..self.start + self.len));
+        let end = touched.end.min(self.file.within.len());
+        let (start, len) = (touched.start as u64, (end - touched.start) as u64);
         let (file, flags) = (&self.file.file, rustix::fs::FallocateFlags::KEEP_SIZE);
         match rustix::fs::fallocate(file, flags, start, len) {
             // A ramfs has no size, so it is never full.
@@ -273,7 +276,8 @@ impl Region {
     pub fn use_huge_pages(&mut self, pause: impl Fn()) {
         // Unlike a reservation, pages stay allocated if the rest of the region does not fit.
         let fits = |free| free >= (self.len + 2 * HUGE_PAGE) as u64;
-        if self.len < HUGE_PAGE || !self.free_space().is_ok_and(fits) {
+        if !pages::wants_huge_pages() || self.len < HUGE_PAGE || !self.free_space().is_ok_and(fits)
+        {
             return;
         }
         let first = self.start - self.start % HUGE_PAGE;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ramkeep_memory::{AtomicArray, WORDS_PER_LINE};
 
-/// Lines of one system page, the unit in which memory goes back.
+/// Lines of the smallest page. Memory goes back in whole pages.
 const PAGE_LINES: usize = 64;
 
 #[test]

@@ -21,6 +21,7 @@ mod loading;
 mod memory;
 mod namespaces;
 mod once;
+mod pages;
 mod rights;
 mod settings;
 mod starting;
