@@ -15,6 +15,8 @@ planted::mutants! {
     FORGET_COMPLETION = "forget-completion",
     /// Master: results are forgotten before their client has said that it has them.
     FORGET_UNACKNOWLEDGED = "forget-unacknowledged",
+    /// Master: room for results goes to whichever call comes first, however young it is.
+    RESULTS_FIRST_COME = "results-first-come",
     /// Master: calls of a client whose lease has ended run.
     SERVE_ENDED_CLIENTS = "serve-ended-clients",
     /// Master: completions of a crashed master are not replayed.

@@ -83,6 +83,8 @@ stories! {
     safety_34_no_backup_ends_a_master,
     safety_34_who_forges_is_named,
     safety_34_who_shows_nothing_is_left_out,
+    window_of_one_client_moves_on_after_a_kill,
+    windows_of_several_clients_move_on_after_a_pause,
     refusal_a_quota_holds_through_a_recovery,
     refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusal_a_write_may_have_run_before_its_table_was_dropped,

@@ -137,10 +137,15 @@ impl Cluster {
 
     /// The same; what its processes log goes elsewhere.
     pub(crate) fn start_logging(flags: &[&str], log: Stdio) -> Self {
+        Self::start_with(MEMORY, flags, log)
+    }
+
+    /// The same, with so many bytes for each master.
+    pub(crate) fn start_with(memory: u64, flags: &[&str], log: Stdio) -> Self {
         let mut command = ramkeep();
         command
             .args(["up", "--json", "--port", "0"])
-            .args(["--memory", &MEMORY.to_string()])
+            .args(["--memory", &memory.to_string()])
             .args(flags);
         let up = Supervised::start(command.stderr(log)).unwrap();
         let (members, addresses) = up.until_ready().unwrap();

@@ -85,9 +85,9 @@ impl Account {
         usable.saturating_sub(log.usage().waste(segments, &self.promised, next))
     }
 
-    /// How many results may be saved. Their completions fill at most half of the free margin.
+    /// How many results may be saved. Their completions fill three quarters of the free margin.
     pub(super) fn results(&self) -> usize {
-        let part = self.budget / (2 * NOT_FILLED);
+        let part = self.budget / NOT_FILLED * 3 / 4;
         usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
     }
 

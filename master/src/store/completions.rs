@@ -10,6 +10,8 @@
 //! 3. Memory is bounded: [`MAX_CLIENTS`] clients and [`MAX_SAVED`] results (fewer in a small
 //!    master). Above that limit a client may still use an equal share, and run the call right after
 //!    its ack id. Replayed results are always accepted.
+//! 4. A call leaves room for the older calls of its client. Only those can move the ack id, and
+//!    only the ack id frees results.
 //!
 //! A call that changed something has a completion in the log, in the group of its effect. The
 //! result of any other call is only in memory. That is safe after a crash: a client that retries
@@ -36,6 +38,8 @@ pub const MAX_SAVED: usize = 1 << 20;
 pub const MAX_CLIENTS: usize = 1 << 17;
 /// Capacity that a client's empty queue of results keeps.
 const KEPT_ROOM: usize = 1 << 10;
+/// Once a third of the limit is kept free, one more result is kept free for this many older calls.
+const CALLS_PER_RESULT: usize = 8;
 
 /// A call that runs now, for the first time. Only [`Completions::admit`] makes one.
 #[derive(Clone, Copy, Debug)]
@@ -244,22 +248,28 @@ impl Completions {
         if rpc <= calls.ack {
             return CallAdmission::Refused(Status::Stale);
         }
-        match calls.find(rpc) {
+        let older_saved = match calls.find(rpc) {
             Ok(at) if !mutants::FORGET_COMPLETION.is_planted() => {
-                CallAdmission::Known(calls.saved[at])
+                return CallAdmission::Known(calls.saved[at]);
             }
-            _ if rpc.0 - calls.ack.0 > MAX_RPC_WINDOW
-                || (self.kept.results >= self.most
-                    && calls.saved.len() * self.places.len() >= self.most
-                    && rpc.0 > calls.ack.0 + 1) =>
-            {
-                CallAdmission::Refused(Status::RetryLater)
-            }
-            _ => CallAdmission::Fresh(Fresh {
+            Ok(at) | Err(at) => at,
+        };
+        let older = rpc.0 - calls.ack.0 - 1;
+        if older >= MAX_RPC_WINDOW {
+            return CallAdmission::Refused(Status::RetryLater);
+        }
+        let missing = (older as usize).saturating_sub(older_saved);
+        let share = || self.most.div_ceil(self.places.len());
+        let may_run = older == 0
+            || has_room(self.kept.results, self.most, missing)
+            || has_room(calls.saved.len(), share(), missing);
+        match may_run {
+            true => CallAdmission::Fresh(Fresh {
                 client,
                 rpc,
                 ack: calls.ack,
             }),
+            false => CallAdmission::Refused(Status::RetryLater),
         }
     }
 
@@ -454,4 +464,20 @@ impl Completions {
         }
         None
     }
+}
+
+/// Whether a call may add its result to `saved` of at most `most`. Its client has `missing` older
+/// calls that are not acknowledged and have no result here (invariant 4).
+///
+/// Each missing call may still come, so an old call leaves room for all of them. But most of them
+/// usually belong to other masters, so a young call leaves only a part, and any call may use the
+/// first third of the limit.
+#[inline]
+fn has_room(saved: usize, most: usize, missing: usize) -> bool {
+    if mutants::RESULTS_FIRST_COME.is_planted() {
+        return saved < most;
+    }
+    let third = most / 3;
+    let kept_free = missing.min(third + third.min(missing / CALLS_PER_RESULT));
+    saved + kept_free < most
 }

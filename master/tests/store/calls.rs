@@ -381,6 +381,35 @@ fn who_never_acknowledges_keeps_nobody_else_from_writing() {
     }
 }
 
+/// Runs the calls `rpcs` of a client that has acknowledged nothing. Returns how many were admitted.
+fn admitted(client: ClientId, store: &Store, rpcs: impl Iterator<Item = u64>) -> usize {
+    let status = |rpc| call_of(client, store, 0, rpc, ask(Op::Remove, b"k", b"")).status;
+    rpcs.filter(|rpc| status(*rpc) != Status::RetryLater)
+        .count()
+}
+
+#[test]
+fn young_calls_leave_room_for_the_oldest_however_many_clients_are_known() {
+    for idle_clients in [0, 100] {
+        let store = store(true, SEGMENT, 400);
+        for client in 10..10 + idle_clients {
+            assert_eq!(admitted(ClientId(client), &store, 1..2), 1);
+        }
+        let young = admitted(CLIENT, &store, 2_001..4_000);
+        assert!((100..1_000).contains(&young), "{young}");
+        assert_eq!(admitted(CLIENT, &store, (1..=100).rev()), 100);
+    }
+}
+
+#[test]
+fn a_client_saves_no_more_results_by_sending_its_calls_in_another_order() {
+    let saved = |rpcs: Vec<u64>| admitted(CLIENT, &store(true, SEGMENT, 16), rpcs.into_iter());
+    let most = saved((1..1_000).collect());
+    assert!(most < 200, "{most}");
+    assert!(saved((1..1_000).rev().collect()) <= most);
+    assert!(saved((1..1_000).map(|rpc| rpc * 387 % 1_000).collect()) <= most);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Call { client: usize, op: u8, key: u8 },

@@ -11,6 +11,7 @@ mod recovery;
 mod refusals;
 mod replication;
 mod stage;
+mod windows;
 
 use planted::Mutant;
 
@@ -97,6 +98,8 @@ pub const ALL: &[Scenario] = scenarios![
     lies::safety_34_no_backup_ends_a_master,
     lies::safety_34_who_shows_nothing_is_left_out,
     lies::safety_34_who_forges_is_named,
+    windows::window_of_one_client_moves_on_after_a_kill,
+    windows::windows_of_several_clients_move_on_after_a_pause,
     refusals::refusal_a_quota_holds_through_a_recovery,
     refusals::refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusals::refusal_a_write_may_have_run_before_its_table_was_dropped,
