@@ -264,17 +264,20 @@ impl Connector<'_> {
 mod tests {
     use std::net::TcpListener;
 
+    use ramkeep_wire::{ClusterId, ServerId};
+
     use super::*;
     use crate::{Router, WorkerPool};
 
     #[tokio::test]
     async fn a_silent_first_address_is_passed_over_and_proves_no_absence() {
         let names = Names::new(|_| Ok([2, 1].map(|last| ([127, 0, 0, last], 0).into()).into()));
-        let (pool, identity) = (
-            WorkerPool::start(1, PollMode::Never).unwrap(),
-            Identity::new(None),
-        );
-        let serving = pool.serve(&"127.0.0.1:0".parse().unwrap(), &identity, Router::new());
+        let pool = WorkerPool::start(1, PollMode::Never).unwrap();
+        let identity = Identity::new(None).with_cluster(ClusterId([1; 16]));
+        let server = Identity::new(None)
+            .with_cluster(ClusterId([1; 16]))
+            .with_party(Party::server(ServerId(7)));
+        let serving = pool.serve(&"127.0.0.1:0".parse().unwrap(), &server, Router::new());
         let serving = serving.unwrap();
         let port = serving.address().as_ip().unwrap().port();
         let _silent = TcpListener::bind(("127.0.0.2", port)).unwrap();
