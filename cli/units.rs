@@ -9,16 +9,12 @@ use ramkeep_wire::limits::{LEAST_SEGMENT_SIZE, SEGMENT_SIZE};
 /// The longest time to live: 100 years. Masters would shorten one that overflows their clock.
 const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
 
-const UNITS: [(&str, u64); 9] = [
+/// The units in which sizes are shown.
+const UNITS: [(&str, u64); 4] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
-    ("kB", 1_000),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("B", 1),
 ];
 
 /// Parses a segment size, for clap.
@@ -31,7 +27,8 @@ pub(crate) fn segment_size(text: &str) -> Result<u32, String> {
     }
 }
 
-/// A number of bytes.
+/// A number of bytes. As text, a unit with an `i` is a power of 1,024 and any other a power of 1,000.
+/// Case does not matter, and the `B` may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Size(pub(crate) u64);
 
@@ -39,26 +36,24 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let (number, unit) = UNITS
-            .iter()
-            .find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)))
-            .unwrap_or((text, 1));
-        let number: u64 = number
-            .trim()
-            .parse()
-            .map_err(|_| "write a size as 64MiB, 1GiB or a number of bytes".to_owned())?;
-        number
-            .checked_mul(unit)
-            .map(Self)
-            .ok_or_else(|| "size is too large".to_owned())
+        const ADVICE: &str = "write a size as 64MiB, 1.5GiB, 1G or a whole number of bytes";
+        let text: String = text.split_whitespace().collect();
+        // `1.5` lacks its unit, and `1.000` may mean a thousand.
+        if text.contains('.') && !text.contains(|one| "kKmMgGtTpPeE".contains(one)) {
+            return Err(ADVICE.to_owned());
+        }
+        match parse_size::parse_size(text.strip_prefix('+').unwrap_or(&text)) {
+            Ok(bytes) => Ok(Self(bytes)),
+            Err(parse_size::Error::PosOverflow) => Err("size is too large".to_owned()),
+            Err(_) => Err(ADVICE.to_owned()),
+        }
     }
 }
 
 /// Bytes in the largest binary unit that leaves one digit before the point or more.
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let binary = UNITS[..4].iter().rev().find(|(_, unit)| self.0 >= *unit);
+        let binary = UNITS.iter().rev().find(|(_, unit)| self.0 >= *unit);
         let text = match binary {
             Some((name, unit)) if self.0.is_multiple_of(*unit) => {
                 format!("{}{name}", self.0 / unit)
@@ -95,6 +90,28 @@ mod tests {
         assert!("64 MiBs".parse::<Size>().is_err());
         assert!("-1MiB".parse::<Size>().is_err());
         assert!("99999999999TiB".parse::<Size>().is_err());
+    }
+
+    #[test]
+    fn a_unit_with_an_i_is_binary_and_any_other_is_decimal() {
+        for (texts, bytes) in [
+            (
+                &["1G", "1g", "1gb", "1GB", "1Gb", "1000M"][..],
+                1_000_000_000,
+            ),
+            (&["512Mi", "512mib", "512MIB", "0.5GiB"], 512 << 20),
+            (&["1.5GiB", " 1.5\u{a0}Gi\n"], 3 << 29),
+            (&["1TB", "1T"], 1_000_000_000_000),
+            (&["2k", "2kB", "2KB", "+2000", "2_000 B"], 2_000),
+            (&["18446744073709551615"], u64::MAX),
+        ] {
+            for text in texts {
+                assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
+            }
+        }
+        for text in ["", "G", "1,5G", "1.5", "1.000B", "1.2.3G", "1GG", "max"] {
+            assert!(text.parse::<Size>().is_err(), "{text}");
+        }
     }
 
     #[test]
