@@ -90,6 +90,7 @@ impl Printer {
 
     /// Writes a warning to standard error. `kind` names it in JSON.
     pub(crate) fn warn(self, kind: &str, message: &str) {
+        let message = &crate::failure::one_line(message);
         match self.json {
             true => spool::say(json!({ "warning": kind, "message": message })),
             false => spool::say(format_args!("ramkeep: warning: {}", printable(message))),
