@@ -35,6 +35,7 @@ mod quota;
 mod recovery;
 mod rescue;
 mod runtime;
+mod save;
 mod scan;
 mod server;
 mod servers;

@@ -1,10 +1,8 @@
 //! `ramkeep scan` and `export`: every object of a table, once.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -15,6 +13,7 @@ use serde_json::json;
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::failure::Failure;
 use crate::output::{Printer, StandardOutput, json_text, object_json, shown, value_text};
+use crate::save::PartialFile;
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -80,7 +79,7 @@ async fn print(table: &Table, filter: &ScanFilter, output: Printer) -> Result<()
     Ok(out.flush()?)
 }
 
-/// Writes under another name first, so that a failed export never replaces a complete one.
+/// Writes under another name first, so that an export that does not end leaves no trace.
 async fn save(table: &Table, path: &Path) -> Result<u64, Failure> {
     let cannot =
         |error: io::Error| Failure::new(format!("cannot write {}: {error}", path.display()));
@@ -88,24 +87,19 @@ async fn save(table: &Table, path: &Path) -> Result<u64, Failure> {
         let why = "it is not a plain file; leave it out and redirect standard output";
         return Err(cannot(io::Error::other(why)));
     }
-    let partial = path.with_added_extension(format!("{:08x}.partial", getrandom::u32()?));
-    let mut options = File::options();
-    options.write(true).create_new(true).mode(0o600);
-    let mut out = BufWriter::new(options.open(&partial).map_err(cannot)?);
+    let partial = PartialFile::create_with_signals(path, 0o600).map_err(cannot)?;
+    let mut out = BufWriter::new(partial.file());
     let style = ProgressStyle::with_template("{pos} objects").expect("a constant template");
     let bar = ProgressBar::no_length().with_style(style);
     let write = |key: &[u8], object: &Object| {
         bar.inc(1);
         write_json(&mut out, key, object).map_err(cannot)
     };
-    let written = each(table, &ScanFilter::default(), write).await;
-    let saved = written.and_then(|objects| {
-        out.flush().map_err(cannot)?;
-        out.get_ref().sync_all().map_err(cannot)?;
-        fs::rename(&partial, path).map_err(cannot)?;
-        Ok(objects)
-    });
-    saved.inspect_err(|_| drop(fs::remove_file(&partial)))
+    let objects = each(table, &ScanFilter::default(), write).await?;
+    out.into_inner()
+        .map_err(|error| cannot(error.into_error()))?;
+    partial.finish().map_err(cannot)?;
+    Ok(objects)
 }
 
 fn write_json(out: &mut impl Write, key: &[u8], object: &Object) -> io::Result<()> {

@@ -14,6 +14,7 @@ mod deployment;
 mod drills;
 mod errors;
 mod expiry;
+mod exporting;
 mod harness;
 mod identity;
 mod leases;

@@ -39,7 +39,7 @@ pub(super) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
 /// Writes the picture.
 pub(super) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
     let svg = draw(scene).ok_or_else(|| Failure::new("nothing was marked to be drawn"))?;
-    std::fs::write(path, svg)
+    crate::save::write_whole(path, svg.as_bytes())
         .map_err(|error| Failure::new(format_args!("--svg {}: {error}", path.display())))
 }
 
