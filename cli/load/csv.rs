@@ -1,149 +1,267 @@
-//! The records of a CSV file (RFC 4180, with any delimiter).
+//! The heading and the rows of a CSV or TSV file.
 //!
 //! # Invariants
-//! 1. A quoted field ends with a quote before a delimiter or a line's end. A lenient parser would
-//!    turn the rows after a stray quote into one field, without an error.
-//! 2. Columns have distinct names, and each record has one field for each column.
+//! 1. Columns have distinct names, and each row has one field for each column.
+//! 2. A flag wins over what the file shows, and leaves no doubt about its subject.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
-use ramkeep_wire::limits::MAX_VALUE;
+use clap::Args;
 
+use super::doubts::Doubts;
+use super::heading::{
+    DELIMITERS, SKIP, check_numbers, check_title, delimiter_of, is_totals, spaces_of,
+};
+use super::record::{Dialect, Field, Quotes, Spaces, SplitRecord};
 use super::text::{TextLine, TextLines};
+use super::tsv;
 
-/// The delimiters that are recognized in a heading.
-const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+/// Rows that are compared with the heading before any is stored.
+const FIRST_ROWS: usize = 20;
 
-/// A CSV file whose heading has been read.
+/// How the fields of a file are written, as far as the user says so.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct DialectArgs {
+    /// What separates a CSV's columns: one character, or tab [default: as in the heading]
+    #[arg(long, value_parser = delimiter)]
+    pub(super) delimiter: Option<char>,
+    /// What quotes mean in a CSV or TSV [default: csv; in a TSV, as its rows show]
+    #[arg(long, value_enum)]
+    quotes: Option<Quotes>,
+    /// What happens to spaces around the fields of a CSV or TSV [default: trim if a space follows
+    /// each delimiter of the heading, else keep]
+    #[arg(long, value_enum)]
+    spaces: Option<Spaces>,
+}
+
+fn delimiter(text: &str) -> Result<char, &'static str> {
+    match text {
+        "tab" | "\\t" => Ok('\t'),
+        _ => text.parse().map_err(|_| "write one character, or tab"),
+    }
+}
+
+/// A CSV or TSV file whose heading has been read.
 pub(super) struct CsvFile {
     lines: TextLines,
-    delimiter: char,
+    given: DialectArgs,
+    dialect: Dialect,
+    /// Whether the rows of a TSV file have yet to show what quotes mean.
+    quotes_are_open: bool,
     /// The names in the heading; none if the file is empty.
     pub(super) columns: Vec<String>,
+    /// The first rows, which are read with the heading.
+    first: VecDeque<Result<SplitRecord, String>>,
+    /// How many rows are read.
+    rows: usize,
+    /// The line of the latest row, if that looks like totals.
+    totals: Option<u64>,
+    doubts: Doubts,
 }
 
 impl CsvFile {
-    /// Reads the heading, which also shows the delimiter if none is given.
-    pub(super) fn open(lines: TextLines, mut delimiter: Option<char>) -> Result<Self, String> {
+    /// Reads the heading, which also shows what `given` leaves open.
+    pub(super) fn open(
+        lines: TextLines,
+        given: DialectArgs,
+        is_tsv: bool,
+        doubts: Doubts,
+    ) -> Result<Self, String> {
         let mut file = Self {
             lines,
-            delimiter: ',',
+            given,
+            dialect: Dialect {
+                delimiter: ',',
+                quotes: given.quotes.unwrap_or(Quotes::Csv),
+                spaces: Spaces::Keep,
+            },
+            quotes_are_open: false,
             columns: Vec::new(),
+            first: VecDeque::new(),
+            rows: 0,
+            totals: None,
+            doubts,
         };
-        while file.columns.is_empty()
-            && let Some(line) = file.lines.next().transpose()?
-        {
-            let number = line.number;
-            // Excel's way to name the delimiter.
-            if let Some(Ok(named)) = line.text()?.strip_prefix("sep=").map(str::parse) {
-                delimiter.get_or_insert(named);
-                continue;
-            }
-            file.delimiter = delimiter.map_or_else(|| delimiter_of(&line), Ok)?;
-            file.columns = file.fields(line)?;
-            drop_blank_end(&mut file.columns, 0);
-            let mut seen = BTreeSet::new();
-            if let Some(name) = file.columns.iter().find(|name| !seen.insert(*name)) {
-                return Err(format!(
-                    "line {number}: two columns are named {name:?}; give each its own name"
-                ));
-            }
+        if let Some(heading) = file.heading(is_tsv)? {
+            let names = heading.fields[..heading.width()].iter();
+            file.columns = names.map(|name| name.text.clone()).collect();
+            file.check_names(&heading)?;
+            file.read_first_rows(&heading)?;
         }
         Ok(file)
     }
 
-    /// The next record that is not blank, with the line on which it begins.
+    /// The next row that is not blank, with the line on which it begins.
     pub(super) fn record(&mut self) -> Result<Option<(u64, Vec<String>)>, String> {
-        while let Some(line) = self.lines.next().transpose()? {
-            let (number, columns) = (line.number, self.columns.len());
-            let mut fields = self.fields(line)?;
-            if fields.iter().all(|field| field.trim().is_empty()) {
+        let record = match self.first.pop_front() {
+            Some(record) => Some(record?),
+            None => self.row()?,
+        };
+        Ok(record.map(|record| {
+            let fields = record.fields.into_iter().take(self.columns.len());
+            (record.line, fields.map(|field| field.text).collect())
+        }))
+    }
+
+    /// The first record that is not blank.
+    fn heading(&mut self, is_tsv: bool) -> Result<Option<SplitRecord>, String> {
+        while let Some(line) = self.lines.peek(0)? {
+            // Excel's way to name the delimiter.
+            if let Some(Ok(named)) = line.text()?.strip_prefix("sep=").map(str::parse) {
+                self.given.delimiter.get_or_insert(named);
+                self.lines.consume(1);
                 continue;
             }
-            drop_blank_end(&mut fields, columns);
-            if fields.len() != columns {
-                return Err(format!(
-                    "line {number}: the heading has {columns} fields, but this row has {}; quote \
-                     fields that contain {:?}, and remove titles and notes around the rows",
-                    fields.len(),
-                    self.delimiter
-                ));
+            let found = match self.given.delimiter {
+                None if is_tsv => {
+                    Some(tsv::delimiter(&mut self.lines, self.dialect, &self.doubts)?)
+                }
+                None => delimiter_of(line)?,
+                given => given,
+            };
+            self.dialect.delimiter = found.unwrap_or(',');
+            self.quotes_are_open =
+                is_tsv && self.dialect.delimiter == '\t' && self.given.quotes.is_none();
+            let shown = spaces_of(&mut self.lines, self.dialect)?;
+            self.dialect.spaces = self.given.spaces.unwrap_or(shown);
+            if let Some(record) = self.split()?.filter(|record| record.width() > 0) {
+                return Ok(Some(record));
             }
-            return Ok(Some((number, fields)));
         }
         Ok(None)
     }
 
-    /// Splits the record that begins with `line`. A quoted field may take further lines.
-    fn fields(&mut self, mut line: TextLine) -> Result<Vec<String>, String> {
-        use FieldState::{AfterQuote, Plain, Quoted};
-        let (mut fields, mut field) = (Vec::new(), String::new());
-        let (mut state, mut opened, mut bytes) = (Plain, line.number, 0);
-        loop {
-            for one in line.text()?.chars() {
-                match (state, one) {
-                    (Plain, '"') if field.is_empty() => (state, opened) = (Quoted, line.number),
-                    (Quoted, '"') => state = AfterQuote,
-                    (Plain | AfterQuote, _) if one == self.delimiter => {
-                        fields.push(std::mem::take(&mut field));
-                        state = Plain;
-                    }
-                    (Plain | Quoted, _) => field.push(one),
-                    (AfterQuote, '"') => {
-                        field.push(one);
-                        state = Quoted;
-                    }
-                    (AfterQuote, _) => {
-                        let how = format!("closes inside a field, on line {}", line.number);
-                        return Err(bad_quote(opened, &how));
-                    }
-                }
-            }
-            if state != Quoted {
-                fields.push(field);
-                return Ok(fields);
-            }
-            field.push_str(line.end);
-            bytes += line.bytes.len() + line.end.len();
-            if bytes > MAX_VALUE {
-                let how = format!("is still open after the {MAX_VALUE} bytes that a row may have");
-                return Err(bad_quote(opened, &how));
-            }
-            let next = self.lines.next().transpose()?;
-            line = next.ok_or_else(|| bad_quote(opened, "never closes"))?;
+    fn check_names(&self, heading: &SplitRecord) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
+        if let Some(name) = self.columns.iter().find(|name| !seen.insert(*name)) {
+            return Err(format!(
+                "line {}: two columns are named {name:?}; give each its own name; {SKIP}",
+                heading.line
+            ));
         }
+        let has_space = |name: &Field| !name.is_quoted && name.text.trim_matches(' ') != name.text;
+        if self.given.spaces.is_none() && heading.fields[..seen.len()].iter().any(has_space) {
+            self.doubt_spaces(heading.line, "a space around the name of a column");
+        }
+        Ok(())
     }
-}
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FieldState {
-    Plain,
-    Quoted,
-    /// The last quote has closed the field, unless another quote follows.
-    AfterQuote,
-}
+    fn read_first_rows(&mut self, heading: &SplitRecord) -> Result<(), String> {
+        let (mut rows, mut error) = (Vec::new(), None);
+        while rows.len() < FIRST_ROWS
+            && let Some(row) = self.row().map_err(|why| error = Some(why)).ok().flatten()
+        {
+            rows.push(row);
+        }
+        if self.columns.len() == 1 {
+            if self.given.delimiter.is_none() && self.dialect.delimiter == ',' {
+                check_title(heading, &rows, &self.doubts)?;
+            }
+            // The rows before the error may be further lines of a title.
+            if let Some(why) = error.take() {
+                let is_explained = why.contains("--skip-lines") || why.contains("--encoding");
+                return Err(if is_explained {
+                    why
+                } else {
+                    format!("{why}; {SKIP}")
+                });
+            }
+        }
+        check_numbers(heading, &rows, &self.doubts);
+        self.first = rows.into_iter().map(Ok).chain(error.map(Err)).collect();
+        Ok(())
+    }
 
-fn bad_quote(line: u64, how: &str) -> String {
-    format!(
-        "line {line}: a quote opens here and {how}; close it at the field's end, and write \"\" \
-         for a quote inside the field"
-    )
-}
+    /// The next record that is not blank. It has a field for each column.
+    fn row(&mut self) -> Result<Option<SplitRecord>, String> {
+        while let Some(record) = self.split()? {
+            if record.width() == 0 {
+                continue;
+            }
+            if !record.fits(self.columns.len()) {
+                return Err(self.misfit(&record));
+            }
+            let may_be_padded = self.given.spaces.is_none() && self.dialect.delimiter != '\t';
+            if may_be_padded && record.fields[1..].iter().any(Field::is_padded) {
+                self.doubt_spaces(record.line, "a space after the delimiter");
+            }
+            self.rows += 1;
+            self.totals = is_totals(&record).then_some(record.line);
+            return Ok(Some(record));
+        }
+        if let Some(line) = self.totals {
+            let what = "the last row looks like totals, and is stored; if it is no data, remove it";
+            self.doubts.note("totals", line, what);
+        }
+        Ok(None)
+    }
 
-/// Drops the blank cells that spreadsheets add on the right, down to `least` fields.
-fn drop_blank_end(fields: &mut Vec<String>, least: usize) {
-    let last = fields.iter().rposition(|field| !field.trim().is_empty());
-    fields.truncate(least.max(last.map_or(0, |last| last + 1)));
-}
+    /// Takes the next record.
+    fn split(&mut self) -> Result<Option<SplitRecord>, String> {
+        let columns = Some(self.columns.len()).filter(|columns| *columns > 0);
+        if self.quotes_are_open
+            && let Some(line) = self.lines.peek(0)?
+            && tsv::opens_a_quote(&line.bytes)
+        {
+            let (line, doubts) = (line.number, &self.doubts);
+            self.dialect.quotes = tsv::quotes(&mut self.lines, line, self.dialect, columns, doubts);
+            self.quotes_are_open = false;
+        }
+        let Some(record) = self.dialect.split(&mut self.lines, 0)? else {
+            return Ok(None);
+        };
+        if self.given.quotes.is_none() && self.dialect.delimiter == '\t' && self.joins_rows(&record)
+        {
+            let what = "quotes join lines that could each be a row; if the quotes are text, give \
+                        --quotes text, else --quotes csv";
+            self.doubts.note("joined_rows", record.line, what);
+        }
+        self.lines.consume(record.lines);
+        Ok(Some(record))
+    }
 
-fn delimiter_of(heading: &TextLine) -> Result<char, String> {
-    let unquoted: String = heading.text()?.split('"').step_by(2).collect();
-    let mut found = DELIMITERS.into_iter().filter(|one| unquoted.contains(*one));
-    match (found.next(), found.next()) {
-        (Some(one), Some(other)) => Err(format!(
-            "line {}: both {one:?} and {other:?} could separate the columns; choose with --delimiter",
-            heading.number
-        )),
-        (one, _) => Ok(one.unwrap_or(',')),
+    /// Whether `record`, which is next, begins with a line that could be a row, and takes another.
+    fn joins_rows(&mut self, record: &SplitRecord) -> bool {
+        let mut is_row = |at: usize| {
+            let line = self.lines.peek(at).ok().flatten();
+            let tabs = |line: &TextLine| line.bytes.split(|byte| *byte == b'\t').count();
+            line.is_some_and(|line| tabs(line) >= self.columns.len())
+        };
+        record.lines > 1 && is_row(0) && (1..record.lines).any(is_row)
+    }
+
+    fn doubt_spaces(&self, line: u64, which: &str) {
+        let what = format!("{which} is stored; give --spaces trim to drop it, else --spaces keep");
+        self.doubts.note("spaces", line, &what);
+    }
+
+    /// Says that a row has the wrong number of fields, and names the likely causes.
+    fn misfit(&self, record: &SplitRecord) -> String {
+        let (line, columns) = (record.line, self.columns.len());
+        let fields = record.width().max(record.fields.len().min(columns));
+        let hides_quote = |field: &Field| field.is_padded() && field.text.trim().starts_with('"');
+        let advice = if self.dialect.quotes == Quotes::Text {
+            "quotes are read as text; if they enclose fields, give --quotes csv".to_owned()
+        } else if record.fields.iter().any(hides_quote) {
+            "a space stands before a quote; give --spaces trim".to_owned()
+        } else {
+            let delimiter = self.dialect.delimiter;
+            format!("quote fields that contain {delimiter:?}, and remove notes below the rows")
+        };
+        let title = if self.rows > 0 && (columns > 1 || self.rows >= FIRST_ROWS) {
+            String::new()
+        } else if fields > columns && !record.fields[0].text.contains(DELIMITERS) {
+            format!(
+                "if this is the heading, give --skip-lines {}; else ",
+                line - 1
+            )
+        } else {
+            format!("{SKIP}; else ")
+        };
+        let unit = if columns == 1 { "field" } else { "fields" };
+        format!(
+            "line {line}: the heading has {columns} {unit}, but this row has {fields}; \
+             {title}{advice}"
+        )
     }
 }

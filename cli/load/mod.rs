@@ -1,10 +1,17 @@
 //! `ramkeep load`: puts the rows of a file into a table.
 
 mod csv;
+mod doubts;
+mod heading;
+mod input;
+mod json;
+mod keys;
+mod record;
 mod row;
 mod rows;
 mod store;
 mod text;
+mod tsv;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,14 +25,15 @@ use serde_json::json;
 use crate::connect::ConnectArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
-use rows::{Format, LINE_KEY};
+use doubts::Doubts;
+use rows::ReadingArgs;
 use store::Loaded;
-use text::TextLines;
 
 /// Load a file's rows into a table.
 ///
-/// A CSV row becomes an object whose value is JSON (column name to text); a JSON line or a plain
-/// line is stored as it is. An export becomes the objects that it was made from.
+/// A CSV or TSV row becomes an object whose value is JSON (column name to text); a JSON line or a
+/// plain line is stored as it is; a JSON array is stored as its elements. An export becomes the
+/// objects that it was made from. Files may be packed with gzip.
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
     /// The file to load; - is standard input
@@ -33,16 +41,8 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
-    /// The format of the file [default: by its extension: .csv, .tsv, .jsonl or .ndjson, else lines]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
-    /// The columns or fields that make the key, or :line for the line's number [default: a CSV's
-    /// first column, else :line]
-    #[arg(long, value_name = "COLUMN,...")]
-    key: Option<String>,
-    /// What separates a CSV's columns: one character, or tab [default: as in the heading]
-    #[arg(long, value_parser = delimiter)]
-    delimiter: Option<char>,
+    #[command(flatten)]
+    reading: ReadingArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -50,26 +50,18 @@ pub(crate) struct LoadArgs {
 impl LoadArgs {
     /// Loads the file.
     pub(crate) async fn run(self, output: Printer) -> Result<(), Failure> {
-        let format = self.format.or_else(|| Format::of(&self.file));
-        let key = self.key.as_deref();
-        if matches!(format, None | Some(Format::Lines)) && key.is_some_and(|key| key != LINE_KEY) {
-            return Err(Failure::usage(
-                "plain lines have no columns: give --format csv or jsonl, or leave out --key",
-            ));
-        }
-        if self.delimiter.is_some() && format != Some(Format::Csv) {
-            return Err(Failure::usage("--delimiter needs --format csv"));
-        }
+        let format = self.reading.format(&self.file).map_err(Failure::usage)?;
         let (input, bar) = open(&self.file)?;
-        let rows = TextLines::new(bar.wrap_read(input))
-            .and_then(|lines| rows::read(lines, format, key, self.delimiter))
-            .map_err(|why| Failure::new(why).because("nothing is stored"))?;
+        let doubts = Doubts::default();
+        let rows = self.reading.rows(bar.wrap_read(input), format, &doubts);
+        let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
         let start = Instant::now();
         let mut loaded = Loaded::default();
         let ended = loaded.store(&self.connect, &table, rows, &bar).await;
         bar.finish_and_clear();
+        doubts.warn(output);
         ended?;
         report(output, &self.table, &loaded, start.elapsed())
     }
@@ -86,13 +78,6 @@ fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
     let file = File::open(path).map_err(cannot)?;
     bar.set_length(file.metadata().map_err(cannot)?.len());
     Ok((Box::new(file), bar))
-}
-
-fn delimiter(text: &str) -> Result<char, &'static str> {
-    match text {
-        "tab" | "\\t" => Ok('\t'),
-        _ => text.parse().map_err(|_| "write one character, or tab"),
-    }
 }
 
 fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {

@@ -34,7 +34,8 @@ impl Row {
     pub(super) fn new(key: Vec<u8>, value: Vec<u8>, line: u64) -> Result<Self, String> {
         match (key.len(), value.len()) {
             (len, _) if !(1..=MAX_KEY).contains(&len) => Err(format!(
-                "the key has {len} bytes, but needs 1 to {MAX_KEY}; choose another with --key"
+                "the key has {len} bytes, but needs 1 to {MAX_KEY}; choose another with --key, or \
+                 remove a row that has units or notes"
             )),
             (_, len) if len > MAX_VALUE => Err(format!(
                 "the value has {len} bytes, but may have at most {MAX_VALUE}; split the row"

@@ -1,25 +1,29 @@
-//! The rows of a file in each format, and their keys.
+//! The rows of a file in each format.
 
+use std::io::Read;
 use std::path::Path;
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use serde_json::Value;
 
-use super::csv::CsvFile;
+use super::csv::{CsvFile, DialectArgs};
+use super::doubts::Doubts;
+use super::input::decoded;
+use super::json::{self, JsonRow, JsonRows};
+use super::keys::{self, LINE_KEY};
 use super::row::{Row, is_exported};
-use super::text::{TextLine, TextLines};
-
-/// The `--key` that stands for the number of a row's line.
-pub(super) const LINE_KEY: &str = ":line";
-
-/// From here on, different integers can become the same floating-point number.
-const ROUNDED: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+use super::text::TextLines;
 
 /// The format of an input file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Separated values with a heading
     Csv,
+    /// Values separated by tabs, with a heading
+    Tsv,
+    /// A JSON array, or JSON values in any layout
+    Json,
     /// One JSON value a line, or an export
     Jsonl,
     /// Plain lines
@@ -27,111 +31,207 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(super) fn of(path: &Path) -> Option<Self> {
+    fn of(path: &Path) -> Option<Self> {
         match path.extension()?.to_ascii_lowercase().to_str()? {
-            "csv" | "tsv" => Some(Self::Csv),
+            "csv" => Some(Self::Csv),
+            "tsv" => Some(Self::Tsv),
+            "json" => Some(Self::Json),
             "jsonl" | "ndjson" => Some(Self::Jsonl),
+            "gz" => Self::of(path.file_stem()?.as_ref()),
             _ => None,
         }
     }
 }
 
-/// The rows of an input, in order. An error names its line.
+/// The rows of an input, in order. An error names its line, and no row may be taken after it.
 pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>>>;
 
-/// Reads rows. Without a format, the lines are an export or plain lines.
-pub(super) fn read(
-    lines: TextLines,
+/// How a file is read.
+#[derive(Debug, Args)]
+pub(super) struct ReadingArgs {
+    /// The format of the file [default: by its extension, also before .gz: .csv, .tsv, .json,
+    /// .jsonl or .ndjson, else lines]
+    #[arg(long, value_enum)]
     format: Option<Format>,
-    key: Option<&str>,
-    delimiter: Option<char>,
-) -> Result<Rows, String> {
-    if format == Some(Format::Csv) {
-        return csv_rows(CsvFile::open(lines, delimiter)?, key);
-    }
-    let is_json = format == Some(Format::Jsonl);
-    let is_blank = move |line: &TextLine| {
-        line.bytes.is_empty() || is_json && line.bytes.trim_ascii().is_empty()
-    };
-    let mut lines = lines
-        .filter(move |line| !line.as_ref().is_ok_and(is_blank))
-        .peekable();
-    let first = lines
-        .peek()
-        .and_then(|line| parse(line.as_ref().ok()?).ok());
-    let is_export =
-        key.is_none() && format != Some(Format::Lines) && first.as_ref().is_some_and(is_exported);
-    let key = key.filter(|key| *key != LINE_KEY).map(str::to_owned);
-    Ok(Box::new(lines.map(move |line| {
-        let line = line?;
-        let number = line.number;
-        let json = (is_json || is_export).then(|| parse(&line)).transpose()?;
-        let row = match (json, &key) {
-            (Some(json), _) if is_export => Row::exported(&json, number),
-            (Some(json), Some(key)) => {
-                json_key(&json, key).and_then(|key| Row::new(key, line.bytes, number))
-            }
-            _ => Row::new(number.to_string().into(), line.bytes, number),
-        };
-        row.map_err(|why| format!("line {number}: {why}"))
-    })))
+    /// The columns or fields that make the key, or :line for the line's number (in a JSON array,
+    /// the position) [default: a CSV's first column, else :line]
+    #[arg(long, value_name = "COLUMN,...")]
+    key: Option<String>,
+    /// The encoding of a file without a byte order mark, such as windows-1252 [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    encoding: Option<&'static Encoding>,
+    /// Leave out the first lines of the file, such as a title above the heading
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip_lines: u64,
+    #[command(flatten)]
+    dialect: DialectArgs,
 }
 
-fn csv_rows(mut file: CsvFile, key: Option<&str>) -> Result<Rows, String> {
-    let columns = file.columns.clone();
-    let find = |name: &str| {
-        let found = columns.iter().position(|column| column == name);
-        found.ok_or_else(|| format!("no column {name:?} for --key; the heading has {columns:?}"))
-    };
-    let places = match key {
-        None => Some(vec![0]),
-        Some(LINE_KEY) => None,
-        Some(key) => Some(key_parts(key, find)?),
-    };
-    let records = std::iter::from_fn(move || file.record().transpose());
-    Ok(Box::new(records.map(move |record| {
-        let (line, fields) = record?;
-        let key = match &places {
-            Some(places) => joined(places.iter().map(|at| fields[*at].clone()).collect()),
-            None => line.to_string().into(),
-        };
-        let value: Value = columns.iter().zip(fields).collect();
-        Row::new(key, value.to_string().into(), line).map_err(|why| format!("line {line}: {why}"))
-    })))
+fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(name.as_bytes())
+        .ok_or("write a name such as windows-1252, iso-8859-2, macintosh, shift_jis or utf-16le")
 }
 
-fn parse(line: &TextLine) -> Result<Value, String> {
-    serde_json::from_str(line.text()?).map_err(|error| {
-        let why = error.to_string().replace("line 1 column", "column");
-        let advice = "put one value on each line, or use --format lines";
-        format!("line {}: not JSON ({why}); {advice}", line.number)
-    })
-}
-
-fn json_key(json: &Value, key: &str) -> Result<Vec<u8>, String> {
-    let find = |name: &str| match &json[name] {
-        Value::String(text) => Ok(text.clone()),
-        Value::Null => Err(format!("no field {name:?}; choose another with --key")),
-        large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(ROUNDED) => Err(format!(
-            "the number in {name:?} is too large for an exact key; put it in quotes"
-        )),
-        other => Ok(other.to_string()),
-    };
-    key_parts(key, find).map(joined)
-}
-
-/// Finds what `--key` names: one column, whose name may have commas, or else several.
-fn key_parts<T>(key: &str, find: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
-    let whole = find(key).map(|one| vec![one]);
-    whole.or_else(|_| key.split(',').map(find).collect())
-}
-
-/// Joins several parts as a CSV row does, so that different parts give different keys.
-fn joined(mut parts: Vec<String>) -> Vec<u8> {
-    if parts.len() > 1 {
-        for part in parts.iter_mut().filter(|part| part.contains([',', '"'])) {
-            *part = format!("\"{}\"", part.replace('"', "\"\""));
+impl ReadingArgs {
+    /// The format of the file at `path`, or why the flags do not fit it.
+    pub(super) fn format(&self, path: &Path) -> Result<Option<Format>, &'static str> {
+        let format = self.format.or_else(|| Format::of(path));
+        if matches!(format, None | Some(Format::Lines)) && self.key_names().is_some() {
+            return Err(
+                "plain lines have no columns: give --format csv, tsv, json or jsonl, or leave \
+                 out --key",
+            );
         }
+        if self.dialect.delimiter.is_some() && !matches!(format, Some(Format::Csv | Format::Tsv)) {
+            return Err("--delimiter needs --format csv");
+        }
+        Ok(format)
     }
-    parts.join(",").into()
+
+    /// Reads rows. Without a format, the lines are an export or plain lines. Fails at once if the
+    /// first row is bad.
+    pub(super) fn rows(
+        &self,
+        file: impl Read + 'static,
+        format: Option<Format>,
+        doubts: &Doubts,
+    ) -> Result<Rows, String> {
+        let skipped = self.skip_lines;
+        let input = TextLines::after(decoded(file, self.encoding)?, skipped)?;
+        let lines = |input| TextLines::new(input, skipped);
+        let mut rows = match format {
+            Some(Format::Csv | Format::Tsv) => {
+                let is_tsv = format == Some(Format::Tsv);
+                self.csv_rows(CsvFile::open(
+                    lines(input),
+                    self.dialect,
+                    is_tsv,
+                    doubts.clone(),
+                )?)?
+            }
+            Some(Format::Json) => self.json_rows(json::of_any_layout(input, skipped)?, doubts)?,
+            Some(Format::Jsonl) => self.json_rows(json::of_lines(lines(input)), doubts)?,
+            Some(Format::Lines) => plain_rows(lines(input)),
+            None => self.unnamed_rows(lines(input), doubts)?,
+        };
+        let first = rows.next().transpose()?;
+        Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
+    }
+
+    /// What `--key` names in a row.
+    fn key_names(&self) -> Option<&str> {
+        self.key.as_deref().filter(|key| *key != LINE_KEY)
+    }
+
+    fn csv_rows(&self, mut file: CsvFile) -> Result<Rows, String> {
+        let columns = file.columns.clone();
+        let names: Vec<&str> = columns.iter().map(String::as_str).collect();
+        let places = match self.key.as_deref() {
+            None => Some(vec![0]),
+            Some(LINE_KEY) => None,
+            Some(key) => {
+                let places = keys::places(key, &names, "column");
+                Some(places.map_err(|why| format!("{why}; {}", super::heading::SKIP))?)
+            }
+        };
+        let records = std::iter::from_fn(move || file.record().transpose());
+        Ok(Box::new(records.map(move |record| {
+            let (line, fields) = record?;
+            let key = match &places {
+                Some(places) => keys::joined(places.iter().map(|at| fields[*at].clone()).collect()),
+                None => line.to_string().into(),
+            };
+            let value: Value = columns.iter().zip(fields).collect();
+            let row = Row::new(key, value.to_string().into(), line);
+            row.map_err(|why| format!("line {line}: {why}"))
+        })))
+    }
+
+    fn json_rows(&self, values: JsonRows, doubts: &Doubts) -> Result<Rows, String> {
+        let mut values = values.peekable();
+        let first = values.next().transpose()?;
+        if let Some(first) = &first
+            && values.peek().is_none()
+        {
+            doubt_lone_value(first, doubts);
+        }
+        let first_json = first.as_ref().map(|one| (&one.json, one.line));
+        let is_export = first_json.is_some_and(|(json, line)| self.is_export(json, line, doubts));
+        let key = self.key_names().map(str::to_owned);
+        let values = first.map(Ok).into_iter().chain(values);
+        Ok(Box::new(values.map(move |value| {
+            let JsonRow {
+                json,
+                bytes,
+                line,
+                position,
+            } = value?;
+            let row = match &key {
+                _ if is_export => Row::exported(&json, line),
+                Some(key) => keys::of_json(&json, key).and_then(|key| Row::new(key, bytes, line)),
+                None => Row::new(position.unwrap_or(line).to_string().into(), bytes, line),
+            };
+            row.map_err(|why| match position {
+                Some(position) => format!("line {line}, value {position}: {why}"),
+                None => format!("line {line}: {why}"),
+            })
+        })))
+    }
+
+    /// Whether a file that begins with `first` is restored as an export. Notes a near miss.
+    fn is_export(&self, first: &Value, line: u64, doubts: &Doubts) -> bool {
+        if self.key.is_some() {
+            return false;
+        }
+        let has = |name: &str| first.get(name).is_some();
+        if !is_exported(first) && (has("key") || has("key_base64")) && has("version") {
+            let what = "the rows resemble an export, but are stored as they are; an export has a \
+                        key, a value, a whole `version` and no unknown field; if this is none, \
+                        give --key";
+            doubts.note("export", line, what);
+        }
+        is_exported(first)
+    }
+
+    /// The rows of a file whose name shows no format.
+    fn unnamed_rows(&self, mut lines: TextLines, doubts: &Doubts) -> Result<Rows, String> {
+        while lines.peek(0)?.is_some_and(|line| line.bytes.is_empty()) {
+            lines.consume(1);
+        }
+        if let Some(first) = lines.peek(0)? {
+            let json = serde_json::from_slice(&first.bytes);
+            if json.is_ok_and(|json| self.is_export(&json, first.number, doubts)) {
+                return self.json_rows(json::of_lines(lines), doubts);
+            }
+            let mut tokens = first.bytes.iter().filter(|one| !one.is_ascii_whitespace());
+            if let (Some(b'['), None | Some(b'{')) = (tokens.next(), tokens.next()) {
+                let what = "the file begins like a JSON array, but is stored as plain lines; give \
+                            --format json for its elements, else --format lines";
+                doubts.note("format", first.number, what);
+            }
+        }
+        Ok(plain_rows(lines))
+    }
+}
+
+fn plain_rows(lines: TextLines) -> Rows {
+    let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| line.bytes.is_empty()));
+    Box::new(lines.map(|line| {
+        let line = line?;
+        let row = Row::new(line.number.to_string().into(), line.bytes, line.number);
+        row.map_err(|why| format!("line {}: {why}", line.number))
+    }))
+}
+
+/// Notes that the only row of a file holds a list of objects, which may be the rows that are meant.
+fn doubt_lone_value(row: &JsonRow, doubts: &Doubts) {
+    let is_list = |json: &Value| json[0].is_object();
+    let advice = match &row.json {
+        list if is_list(list) => "give --format json",
+        Value::Object(fields) if fields.values().any(is_list) => "take it out, as with `jq .rows`",
+        _ => return,
+    };
+    let what =
+        format!("the file is stored as one row; to load the array of objects in it, {advice}");
+    doubts.note("format", row.line, &what);
 }

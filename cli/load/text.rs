@@ -1,22 +1,21 @@
 //! The lines of a file, whatever system wrote it.
 //!
 //! # Invariants
-//! 1. LF, CR LF and CR each end one line. A byte order mark is not part of the first line.
-//! 2. UTF-16 with a byte order mark becomes UTF-8. All other bytes stay as they are.
-//! 3. Reading stops at a line of more than [`MAX_LINE`] bytes.
+//! 1. LF, CR LF and CR each end one line.
+//! 2. Reading stops at the first error, and at a line of more than [`MAX_LINE`] bytes.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::collections::VecDeque;
+use std::io;
 
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+
+use super::input::{InputBytes, not_utf8};
 
 /// Bytes of the longest line.
 pub(super) const MAX_LINE: usize = 8 << 20;
 
 // Every exported object fits: JSON takes at most six bytes for one.
 const _: () = assert!(6 * (MAX_KEY + MAX_VALUE) + 1_024 < MAX_LINE);
-
-/// What to do about an encoding that is not understood.
-const CONVERT: &str = "save the file as UTF-8, or convert it with iconv";
 
 /// One line of a file.
 pub(super) struct TextLine {
@@ -31,45 +30,73 @@ impl TextLine {
     /// The line as text, for formats that need text.
     pub(super) fn text(&self) -> Result<&str, String> {
         std::str::from_utf8(&self.bytes).map_err(|error| {
-            let (line, byte) = (self.number, error.valid_up_to() + 1);
-            format!("line {line}: byte {byte} is not UTF-8; {CONVERT}")
+            format!(
+                "line {}: {}",
+                self.number,
+                not_utf8(error.valid_up_to() + 1)
+            )
         })
     }
 }
 
 /// The lines of a file, in order.
 pub(super) struct TextLines {
-    input: BufReader<Box<dyn Read>>,
-    number: u64,
+    input: InputBytes,
+    /// How many lines are read from the input.
+    read: u64,
+    /// The lines that are read but not taken.
+    ahead: VecDeque<TextLine>,
+    /// What ended the reading, after the lines in `ahead`.
+    error: Option<String>,
 }
 
 impl TextLines {
-    /// Finds the encoding from the first bytes.
-    pub(super) fn new(mut input: impl Read + 'static) -> Result<Self, String> {
-        let mut start = Vec::new();
-        let read = input.by_ref().take(4).read_to_end(&mut start);
-        read.map_err(|error| format!("cannot read: {error}"))?;
-        let after = |mark: usize| Cursor::new(start[mark..].to_vec()).chain(input);
-        let input: Box<dyn Read> = match start[..] {
-            [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff] | [_, 0, _, 0] | [0, _, 0, _] => {
-                let what = "UTF-32, or UTF-16 without a byte order mark";
-                return Err(format!("the file looks like {what}; {CONVERT}"));
+    /// The lines of `input`, which begins after `read` lines of its file.
+    pub(super) fn new(input: InputBytes, read: u64) -> Self {
+        Self {
+            input,
+            read,
+            ahead: VecDeque::new(),
+            error: None,
+        }
+    }
+
+    /// The input after its first `count` lines.
+    pub(super) fn after(input: InputBytes, count: u64) -> Result<InputBytes, String> {
+        let mut lines = Self::new(input, 0);
+        for read in 0..count {
+            let short = || format!("--skip-lines is {count}, but the file has only {read} lines");
+            lines.next().ok_or_else(short)??;
+        }
+        Ok(lines.input)
+    }
+
+    /// The line that follows `before` others, without taking any.
+    pub(super) fn peek(&mut self, before: usize) -> Result<Option<&TextLine>, String> {
+        while self.ahead.len() <= before {
+            if let Some(error) = &self.error {
+                return Err(error.clone());
             }
-            [0x1f, 0x8b, ..] | [b'P', b'K', 3, 4] => {
-                let what = "the file is compressed or a workbook, not text";
-                return Err(format!("{what}; unpack it, or save it as CSV"));
+            match self.read_line() {
+                Ok(Some(line)) => self.ahead.push_back(line),
+                Ok(None) => {
+                    // A terminal would wait for more after its end.
+                    self.input = Box::new(io::empty());
+                    return Ok(None);
+                }
+                Err(error) => self.error = Some(format!("line {}: {error}", self.read + 1)),
             }
-            [0xff, 0xfe, ..] => Box::new(Utf16(BufReader::new(after(2)), u16::from_le_bytes)),
-            [0xfe, 0xff, ..] => Box::new(Utf16(BufReader::new(after(2)), u16::from_be_bytes)),
-            [0xef, 0xbb, 0xbf, ..] => Box::new(after(3)),
-            _ => Box::new(after(0)),
-        };
-        let input = BufReader::new(input);
-        Ok(Self { input, number: 0 })
+        }
+        Ok(self.ahead.get(before))
+    }
+
+    /// Drops lines that [`Self::peek`] has shown.
+    pub(super) fn consume(&mut self, count: usize) {
+        self.ahead.drain(..count);
     }
 
     fn read_line(&mut self) -> io::Result<Option<TextLine>> {
-        let (number, mut bytes) = (self.number, Vec::new());
+        let mut bytes = Vec::new();
         let end = loop {
             let buffer = self.input.fill_buf()?;
             let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
@@ -77,8 +104,10 @@ impl TextLines {
             bytes.extend_from_slice(&buffer[..len]);
             self.input.consume(len + usize::from(end.is_some()));
             if bytes.len() > MAX_LINE {
-                let why = format!("more than {MAX_LINE} bytes; put each row on a line of its own");
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(format!(
+                    "more than {MAX_LINE} bytes; put each row on a line of its own, or give \
+                     --format json for a JSON array"
+                )));
             }
             match end {
                 Some(b'\n') => break "\n",
@@ -92,6 +121,8 @@ impl TextLines {
                 None => {}
             }
         };
+        self.read += 1;
+        let number = self.read;
         Ok(Some(TextLine { number, bytes, end }))
     }
 }
@@ -100,27 +131,9 @@ impl Iterator for TextLines {
     type Item = Result<TextLine, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.number += 1;
-        let line = self.read_line().transpose()?;
-        Some(line.map_err(|error| format!("line {}: {error}", self.number)))
-    }
-}
-
-/// Reads UTF-16 of one byte order as UTF-8. Each read gives one character, so that an error comes
-/// with its own line. The reader's buffer must have at least four bytes.
-struct Utf16<R>(R, fn([u8; 2]) -> u16);
-
-impl<R: BufRead> Read for Utf16<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let Self(input, unit) = self;
-        if input.fill_buf()?.is_empty() {
-            return Ok(0);
-        }
-        let mut pair = [0; 2];
-        let units = std::iter::from_fn(|| input.read_exact(&mut pair).ok().map(|()| unit(pair)));
-        match char::decode_utf16(units).next() {
-            Some(Ok(one)) => Ok(one.encode_utf8(out).len()),
-            _ => Err(io::Error::other(format!("damaged UTF-16; {CONVERT}"))),
+        match self.peek(0) {
+            Ok(_) => self.ahead.pop_front().map(Ok),
+            Err(error) => Some(Err(error)),
         }
     }
 }

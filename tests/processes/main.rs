@@ -15,6 +15,7 @@ mod drills;
 mod errors;
 mod expiry;
 mod exporting;
+mod formats;
 mod harness;
 mod identity;
 mod leases;

@@ -1,0 +1,121 @@
+//! What a heading shows of its file, and the signs that a row is not what it is taken for.
+
+use super::doubts::Doubts;
+use super::record::{Dialect, Field, Quotes, Spaces, SplitRecord};
+use super::text::{TextLine, TextLines};
+
+/// The delimiters that are recognized in a heading.
+pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+
+/// What to do about a first row that is no heading.
+pub(super) const SKIP: &str = "if N lines stand above the heading, give --skip-lines N";
+
+/// The delimiter in a heading, if it has one.
+pub(super) fn delimiter_of(heading: &TextLine) -> Result<Option<char>, String> {
+    let unquoted: String = heading.text()?.split('"').step_by(2).collect();
+    let mut found = DELIMITERS.into_iter().filter(|one| unquoted.contains(*one));
+    match (found.next(), found.next()) {
+        (Some(one), Some(other)) => Err(format!(
+            "line {}: both {one:?} and {other:?} could separate the columns; choose with \
+             --delimiter; {SKIP}",
+            heading.number
+        )),
+        (one, _) => Ok(one),
+    }
+}
+
+/// Trims if a space follows each delimiter of the heading, which is the next line.
+pub(super) fn spaces_of(lines: &mut TextLines, dialect: Dialect) -> Result<Spaces, String> {
+    let Some(line) = lines.peek(0)? else {
+        return Ok(Spaces::Keep);
+    };
+    let parts: Vec<&str> = line.text()?.split('"').collect();
+    let unquoted = match dialect.quotes {
+        Quotes::Csv => parts.into_iter().step_by(2).collect::<Vec<_>>().join("\""),
+        Quotes::Text => parts.join("\""),
+    };
+    let names = unquoted.split(dialect.delimiter).skip(1);
+    let mut names = names.filter(|name| !name.trim().is_empty()).peekable();
+    let is_padded = names.peek().is_some() && names.all(|name| name.starts_with(' '));
+    Ok(match is_padded && dialect.delimiter != '\t' {
+        true => Spaces::Trim,
+        false => Spaces::Keep,
+    })
+}
+
+/// Looks for the real heading in the first `rows` under a heading of one name.
+///
+/// A title above `id;name` reads like the heading of one column whose values have semicolons. It is
+/// an error if more speaks for a title, and a doubt otherwise.
+pub(super) fn check_title(
+    heading: &SplitRecord,
+    rows: &[SplitRecord],
+    doubts: &Doubts,
+) -> Result<(), String> {
+    for delimiter in DELIMITERS {
+        let is_split = |row: &&SplitRecord| {
+            let field = &row.fields[0];
+            !field.is_quoted && field.text.contains(delimiter)
+        };
+        let table = rows.iter().rev().take_while(is_split).count();
+        let [first, second, ..] = &rows[rows.len() - table..] else {
+            continue;
+        };
+        let has_number = |row: &SplitRecord| row.fields[0].text.split(delimiter).any(is_number);
+        let is_title = heading.fields[0].text.starts_with('#')
+            || rows[0].line > heading.line + heading.lines as u64
+            || !has_number(first) && has_number(second);
+        let what = format!(
+            "this row has one field, but line {} looks like a heading with {delimiter:?}; if it \
+             is, give --skip-lines {}; for one column, give --delimiter ,",
+            first.line,
+            first.line - 1
+        );
+        if is_title {
+            return Err(format!("line {}: {what}", heading.line));
+        }
+        doubts.note("heading", heading.line, &what);
+    }
+    Ok(())
+}
+
+/// Notes a heading that looks like a row, and a first row that looks like a heading.
+pub(super) fn check_numbers(heading: &SplitRecord, rows: &[SplitRecord], doubts: &Doubts) {
+    let is_numeric = |field: &Field| is_number(&field.text);
+    if is_numeric(&heading.fields[0]) {
+        let what = "the heading begins with a number, and is not stored; if it is a row, put a \
+                    line with the names of the columns above it";
+        doubts.note("heading", heading.line, what);
+    }
+    let [first, rest @ ..] = rows else {
+        return;
+    };
+    let names_numbers = |at: usize| {
+        !first.fields[at].is_blank() && rest.iter().all(|row| is_numeric(&row.fields[at]))
+    };
+    if !rest.is_empty()
+        && !first.fields.iter().any(is_numeric)
+        && (0..heading.width()).any(names_numbers)
+    {
+        let what = format!(
+            "this row has words where the next rows have numbers, and is stored as a row; if it \
+             is the heading, give --skip-lines {}; if it has units, remove it",
+            first.line - 1
+        );
+        doubts.note("heading", first.line, &what);
+    }
+}
+
+/// Whether a row begins with a word that spreadsheets put before sums.
+pub(super) fn is_totals(row: &SplitRecord) -> bool {
+    const LABELS: [&str; 4] = ["total", "totals", "grand total", "sum"];
+    let first = row.fields.iter().find(|field| !field.is_blank());
+    let label = first.map_or("", |field| field.text.trim().trim_end_matches(':'));
+    LABELS.iter().any(|known| label.eq_ignore_ascii_case(known))
+}
+
+fn is_number(text: &str) -> bool {
+    let text = text.trim().trim_start_matches(['-', '+']);
+    let is_part = |one: char| one.is_ascii_digit() || matches!(one, '.' | ',');
+    text.contains(|one: char| one.is_ascii_digit()) && text.chars().all(is_part)
+}

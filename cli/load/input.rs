@@ -1,0 +1,142 @@
+//! The text in a file: unpacked, and in UTF-8.
+//!
+//! # Invariants
+//! 1. A byte order mark names the encoding, and is not part of the text.
+//! 2. Text in another encoding becomes UTF-8. A byte that has no meaning there is an error, never
+//!    a replacement character.
+//! 3. Without a mark or a given encoding, all bytes stay as they are.
+
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+use flate2::read::MultiGzDecoder;
+
+/// Bytes at the start of a file that show what it is.
+const SIGNATURE: u64 = 10;
+
+/// Bytes that are read as they are needed.
+pub(super) type InputBytes = Box<dyn BufRead>;
+
+/// Unpacks and decodes `file`. `encoding` applies if it has no byte order mark.
+pub(super) fn decoded(
+    file: impl Read + 'static,
+    encoding: Option<&'static Encoding>,
+) -> Result<InputBytes, String> {
+    let mut input: Box<dyn Read> = Box::new(file);
+    let mut start = beginning(&mut input, SIGNATURE)?;
+    if start.starts_with(&[0x1f, 0x8b]) {
+        input = Box::new(Gzip(MultiGzDecoder::new(Cursor::new(start).chain(input))));
+        start = beginning(&mut input, SIGNATURE)?;
+    }
+    if let Some(why) = unreadable(&start, encoding.is_some()) {
+        return Err(why.to_owned());
+    }
+    let (encoding, mark) = Encoding::for_bom(&start).unwrap_or((encoding.unwrap_or(UTF_8), 0));
+    let input = BufReader::new(Cursor::new(start.split_off(mark)).chain(input));
+    if encoding == UTF_8 {
+        return Ok(Box::new(input));
+    }
+    Ok(Box::new(BufReader::new(Transcoded {
+        input,
+        decoder: encoding.new_decoder_without_bom_handling(),
+        state: Transcoding::Running,
+    })))
+}
+
+/// Takes the first `bytes` of an input, or all of a shorter one.
+pub(super) fn beginning(input: &mut impl Read, bytes: u64) -> Result<Vec<u8>, String> {
+    let mut start = Vec::new();
+    let read = input.take(bytes).read_to_end(&mut start);
+    read.map_err(|error| format!("cannot read: {error}"))?;
+    Ok(start)
+}
+
+/// Says that byte number `byte` of a line or value is not UTF-8.
+pub(super) fn not_utf8(byte: usize) -> String {
+    format!("byte {byte} is not UTF-8; name the file's encoding, as in --encoding windows-1252")
+}
+
+/// Why a file that begins with these bytes cannot be read, and what to do.
+fn unreadable(start: &[u8], has_encoding: bool) -> Option<&'static str> {
+    match start {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] | [_, 0, 0, 0, _, 0, 0, 0, ..] => {
+            Some("the file looks like UTF-32; save it as UTF-8, or convert it with iconv")
+        }
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => None,
+        [_, 0, _, 0, ..] if !has_encoding => {
+            Some("the file looks like UTF-16 without a byte order mark; give --encoding utf-16le")
+        }
+        [0, _, 0, _, ..] if !has_encoding => {
+            Some("the file looks like UTF-16 without a byte order mark; give --encoding utf-16be")
+        }
+        [b'P', b'K', 3, 4, ..]
+        | [0xd0, 0xcf, 0x11, 0xe0, ..]
+        | [b'P', b'A', b'R', b'1', 0x15, ..] => {
+            Some("the file is a zip archive, a workbook or Parquet; unpack it, or save it as CSV")
+        }
+        [0x1f, 0x8b, ..]
+        | [0x28, 0xb5, 0x2f, 0xfd, ..]
+        | [0xfd, b'7', b'z', b'X', b'Z', ..]
+        | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', b'&', b'S', b'Y'] => {
+            Some("the file is packed with zstd, xz, bzip2 or twice with gzip; unpack it")
+        }
+        _ => None,
+    }
+}
+
+/// Unpacks gzip, with errors that name it.
+struct Gzip<R>(MultiGzDecoder<R>);
+
+impl<R: Read> Read for Gzip<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0
+            .read(out)
+            .map_err(|error| match error.raw_os_error() {
+                Some(_) => error,
+                None => {
+                    io::Error::other(format!("the gzip file is cut short or damaged ({error})"))
+                }
+            })
+    }
+}
+
+/// Reads another encoding as UTF-8. The text before a wrong byte comes before the error, so that the
+/// error names its own line. The reader's buffer must have at least four bytes.
+struct Transcoded<R> {
+    input: R,
+    decoder: Decoder,
+    state: Transcoding,
+}
+
+enum Transcoding {
+    Running,
+    Malformed,
+    Ended,
+}
+
+impl<R: BufRead> Read for Transcoded<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while let Transcoding::Running = self.state {
+            let bytes = self.input.fill_buf()?;
+            let last = bytes.is_empty();
+            let (result, read, written) =
+                (self.decoder).decode_to_utf8_without_replacement(bytes, out, last);
+            self.input.consume(read);
+            match result {
+                DecoderResult::Malformed(..) => self.state = Transcoding::Malformed,
+                DecoderResult::InputEmpty if last => self.state = Transcoding::Ended,
+                DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+            }
+            if written > 0 {
+                return Ok(written);
+            }
+        }
+        match self.state {
+            Transcoding::Malformed => Err(io::Error::other(format!(
+                "damaged {}; check --encoding, or save the file as UTF-8",
+                self.decoder.encoding().name()
+            ))),
+            Transcoding::Running | Transcoding::Ended => Ok(0),
+        }
+    }
+}

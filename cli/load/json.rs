@@ -1,0 +1,219 @@
+//! The values in a JSON file: one on each line, the elements of an array, or one after the other.
+//!
+//! # Invariants
+//! 1. Only one value is in memory at a time. This file finds where a value ends, because
+//!    `serde_json` has no iterator over an array. `serde_json` then checks the value.
+//! 2. A line is stored as it is. Any other value loses only the white space between its tokens, so
+//!    its layout does not matter, and its numbers keep all their digits.
+
+use std::io::{BufRead, Cursor, Read};
+
+use serde_json::Value;
+
+use super::input::{InputBytes, beginning, not_utf8};
+use super::text::{MAX_LINE, TextLine, TextLines};
+
+/// One JSON value of a file.
+pub(super) struct JsonRow {
+    pub(super) json: Value,
+    /// What is stored.
+    pub(super) bytes: Vec<u8>,
+    /// The line on which the value begins.
+    pub(super) line: u64,
+    /// Its position from 1, unless each line of the file is one value.
+    pub(super) position: Option<u64>,
+}
+
+/// The values of a file, in order. An error names its line.
+pub(super) type JsonRows = Box<dyn Iterator<Item = Result<JsonRow, String>>>;
+
+/// One value on each line that is not blank.
+pub(super) fn of_lines(lines: TextLines) -> JsonRows {
+    let is_blank = |line: &TextLine| line.bytes.trim_ascii().is_empty();
+    let lines = lines.filter(move |line| !line.as_ref().is_ok_and(is_blank));
+    Box::new(lines.map(|line| {
+        let line = line?;
+        let json = serde_json::from_str(line.text()?).map_err(|error| {
+            let why = error.to_string().replace("line 1 column", "column");
+            let advice = "put one value on each line, give --format json for an array, leave out \
+                          a title with --skip-lines, or use --format lines";
+            format!("line {}: not JSON ({why}); {advice}", line.number)
+        })?;
+        Ok(JsonRow {
+            json,
+            bytes: line.bytes,
+            line: line.number,
+            position: None,
+        })
+    }))
+}
+
+/// The values of a file in any layout. `input` begins after `skipped` lines.
+pub(super) fn of_any_layout(mut input: InputBytes, skipped: u64) -> Result<JsonRows, String> {
+    let start = beginning(&mut input, MAX_LINE as u64)?;
+    let text = start.trim_ascii();
+    let first = text.split(|byte| matches!(byte, b'\n' | b'\r')).next();
+    let first = first.unwrap_or_default();
+    // An array that is alone in its file holds the rows. Followed by more lines, it is a row.
+    let is_one_array = text.starts_with(b"[") && first.len() == text.len();
+    let is_lines = !is_one_array && serde_json::from_slice::<Value>(first).is_ok();
+    let input = Box::new(Cursor::new(start).chain(input));
+    if is_lines {
+        return Ok(of_lines(TextLines::new(input, skipped)));
+    }
+    let mut values = JsonValues {
+        input,
+        line: skipped + 1,
+        after_return: false,
+        in_array: false,
+        count: 0,
+    };
+    if values.token()? == Some(b'[') {
+        values.take(b'[');
+        values.in_array = true;
+    }
+    Ok(Box::new(std::iter::from_fn(move || {
+        values.row().transpose()
+    })))
+}
+
+/// Reads the elements of an array, or values that follow each other.
+struct JsonValues {
+    input: InputBytes,
+    /// The line of the next byte.
+    line: u64,
+    /// Whether the last byte was a CR, so that an LF ends no further line.
+    after_return: bool,
+    in_array: bool,
+    /// How many values are read.
+    count: u64,
+}
+
+impl JsonValues {
+    fn row(&mut self) -> Result<Option<JsonRow>, String> {
+        match (self.in_array, self.token()?) {
+            (false, None) => return Ok(None),
+            (true, None) => return Err(self.wrong("the file ends before its array does")),
+            (true, Some(b']')) => {
+                self.take(b']');
+                self.in_array = false;
+                return match self.token()? {
+                    Some(_) => Err(self.wrong("text follows the end of the array")),
+                    None => Ok(None),
+                };
+            }
+            (true, Some(b',')) if self.count > 0 => {
+                self.take(b',');
+                if self.token()? == Some(b']') {
+                    return Err(self.wrong("a comma follows the last element"));
+                }
+            }
+            (true, Some(_)) if self.count > 0 => return Err(self.wrong("expected `,` or `]`")),
+            (_, Some(_)) => {}
+        }
+        let line = self.line;
+        let (written, bytes) = self.value()?;
+        self.count += 1;
+        Ok(Some(JsonRow {
+            json: parse(&written, line)?,
+            bytes,
+            line,
+            position: Some(self.count),
+        }))
+    }
+
+    /// Takes one value: as it is written, and without white space between its tokens.
+    fn value(&mut self) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let (mut written, mut compact) = (Vec::new(), Vec::new());
+        let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+        while written.len() <= MAX_LINE
+            && let Some(byte) = self.peek()?
+        {
+            let is_space = !in_string && is_space(byte);
+            let is_outside = !in_string && depth == 0;
+            if is_outside && !written.is_empty() && (is_space || matches!(byte, b',' | b']')) {
+                break;
+            }
+            self.take(byte);
+            written.push(byte);
+            compact.extend((!is_space).then_some(byte));
+            match byte {
+                _ if escaped => escaped = false,
+                b'\\' if in_string => escaped = true,
+                b'"' => in_string = !in_string,
+                _ if in_string => {}
+                b'[' | b'{' => depth += 1,
+                b']' | b'}' if depth <= 1 => break,
+                b']' | b'}' => depth -= 1,
+                _ => {}
+            }
+        }
+        Ok((written, compact))
+    }
+
+    /// Skips white space, and shows the byte after it.
+    fn token(&mut self) -> Result<Option<u8>, String> {
+        loop {
+            match self.peek()? {
+                Some(byte) if is_space(byte) => self.take(byte),
+                other => return Ok(other),
+            }
+        }
+    }
+
+    fn peek(&mut self) -> Result<Option<u8>, String> {
+        match self.input.fill_buf() {
+            Ok(bytes) => Ok(bytes.first().copied()),
+            Err(error) => Err(format!("line {}: {error}", self.line)),
+        }
+    }
+
+    /// Takes the byte that [`Self::peek`] has shown.
+    fn take(&mut self, byte: u8) {
+        self.input.consume(1);
+        self.line += u64::from(byte == b'\r' || byte == b'\n' && !self.after_return);
+        self.after_return = byte == b'\r';
+    }
+
+    fn wrong(&self, why: &str) -> String {
+        not_json(self.line, why)
+    }
+}
+
+fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
+}
+
+/// Parses a value that begins on `line`.
+fn parse(written: &[u8], line: u64) -> Result<Value, String> {
+    let too_long = || {
+        format!(
+            "line {line}: a value has more than {MAX_LINE} bytes; if it holds the rows, take their \
+             array out, as with `jq .rows`"
+        )
+    };
+    let is_cut = written.len() > MAX_LINE;
+    let text = std::str::from_utf8(written).map_err(|error| match error.error_len() {
+        None if is_cut => too_long(),
+        _ => format!(
+            "line {line}: in this value, {}",
+            not_utf8(error.valid_up_to() + 1)
+        ),
+    })?;
+    match serde_json::from_str(text) {
+        Err(error) if !(is_cut && error.is_eof()) => {
+            let why = error.to_string();
+            let why = why.rsplit_once(" at line ").map_or(&*why, |(why, _)| why);
+            Err(not_json(line + error.line().saturating_sub(1) as u64, why))
+        }
+        Ok(json) if !is_cut => Ok(json),
+        _ => Err(too_long()),
+    }
+}
+
+fn not_json(line: u64, why: &str) -> String {
+    format!(
+        "line {line}: not JSON ({why}); mend the file, leave out a title with --skip-lines, or \
+         use --format lines"
+    )
+}

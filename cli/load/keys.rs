@@ -1,0 +1,66 @@
+//! The key of a row: the columns or fields that `--key` names.
+
+use serde_json::Value;
+
+/// The `--key` that stands for the number of a row's line.
+pub(super) const LINE_KEY: &str = ":line";
+
+/// From here on, different integers can become the same floating-point number.
+const ROUNDED: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+
+/// Where among `names` the parts of `key` are: one name, which may have commas, or else several.
+///
+/// Exact names win. Otherwise case and the spaces around a name do not matter. `noun` says what the
+/// names are of.
+pub(super) fn places(key: &str, names: &[&str], noun: &str) -> Result<Vec<usize>, String> {
+    let exact = |wanted: &str| names.iter().position(|name| *name == wanted);
+    let whole = exact(key).map(|at| vec![at]);
+    if let Some(places) = whole.or_else(|| key.split(',').map(exact).collect()) {
+        return Ok(places);
+    }
+    let similar = |wanted: &str| {
+        let folded = wanted.trim().to_lowercase();
+        let mut found = (0..names.len()).filter(|at| names[*at].trim().to_lowercase() == folded);
+        match (exact(wanted).or(found.next()), found.next()) {
+            (Some(one), Some(other)) if names[one] != wanted => Err(format!(
+                "--key {wanted:?} could be the {noun} {:?} or {:?}; write it exactly",
+                names[one], names[other]
+            )),
+            (Some(one), _) => Ok(one),
+            (None, _) => Err(format!(
+                "no {noun} {wanted:?} for --key; there are {names:?}"
+            )),
+        }
+    };
+    let whole = similar(key).map(|at| vec![at]);
+    whole.or_else(|_| key.split(',').map(similar).collect())
+}
+
+/// The key that `--key` makes of a JSON value.
+pub(super) fn of_json(json: &Value, key: &str) -> Result<Vec<u8>, String> {
+    let fields = json.as_object().into_iter().flatten();
+    let names: Vec<&str> = fields.map(|(name, _)| name.as_str()).collect();
+    let part = |name: &str| match &json[name] {
+        Value::String(text) => Ok(text.clone()),
+        Value::Null => Err(format!(
+            "the field {name:?} is null; choose another with --key"
+        )),
+        large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(ROUNDED) => Err(format!(
+            "the number in {name:?} is too large for an exact key; put it in quotes"
+        )),
+        other => Ok(other.to_string()),
+    };
+    let places = places(key, &names, "field")?.into_iter();
+    let parts: Result<_, _> = places.map(|at| part(names[at])).collect();
+    parts.map(joined)
+}
+
+/// Joins several parts as a CSV row does, so that different parts give different keys.
+pub(super) fn joined(mut parts: Vec<String>) -> Vec<u8> {
+    if parts.len() > 1 {
+        for part in parts.iter_mut().filter(|part| part.contains([',', '"'])) {
+            *part = format!("\"{}\"", part.replace('"', "\"\""));
+        }
+    }
+    parts.join(",").into()
+}

@@ -1,0 +1,163 @@
+//! Splits lines into the fields of a record (RFC 4180, with any delimiter).
+//!
+//! # Invariants
+//! 1. A quoted field ends with a quote before a delimiter or a line's end. A lenient parser, such
+//!    as the `csv` crate, turns the rows after a stray quote into one field, without an error.
+//! 2. Splitting takes no line from the input, so the same lines can be tried in another dialect.
+
+use clap::ValueEnum;
+use ramkeep_wire::limits::MAX_VALUE;
+
+use super::text::TextLines;
+
+/// What a quote at the start of a field means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Quotes {
+    /// Quotes enclose fields, as spreadsheets write them
+    Csv,
+    /// Quotes are text like any other
+    Text,
+}
+
+/// What happens to the spaces around a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Spaces {
+    /// They are part of the field
+    Keep,
+    /// They are dropped, unless they are inside quotes
+    Trim,
+}
+
+/// How a file writes its fields.
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
+    pub(super) delimiter: char,
+    pub(super) quotes: Quotes,
+    pub(super) spaces: Spaces,
+}
+
+/// One field of a record.
+#[derive(Default)]
+pub(super) struct Field {
+    pub(super) text: String,
+    pub(super) is_quoted: bool,
+}
+
+impl Field {
+    pub(super) fn is_blank(&self) -> bool {
+        self.text.trim().is_empty()
+    }
+
+    /// Whether a space begins the field, outside of any quotes.
+    pub(super) fn is_padded(&self) -> bool {
+        !self.is_quoted && self.text.starts_with(' ') && !self.is_blank()
+    }
+}
+
+/// The fields of one row.
+pub(super) struct SplitRecord {
+    pub(super) fields: Vec<Field>,
+    /// The line on which the record begins.
+    pub(super) line: u64,
+    /// How many lines it takes.
+    pub(super) lines: usize,
+    /// The bytes of those lines.
+    pub(super) bytes: usize,
+}
+
+impl SplitRecord {
+    /// The number of fields, without the blank cells that spreadsheets add on the right.
+    pub(super) fn width(&self) -> usize {
+        let last = self.fields.iter().rposition(|field| !field.is_blank());
+        last.map_or(0, |last| last + 1)
+    }
+
+    /// Whether the record is blank, or has a field for each of `columns` and no text beyond them.
+    pub(super) fn fits(&self, columns: usize) -> bool {
+        self.width() == 0 || (self.width()..=self.fields.len()).contains(&columns)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldState {
+    Plain,
+    Quoted,
+    /// The last quote has closed the field, unless another quote follows.
+    AfterQuote,
+    /// Spaces have followed the closing quote.
+    Closed,
+}
+
+impl Dialect {
+    /// Splits the record that follows `before` lines. A quoted field may take further lines.
+    pub(super) fn split(
+        self,
+        lines: &mut TextLines,
+        before: usize,
+    ) -> Result<Option<SplitRecord>, String> {
+        use FieldState::{AfterQuote, Closed, Plain, Quoted};
+        let Some(first) = lines.peek(before)?.map(|line| line.number) else {
+            return Ok(None);
+        };
+        let (trims, quotes) = (self.spaces == Spaces::Trim, self.quotes == Quotes::Csv);
+        let (mut fields, mut field) = (Vec::new(), Field::default());
+        let (mut state, mut opened, mut taken, mut bytes) = (Plain, first, 0, 0);
+        loop {
+            let line = lines.peek(before + taken)?;
+            let line = line.ok_or_else(|| bad_quote(opened, "never closes"))?;
+            for one in line.text()?.chars() {
+                match (state, one) {
+                    (Plain, '"') if quotes && field.text.is_empty() => {
+                        (state, opened, field.is_quoted) = (Quoted, line.number, true);
+                    }
+                    (Quoted, '"') => state = AfterQuote,
+                    (Plain | AfterQuote | Closed, _) if one == self.delimiter => {
+                        fields.push(self.finished(std::mem::take(&mut field)));
+                        state = Plain;
+                    }
+                    (Plain, ' ') if trims && field.text.is_empty() => {}
+                    (Plain | Quoted, _) => field.text.push(one),
+                    (AfterQuote, '"') => {
+                        field.text.push(one);
+                        state = Quoted;
+                    }
+                    (AfterQuote | Closed, ' ') => state = Closed,
+                    (AfterQuote | Closed, _) => {
+                        let how = format!("closes inside a field, on line {}", line.number);
+                        return Err(bad_quote(opened, &how));
+                    }
+                }
+            }
+            (taken, bytes) = (taken + 1, bytes + line.bytes.len() + line.end.len());
+            if state != Quoted {
+                break;
+            }
+            field.text.push_str(line.end);
+            if bytes > MAX_VALUE {
+                let how = format!("is still open after the {MAX_VALUE} bytes that a row may have");
+                return Err(bad_quote(opened, &how));
+            }
+        }
+        fields.push(self.finished(field));
+        Ok(Some(SplitRecord {
+            fields,
+            line: first,
+            lines: taken,
+            bytes,
+        }))
+    }
+
+    fn finished(self, mut field: Field) -> Field {
+        if self.spaces == Spaces::Trim && !field.is_quoted {
+            field.text.truncate(field.text.trim_end_matches(' ').len());
+        }
+        field
+    }
+}
+
+fn bad_quote(line: u64, how: &str) -> String {
+    format!(
+        "line {line}: a quote opens here and {how}; close it at the field's end and write \"\" for \
+         a quote inside the field, or give --quotes text"
+    )
+}

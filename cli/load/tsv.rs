@@ -1,0 +1,117 @@
+//! What a TSV file leaves open: above all, whether its quotes are text or enclose fields.
+//!
+//! # Invariants
+//! 1. One reading holds for the whole file. It is chosen at the first field that begins with a
+//!    quote, because both readings agree up to there.
+//! 2. If the rows ahead fit both readings and nothing shows a spreadsheet, there is a warning.
+
+use super::doubts::Doubts;
+use super::heading::delimiter_of;
+use super::record::{Dialect, Quotes};
+use super::text::TextLines;
+
+/// Bytes of the rows on which both readings are tried.
+const TRIAL_BYTES: usize = 1 << 20;
+
+/// What one reading makes of the rows ahead.
+#[derive(Default)]
+struct QuotesTrial {
+    /// How many lines come before the first record that does not fit, if there is one.
+    fails_after: Option<usize>,
+    /// The heading begins with a quoted name, as when a program quotes all text.
+    quoted_heading: bool,
+    /// A quoted field has a doubled quote.
+    doubled: bool,
+    /// A field has a quote, but is not quoted. No spreadsheet writes that.
+    stray: bool,
+    /// A quoted field takes several lines.
+    spans: bool,
+}
+
+/// The delimiter under the heading that is next: a tab, unless the file is a CSV by another name.
+pub(super) fn delimiter(
+    lines: &mut TextLines,
+    dialect: Dialect,
+    doubts: &Doubts,
+) -> Result<char, String> {
+    if let Some(heading) = lines.peek(0)?.filter(|line| !line.bytes.contains(&b'\t'))
+        && let (line, Ok(Some(delimiter))) = (heading.number, delimiter_of(heading))
+        && (trial(
+            lines,
+            Dialect {
+                delimiter,
+                ..dialect
+            },
+            None,
+        )
+        .fails_after)
+            .is_none_or(|fit| fit > 1)
+    {
+        let what = format!(
+            "the heading has no tab, so {delimiter:?} separates the columns; for one column, give \
+             --delimiter tab"
+        );
+        doubts.note("delimiter", line, &what);
+        return Ok(delimiter);
+    }
+    Ok('\t')
+}
+
+/// Whether a field of this line begins with a quote.
+pub(super) fn opens_a_quote(line: &[u8]) -> bool {
+    let mut fields = line.split(|byte| *byte == b'\t');
+    fields.any(|field| field.starts_with(b"\""))
+}
+
+/// Chooses at line number `line`, which is the next. `columns` is `None` if that is the heading.
+pub(super) fn quotes(
+    lines: &mut TextLines,
+    line: u64,
+    dialect: Dialect,
+    columns: Option<usize>,
+    doubts: &Doubts,
+) -> Quotes {
+    let [text, csv] = [Quotes::Text, Quotes::Csv]
+        .map(|quotes| trial(lines, Dialect { quotes, ..dialect }, columns));
+    let [text_reach, csv_reach] = [&text, &csv].map(|one| one.fails_after.unwrap_or(usize::MAX));
+    if text_reach > csv_reach {
+        Quotes::Text
+    } else if csv_reach > text_reach || csv.quoted_heading || csv.doubled && !csv.stray {
+        Quotes::Csv
+    } else if csv.spans || csv.stray {
+        let what = "the quotes are ambiguous, and are kept as text; if they enclose fields, give \
+                    --quotes csv, else --quotes text";
+        doubts.note("quotes", line, what);
+        Quotes::Text
+    } else {
+        let what = "the quotes are ambiguous, and are taken off the fields; if they are text, give \
+                    --quotes text, else --quotes csv";
+        doubts.note("quotes", line, what);
+        Quotes::Csv
+    }
+}
+
+fn trial(lines: &mut TextLines, dialect: Dialect, mut columns: Option<usize>) -> QuotesTrial {
+    let (mut trial, mut before, mut bytes) = (QuotesTrial::default(), 0, 0);
+    while bytes < TRIAL_BYTES {
+        let record = match dialect.split(lines, before) {
+            Ok(None) => break,
+            Ok(Some(record)) if columns.is_none_or(|columns| record.fits(columns)) => record,
+            _ => {
+                trial.fails_after = Some(before);
+                break;
+            }
+        };
+        if columns.is_none() && record.width() > 0 {
+            columns = Some(record.width());
+            trial.quoted_heading = record.fields[0].is_quoted;
+        }
+        for field in record.fields.iter().filter(|one| one.text.contains('"')) {
+            trial.doubled |= field.is_quoted;
+            trial.stray |= !field.is_quoted;
+        }
+        trial.spans |= record.lines > 1;
+        (before, bytes) = (before + record.lines, bytes + record.bytes);
+    }
+    trial
+}

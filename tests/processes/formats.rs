@@ -1,0 +1,416 @@
+//! Files as people, Windows and spreadsheets save them: the right objects, or a message.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::process::Stdio;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::{Cluster, Done, await_that, ramkeep};
+
+/// Loads each file into a table of its own.
+struct Loader {
+    cluster: Cluster,
+    directory: TempDir,
+    tables: Cell<u32>,
+}
+
+impl Loader {
+    fn start() -> Self {
+        Self {
+            cluster: Cluster::start(&["--coordinators", "1", "--servers", "1", "--replicas", "0"]),
+            directory: tempfile::tempdir().unwrap(),
+            tables: Cell::new(0),
+        }
+    }
+
+    /// `line` is the file's name and the flags. Returns the command's end and what it has stored.
+    fn load(&self, line: &str, file: &[u8]) -> (Done, BTreeMap<String, String>) {
+        let table = self.tables.replace(self.tables.get() + 1).to_string();
+        let mut words = line.split(' ');
+        let path = self.directory.path().join(words.next().unwrap());
+        std::fs::write(&path, file).unwrap();
+        let command = ["load", path.to_str().unwrap(), "-t", &table].into_iter();
+        let done = self.cluster.run(&command.chain(words).collect::<Vec<_>>());
+        let scan = self.cluster.run(&["scan", &table, "--json"]).stdout();
+        let objects = scan.lines().map(|line| {
+            let object: Value = line.parse().unwrap();
+            ["key", "value"]
+                .map(|name| object[name].as_str().unwrap().to_owned())
+                .into()
+        });
+        (done, objects.collect())
+    }
+
+    /// The file gives exactly these objects, and a warning with these words or none at all.
+    #[track_caller]
+    fn gives(&self, line: &str, file: impl AsRef<[u8]>, objects: &[(&str, &str)], warning: &str) {
+        let (done, stored) = self.load(line, file.as_ref());
+        assert_eq!(done.code(), 0, "{done:?}");
+        let stored: Vec<_> = stored
+            .iter()
+            .map(|(key, value)| (&**key, &**value))
+            .collect();
+        assert_eq!(stored, objects, "{done:?}");
+        assert_eq!(done.stderr().is_empty(), warning.is_empty(), "{done:?}");
+        assert!(done.stderr().contains(warning), "{done:?}");
+    }
+
+    /// The same for the columns `id` and `name`, where the ids count from 1.
+    #[track_caller]
+    fn names(&self, line: &str, file: impl AsRef<[u8]>, names: &[&str], warning: &str) {
+        let row = |(id, name): (u32, _)| {
+            let id = id.to_string();
+            (json!({ "id": id, "name": name }).to_string(), id)
+        };
+        let rows: Vec<_> = (1..).zip(names).map(row).collect();
+        let objects: Vec<_> = rows.iter().map(|(value, id)| (&**id, &**value)).collect();
+        self.gives(line, file, &objects, warning);
+    }
+
+    /// The load fails with these words, after so many rows.
+    #[track_caller]
+    fn refuses(&self, line: &str, file: impl AsRef<[u8]>, words: &str, rows: usize) {
+        let (done, stored) = self.load(line, file.as_ref());
+        assert_eq!(done.code(), 5, "{done:?}");
+        assert!(done.stderr().contains(words), "{done:?}");
+        assert_eq!(stored.len(), rows, "{done:?}");
+    }
+}
+
+fn gzip(bytes: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
+    packer.write_all(bytes.as_ref()).unwrap();
+    packer.finish().unwrap()
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+#[test]
+fn a_json_array_loads_as_its_elements_in_any_layout() {
+    let load = Loader::start();
+    let (one, two) = (r#"{"id":7,"a":[1.10,{}]}"#, r#"{"id":8,"a":" ]\\\", "}"#);
+    for file in [
+        format!("[{one},{two}]"),
+        format!("[\n {one},\n {two}\n]\n"),
+        format!("\u{feff}\r\n[ {{\r\n\t\"id\": 7,\r\n\t\"a\": [ 1.10, {{ }} ]\r\n}}\r\n, {two} ]"),
+        format!("{{\n \"id\": 7, \"a\": [1.10, {{}}]\n}}\n{two}"),
+    ] {
+        load.gives("a.json", &file, &[("1", one), ("2", two)], "");
+        load.gives("a.JSON --key ID", &file, &[("7", one), ("8", two)], "");
+    }
+    let large = "123456789012345678901234567890";
+    let plain = [("1", large), ("2", "\"a b\""), ("3", "null"), ("4", "[]")];
+    load.gives(
+        "a --format json",
+        format!("[{large},\"a b\" ,null,[]]"),
+        &plain,
+        "",
+    );
+    load.gives("a.json", " [ ] ", &[], "");
+    load.gives("a.txt", "[\n]", &[("1", "["), ("2", "]")], "--format json");
+    load.gives("a.jsonl", "[{}]", &[("1", "[{}]")], "--format json");
+    load.gives(
+        "a.json",
+        r#"{"a":[{}]}"#,
+        &[("1", r#"{"a":[{}]}"#)],
+        "one row",
+    );
+}
+
+#[test]
+fn json_lines_and_exports_keep_their_keys_in_a_file_named_json() {
+    let load = Loader::start();
+    let lines = [("1", "{\"a\": 1} "), ("3", "{}")];
+    load.gives("a.json", "{\"a\": 1} \n\n{}\n", &lines, "");
+    load.gives(
+        "a.json",
+        "[1, 2]\n[3]\n",
+        &[("1", "[1, 2]"), ("2", "[3]")],
+        "",
+    );
+    let export = r#"{"key":"k","value":"v","version":3}"#;
+    load.gives("a.json", export, &[("k", "v")], "");
+    load.gives("a.json", format!("[{export}]"), &[("k", "v")], "");
+}
+
+#[test]
+fn an_export_that_was_edited_is_not_silently_stored_as_lines() {
+    let load = Loader::start();
+    for line in [
+        r#"{"key":"k","value":"v","version":1.0}"#,
+        r#"{"key":"k","value":"v","version":1,"note":""}"#,
+        r#"{"key":"k","version":1}"#,
+    ] {
+        load.gives("a.jsonl", line, &[("1", line)], "resemble an export");
+        load.gives("a", line, &[("1", line)], "resemble an export");
+        load.gives("a.jsonl --key key", line, &[("k", line)], "");
+    }
+}
+
+#[test]
+fn a_last_row_of_totals_is_stored_with_a_warning() {
+    let load = Loader::start();
+    let rows = [
+        ("Total", r#"{"a":"Total","n":"5"}"#),
+        ("x", r#"{"a":"x","n":"5"}"#),
+    ];
+    load.gives(
+        "a.csv",
+        "a,n\nx,5\nTotal,5\n,\n",
+        &rows,
+        "line 3: the last row",
+    );
+    load.gives("a.csv", "a,n\nTotal,5\nx,5\n", &rows, "");
+}
+
+#[test]
+fn broken_json_names_its_line() {
+    let load = Loader::start();
+    for (file, words, rows) in [
+        ("[\n{},\n{}", "line 3: not JSON (the file ends", 2),
+        ("[\r\n{},\r\n]", "line 3: not JSON (a comma follows", 1),
+        ("[1 2]", "expected `,` or `]`", 1),
+        ("[{},\n{\n\"a\": 1 2}]", "line 3: not JSON", 1),
+        ("[\n1]\n[2]", "line 3: not JSON (text follows", 1),
+        ("[,1]", "line 1: not JSON", 0),
+        ("// note\n[]", "--skip-lines", 0),
+    ] {
+        load.refuses("a.json", file, words, rows);
+    }
+    load.gives("a.json --skip-lines 1", "// note\n[5]", &[("1", "5")], "");
+    load.refuses("a.json --key a", r#"[{"a":1},{}]"#, "value 2: no field", 1);
+    load.refuses("a.jsonl", "[\n{}\n]", "--format json", 0);
+}
+
+#[test]
+fn rows_are_stored_while_a_packed_array_still_arrives() {
+    let load = Loader::start();
+    let mut command = ramkeep();
+    command.args("load - -t t --format json --json --coordinators".split(' '));
+    command.arg(&load.cluster.coordinators);
+    let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = piped.spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    // One line, and longer than a line may be.
+    let elements = format!("\"{}\",", "x".repeat(100_000)).repeat(100);
+    input.write_all(&gzip(format!("[{elements}"))).unwrap();
+    let is_stored = || load.cluster.run(&["get", "t", "1"]).code() == 0;
+    await_that("the first element is stored", is_stored);
+    input.write_all(&gzip("0]")).unwrap();
+    drop(input);
+    assert_eq!(
+        Done(child.wait_with_output().unwrap()).json()["stored"],
+        101
+    );
+}
+
+#[test]
+fn the_quotes_of_a_tsv_are_text() {
+    let load = Loader::start();
+    let file = "id\tname\n1\t\"Open\n2\tb\n3\tshut\"\n4\td\n";
+    let four = ["\"Open", "b", "shut\"", "d"];
+    load.names("a.tsv", file, &four, "line 2: the quotes are ambiguous");
+    load.names("a --format tsv --quotes text", file, &four, "");
+    load.names("a.tsv", "id\tname\n1\t\"big\" one\n", &["\"big\" one"], "");
+    load.names(
+        "a.tsv",
+        "id\tname\n1\t\"a\"\n2\t\"b\n",
+        &["\"a\"", "\"b"],
+        "",
+    );
+    load.names(
+        "a.tsv",
+        "id\tname\n1\t5\" nail\n2\t b\n",
+        &["5\" nail", " b"],
+        "",
+    );
+    let comma = [("1", r#"{"a, b":"c","id":"1"}"#)];
+    load.gives("a.tsv", "id\ta, b\n1\tc\n", &comma, "");
+    load.gives("a.tsv", "a, b\nc\n", &[("c", r#"{"a, b":"c"}"#)], "");
+    load.names("a.tsv", "id,name\n1,a\n", &["a"], "--delimiter tab");
+}
+
+#[test]
+fn a_tsv_that_a_spreadsheet_quoted_loads_without_its_quotes() {
+    let load = Loader::start();
+    for (field, name, warning) in [
+        ("\"5\"\" nail\"", "5\" nail", ""),
+        ("\"two\nlines\"", "two\nlines", ""),
+        ("\"a\ttab\"", "a\ttab", ""),
+        ("\"a, b\"", "a, b", "--quotes text"),
+    ] {
+        let file = format!("id\tname\r\n1\t{field}\r\n2\tb\r\n");
+        load.names("a.tsv", file, &[name, "b"], warning);
+    }
+    load.names("a.tsv", "\"id\"\t\"name\"\n1\t\"a\"\n", &["a"], "");
+    let short = "id\tname\n1\t\"a\n2\n3\tb\"\n";
+    load.names("a.tsv", short, &["a\n2\n3\tb"], "line 2: quotes join");
+    let joined = "id\tname\n1\t\"a\n2\tb\"\n";
+    load.names("a.tsv --quotes csv", joined, &["a\n2\tb"], "");
+    load.names(
+        "a.tsv --format csv",
+        joined,
+        &["a\n2\tb"],
+        "line 2: quotes join",
+    );
+}
+
+#[test]
+fn quotes_far_down_a_tsv_swallow_no_row_silently() {
+    let load = Loader::start();
+    let rows: String = (2..14)
+        .map(|id| format!("{id}\t{}\n", "x".repeat(100_000)))
+        .collect();
+    let start = format!("id\tname\n1\t\"5\"\" nail\"\n{rows}");
+    let (done, _) = load.load("a.tsv", format!("{start}14\t\"a\n15\tb\"\n").as_bytes());
+    assert!(done.stderr().contains("line 15: quotes join"), "{done:?}");
+    load.refuses(
+        "a.tsv",
+        format!("{start}14\t\"a\" b\n"),
+        "--quotes text",
+        13,
+    );
+}
+
+#[test]
+fn spaces_after_commas_are_dropped_or_named() {
+    let load = Loader::start();
+    load.names("a.csv", "id, name\n1, \"hose\"\n2, b\n", &["hose", "b"], "");
+    load.names("a.csv", "id , \"name\"\n1  , \" a, b\" \n", &[" a, b"], "");
+    load.names("a.csv", "id,name\n1,\" a\"\n2,b \n", &[" a", "b "], "");
+    load.names("a.csv", "id,name\n1, a\n", &[" a"], "--spaces trim");
+    load.names("a.csv --spaces keep", "id,name\n1, a\n", &[" a"], "");
+    load.names(
+        "a.csv --spaces trim",
+        "id ,name \n1, \"a,b\"\n",
+        &["a,b"],
+        "",
+    );
+    load.gives(
+        "a.csv",
+        "id \n1\n",
+        &[("1", r#"{"id ":"1"}"#)],
+        "--spaces trim",
+    );
+    load.refuses("a.csv", "id,name\n1, \"a,b\"\n", "--spaces trim", 0);
+}
+
+#[test]
+fn a_key_finds_its_column_in_any_case_unless_two_match() {
+    let load = Loader::start();
+    let row = r#"{"ID":"1","name":"a"}"#;
+    load.gives("a.csv --key id", "ID,name\n1,a\n", &[("1", row)], "");
+    load.gives("a.csv --key NAME,id", "ID,name\n1,a\n", &[("a,1", row)], "");
+    let (file, row) = ("ID,id\n1,2\n", r#"{"ID":"1","id":"2"}"#);
+    load.gives("a.csv --key id", file, &[("2", row)], "");
+    load.refuses("a.csv --key Id", file, "\"ID\" or \"id\"", 0);
+}
+
+#[test]
+fn a_title_above_the_heading_names_the_flag_that_skips_it() {
+    let load = Loader::start();
+    for (name, delimiter) in [("a.csv", ","), ("a.csv", ";"), ("a.tsv", "\t")] {
+        for title in ["Stock\n", "Stock,\n,\n", "Stock\n\n", "# one\n# two\n"] {
+            let file = format!("{title}id,name\n1,a\n2,b\n").replace(',', delimiter);
+            let flag = format!("--skip-lines {}", title.lines().count());
+            load.refuses(name, &file, &flag, 0);
+            load.names(&format!("{name} {flag}"), &file, &["a", "b"], "");
+        }
+    }
+    load.refuses(
+        "a.csv --skip-lines 1",
+        "Stock\nid,name\n1,a\n2\n",
+        "line 4:",
+        1,
+    );
+    load.refuses("a.csv --skip-lines 3", "id\n1\n", "only 2 lines", 0);
+    let lists = [("a;b", r#"{"t":"a;b"}"#), ("c;d", r#"{"t":"c;d"}"#)];
+    load.gives("a.csv", "t\na;b\nc;d\n", &lists, "--skip-lines 1");
+    load.gives("a.csv --delimiter ,", "t\na;b\nc;d\n", &lists, "");
+    let groups = [
+        ("1", r#"{"A":"1","B":"a"}"#),
+        ("id", r#"{"A":"id","B":"name"}"#),
+    ];
+    load.gives("a.csv", "A,B\nid,name\n1,a\n", &groups, "--skip-lines 1");
+    let headless = [("2", r#"{"1":"2","a":"b"}"#)];
+    load.gives("a.csv", "1,a\n2,b\n", &headless, "begins with a number");
+}
+
+#[test]
+fn other_encodings_and_gzip_load() {
+    let load = Loader::start();
+    let (windows, text) = (
+        b"id;name\r\n1;caf\xe9 \x80\r\n",
+        "id\tname\r\n1\tcafé €\r\n",
+    );
+    let marked = utf16(&format!("\u{feff}{text}"));
+    load.refuses("a.csv", windows, "--encoding windows-1252", 0);
+    load.refuses("a.json", b"[\"\xe9\"]", "--encoding windows-1252", 0);
+    load.refuses("a.csv", utf16(text), "--encoding utf-16le", 0);
+    for (line, file) in [
+        ("a.csv --encoding windows-1252", windows.to_vec()),
+        ("a.CSV.gz --encoding latin1", gzip(windows)),
+        ("a.csv --encoding utf-16le", utf16(text)),
+        ("a.csv --encoding windows-1252", marked.clone()),
+        ("a.tsv.gz", gzip(&marked)),
+        ("a.tsv", [gzip(&text[..5]), gzip(&text[5..])].concat()),
+    ] {
+        load.names(line, file, &["café €"], "");
+    }
+    load.refuses("a --encoding shift_jis", b"a\n\x81\n", "line 2: damaged", 1);
+    let packed = gzip("some lines\nand more\n");
+    let (done, _) = load.load("a.gz", &packed[..packed.len() - 4]);
+    done.assert_failed(5, "the gzip file is cut short");
+    load.refuses("a.zst", b"\x28\xb5\x2f\xfd\x04", "zstd", 0);
+}
+
+#[test]
+fn no_error_or_warning_is_longer_than_a_screen() {
+    let load = Loader::start();
+    let check = |done: Done, words: &str| {
+        let said = done.stderr();
+        assert!(said.len() < 80 * 24, "{} bytes", said.len());
+        assert!(!said.trim_end().contains(char::is_control), "{said:?}");
+        assert!(said.contains(words), "{said}");
+    };
+    load.names("a.csv", "id,name\n1,a", &["a"], "");
+    let wide: Vec<_> = (0..9_000).map(|n| format!("name {n}")).collect();
+    check(
+        load.load("a.csv --key x", wide.join(",").as_bytes()).0,
+        "no column",
+    );
+    for huge in ["x", "\u{1b}", "\\\" ", "a\u{7}\n"].map(|text| text.repeat(20_000)) {
+        let name = huge.replace(['"', '\n'], "");
+        check(
+            load.load("a.csv", format!("{name},{name}").as_bytes()).0,
+            "its own name",
+        );
+        for (arguments, words) in [
+            (&["get", "0", &huge][..], "has no key"),
+            (&["get", "0", &huge, "--json"], "not_found"),
+            (&["table", "quota", "0", &huge], "write a size"),
+            (&["load", &huge, "-t", "0"], "cannot read"),
+            (&["status", "--config", &huge], "cannot read"),
+            (&[&huge], "see --help"),
+        ] {
+            check(load.cluster.run(arguments), words);
+        }
+        let mut warned = ramkeep();
+        warned.env(format!("RAMKEEP_{huge}"), "1");
+        warned.args([
+            "get",
+            "0",
+            "1",
+            "--coordinators",
+            &load.cluster.coordinators,
+        ]);
+        check(Done(warned.output().unwrap()), "is ignored");
+    }
+}
