@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::Directive;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::output::printable;
+use crate::failure::one_line;
 use crate::spool;
 
 /// Starts tracing with `filter` (as in `info,ramkeep_master=debug`). The default is `debug` when
@@ -25,7 +25,7 @@ pub(crate) fn start(filter: Option<&str>, verbose: bool) {
 
 /// Reports a malformed part of a filter. The library would panic if it could not print that.
 fn is_directive(part: &str) -> bool {
-    let tell = |error: &_| spool::say(printable(&format!("ignoring `{part}`: {error}")));
+    let tell = |error: &_| spool::say(one_line(&format!("ignoring `{part}`: {error}")));
     !part.is_empty() && part.parse::<Directive>().inspect_err(tell).is_ok()
 }
 

@@ -381,6 +381,11 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         assert!(said.contains(words), "{said}");
     };
     load.names("a.csv", "id,name\n1,a", &["a"], "");
+    let filter = "x=y".repeat(20_000);
+    check(
+        load.cluster.run(&["get", "0", "1", "--trace", &filter]),
+        "ignoring",
+    );
     let wide: Vec<_> = (0..9_000).map(|n| format!("name {n}")).collect();
     check(
         load.load("a.csv --key x", wide.join(",").as_bytes()).0,
