@@ -23,6 +23,7 @@ enum Obstacle {
     Unreachable,
     SlowLookup,
     Silence,
+    NotACoordinator,
     Version,
     Credentials,
     NoLeader,
@@ -45,6 +46,7 @@ impl Obstacle {
             }
             ConnectError::Handshake { error, .. } => match error {
                 HandshakeError::Tls(_) | HandshakeError::NoCredentials => return Self::Credentials,
+                HandshakeError::NotACoordinator => return Self::NotACoordinator,
                 HandshakeError::Io(error) => error.get_ref().and_then(|why| why.downcast_ref()),
                 error => error.refusal(),
             },
@@ -65,6 +67,7 @@ impl Obstacle {
                 (NoCluster, "no cluster answers")
             }
             Self::UnknownName | Self::SlowLookup => (NoCluster, "no cluster is found"),
+            Self::NotACoordinator => (NoCluster, "no coordinator answers"),
             Self::Version => (Usage, "another version runs"),
             Self::Credentials => (Credentials, "authentication fails"),
             Self::NoLeader | Self::NoElection => (NoQuorum, "no leader with a quorum answers"),
@@ -87,7 +90,7 @@ impl Obstacle {
                 "give the cluster's --key-file or a --certificate of its authority"
             }
             Self::NoLeader => "a majority of the coordinators must run and be reachable",
-            Self::NoElection => return None,
+            Self::NotACoordinator | Self::NoElection => return None,
             Self::Blocked => "an operator can run `ramkeep user unblock`",
             Self::Busy => "close idle clients, or raise `ulimit -n` of the coordinators",
             Self::NotReady => "`ramkeep status` shows more",

@@ -39,6 +39,9 @@ pub enum HandshakeError {
     /// One side refused the other.
     #[error(transparent)]
     Hello(#[from] HelloError),
+    /// The peer wants to be told the cluster, which only a server does.
+    #[error("that is a server, not a coordinator; give the address of a coordinator")]
+    NotACoordinator,
     /// The peer was silent for too long.
     #[error("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}")]
     Timeout,
@@ -59,7 +62,11 @@ impl HandshakeError {
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
             Self::Hello(error) => Some(error.refusal()),
-            Self::Io(_) | Self::Tls(_) | Self::NoCredentials | Self::Timeout => None,
+            Self::Io(_)
+            | Self::Tls(_)
+            | Self::NoCredentials
+            | Self::NotACoordinator
+            | Self::Timeout => None,
         }
     }
 
@@ -89,7 +96,7 @@ impl HandshakeError {
         use rustls::Error::{AlertReceived, InvalidCertificate};
         match self {
             Self::Tls(error) => matches!(error, AlertReceived(_) | InvalidCertificate(_)),
-            Self::NoCredentials => true,
+            Self::NoCredentials | Self::NotACoordinator => true,
             Self::Hello(error) => error.refusal().is_final(),
             Self::Io(_) | Self::Timeout => false,
         }

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{Party, Role};
+use ramkeep_wire::{ClusterId, Party, Role};
 use tokio::time::{Instant, sleep};
 
 use super::dial::Endpoint;
@@ -64,6 +64,15 @@ impl ConnectError {
         }
     }
 
+    /// The cluster of the peer, if it refused this process for belonging to another.
+    #[must_use]
+    pub fn other_cluster(&self) -> Option<ClusterId> {
+        match self.refusal()? {
+            Refusal::Cluster(cluster) => Some(*cluster),
+            _ => None,
+        }
+    }
+
     /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
@@ -111,14 +120,22 @@ impl Link {
         to: Party,
         mode: PollMode,
     ) -> Result<Self, ConnectError> {
-        Connector {
+        let connector = Connector {
             address,
             identity,
             to,
             mode,
-        }
-        .connect(&NAMES)
-        .await
+        };
+        // A coordinator admits a process that does not know its cluster yet.
+        let seeks_cluster = identity.cluster() == ClusterId::default()
+            && [to, identity.party()].map(Party::as_server) == [None; 2];
+        let connected = connector.connect(&NAMES).await;
+        connected.map_err(|error| match error.refusal() {
+            Some(Refusal::Cluster(_) | Refusal::NoCluster) if seeks_cluster => {
+                connector.no_link(HandshakeError::NotACoordinator)
+            }
+            _ => error,
+        })
     }
 }
 
@@ -264,7 +281,7 @@ impl Connector<'_> {
 mod tests {
     use std::net::TcpListener;
 
-    use ramkeep_wire::{ClusterId, ServerId};
+    use ramkeep_wire::ServerId;
 
     use super::*;
     use crate::{Router, WorkerPool};
