@@ -185,7 +185,7 @@ impl From<Error> for Failure {
             Error::Config(_) | Error::EmptyKey | Error::InvalidTableName => FailureKind::Usage,
             Error::KeyFile(_) => FailureKind::Credentials,
             Error::Rejected { .. } => FailureKind::Rejected,
-            Error::Unavailable { .. } => FailureKind::Unavailable,
+            Error::Unavailable { .. } | Error::ClusterReplaced => FailureKind::Unavailable,
             Error::Timeout { .. } => FailureKind::Timeout,
             Error::TableNotFound => FailureKind::NoTable,
             Error::Denied => FailureKind::Denied,

@@ -20,7 +20,8 @@ use crate::table::Table;
 ///
 /// The client does its background work on the tokio runtime that connected it. If that runtime is
 /// idle or dropped while calls wait elsewhere, the client moves the work to a thread of its own.
-/// The move delays those calls once, by about a tenth of a second.
+/// The move delays those calls once, by about a tenth of a second. A runtime that is busy keeps the
+/// work, unless it has no turn for it in two seconds.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<ClientState>,

@@ -102,6 +102,14 @@ pub enum Error {
     /// The client's settings cannot work; nothing was sent.
     #[error("wrong configuration: {0}")]
     Config(String),
+    /// None of this client's coordinators answers, and another cluster listens at one of their
+    /// addresses; nothing was applied. Tables and versions of one cluster mean nothing in another, so
+    /// the client does not follow. Connect a new client to use the other cluster.
+    #[error(
+        "another cluster has replaced the one that this client connected to; connect a new client \
+         to use it"
+    )]
+    ClusterReplaced,
 }
 
 fn describe(version: &Option<Version>) -> String {

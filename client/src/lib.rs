@@ -47,15 +47,16 @@
 //! Programs without an async runtime use the module `blocking`.
 //!
 //! # Latency
-//! The task that awaits an answer polls the socket itself, so one read at a time costs little more
-//! than a bare echo over the same socket. That holds on every runtime, and for `blocking`. Polling
-//! delays the thread's other tasks by at most 250 microseconds at a time. Clients that wait on one
-//! thread together sleep instead. `Builder` sets the poll mode.
+//! A call that is alone polls the socket itself, so one read at a time costs little more than a bare
+//! echo over the same socket. That holds on every runtime, and for `blocking`. Polling delays the
+//! thread's other tasks and timers by about 250 microseconds at a time. `Builder` sets the poll mode.
+//!
+//! Calls that overlap sleep, and a background task sends them in batches. No call depends on another
+//! call's future, so a program may leave futures unpolled, as `buffered` and `select!` do.
 //!
 //! # Inside
 //! [`session`] is a pure state machine, which the simulator also runs. The rest of the crate drives
-//! it: a task that awaits an operation sends it, polls for the answer, and meanwhile receives the
-//! answers of all other tasks.
+//! it with sockets and a clock.
 #![forbid(unsafe_code)]
 
 mod core;

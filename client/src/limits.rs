@@ -39,7 +39,9 @@ pub(crate) const SILENCE: Duration = Duration::from_millis(500);
 pub(crate) const MAP_PATIENCE: Duration = Duration::from_millis(200);
 /// The interval of the watchdog. It moves a driver that does not run after about five rounds.
 pub const WATCHDOG_ROUND: Duration = Duration::from_millis(25);
-/// How often callers yield in vain before their driver may move. A runtime that is only slow runs a
+/// How much longer the watchdog waits for a runtime that is busy rather than idle.
+pub const WATCHDOG_PATIENCE: Duration = Duration::from_secs(2);
+/// How often a caller yields in vain before its driver may move. A runtime that is only slow runs a
 /// woken task after some dozens of polls, however long they take.
 pub const WATCHDOG_YIELDS: u32 = 1_024;
 

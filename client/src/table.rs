@@ -13,8 +13,9 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
 ///
-/// Every call ends by the client's deadline. Dropping its future cancels the call, but a mutation
-/// may still be applied.
+/// Every call ends by the client's deadline, and hands nothing to a connection after it. Dropping
+/// its future cancels the call, but a mutation may still be applied. When more is under way than
+/// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
 pub struct Table {
     shared: Arc<ClientState>,
     lane: Arc<Lane>,
@@ -264,8 +265,14 @@ impl Table {
             table,
             key: keys[index].as_ref(),
         };
-        let results = many(&self.lane, keys.len(), operation, self.deadline).await;
-        results.into_iter().map(read_outcome).collect()
+        let results = many(
+            &self.lane,
+            keys.len(),
+            operation,
+            read_outcome,
+            self.deadline,
+        );
+        results.await.into_iter().collect()
     }
 
     /// Writes many objects, batched per server, and returns one result for each, in order. Not
@@ -284,8 +291,14 @@ impl Table {
             value: items[index].1.as_ref(),
             reject: Reject::never(),
         };
-        let results = many(&self.lane, items.len(), operation, self.deadline).await;
-        results.into_iter().map(written_outcome).collect()
+        many(
+            &self.lane,
+            items.len(),
+            operation,
+            written_outcome,
+            self.deadline,
+        )
+        .await
     }
 
     /// Like [`Table::multi_write`], with a kind and a time to live for each object.
@@ -303,8 +316,14 @@ impl Table {
             object: items[index].1,
             reject: Reject::never(),
         };
-        let results = many(&self.lane, items.len(), operation, self.deadline).await;
-        results.into_iter().map(written_outcome).collect()
+        many(
+            &self.lane,
+            items.len(),
+            operation,
+            written_outcome,
+            self.deadline,
+        )
+        .await
     }
 
     /// Removes many objects, batched per server: one result for each, in order.
@@ -321,8 +340,14 @@ impl Table {
             key: keys[index].as_ref(),
             reject: Reject::never(),
         };
-        let results = many(&self.lane, keys.len(), operation, self.deadline).await;
-        results.into_iter().map(removed_outcome).collect()
+        many(
+            &self.lane,
+            keys.len(),
+            operation,
+            removed_outcome,
+            self.deadline,
+        )
+        .await
     }
 
     /// All objects, in no particular order. An object that exists during the whole scan is returned
@@ -348,7 +373,7 @@ impl Table {
         }
     }
 
-    fn one(&self, operation: Operation<'_>) -> impl Future<Output = Result<Outcome, Error>> {
+    fn one<'a>(&'a self, operation: Operation<'a>) -> impl Future<Output = Result<Outcome, Error>> {
         one(&self.lane, operation, self.deadline)
     }
 }

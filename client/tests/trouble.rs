@@ -130,24 +130,6 @@ async fn operations_given_up_do_not_disturb_others() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_not_polled_any_more_is_replaced() {
-    let cluster = Cluster::start(1);
-    let client = cluster.client().await;
-    let table = client.create_table("t").await.unwrap();
-    table.write(b"k", b"v").await.unwrap();
-    // After two calls at once, the next call yields before it sends.
-    let _ = tokio::join!(client.create_table("t"), table.read(b"k"));
-    let mut stuck = Box::pin(table.read(b"k"));
-    // Polled once: it leads now. Then nobody polls it, and nobody drops it.
-    let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(stuck.as_mut().poll(cx))).await;
-    assert!(polled.is_pending());
-    for _ in 0..3 {
-        assert!(table.read(b"k").await.unwrap().is_some());
-    }
-    assert!(stuck.await.unwrap().is_some());
-}
-
-#[tokio::test]
 async fn no_coordinator_at_all_is_said_with_its_address() {
     let builder = Client::builder().deadline(Duration::from_millis(100));
     let nobody = "127.0.0.1:1";

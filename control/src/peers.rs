@@ -220,6 +220,12 @@ impl Peers {
         self.foreign
     }
 
+    /// Whether every known coordinator has failed to answer since the leader last answered.
+    #[must_use]
+    pub fn are_all_silent(&self) -> bool {
+        self.all.iter().all(|peer| peer.silent)
+    }
+
     /// The next removed coordinator whose connection must be closed.
     pub fn pop_gone(&mut self) -> Option<usize> {
         self.gone.pop()

@@ -36,6 +36,12 @@ impl RpcIds {
         (self.outstanding.len() as u64) < MAX_RPC_WINDOW
     }
 
+    /// How many more ids fit in that window.
+    #[must_use]
+    pub fn room(&self) -> usize {
+        (MAX_RPC_WINDOW as usize).saturating_sub(self.outstanding.len())
+    }
+
     /// The number of ids from the oldest outstanding one to the newest.
     pub(crate) fn span(&self) -> usize {
         self.outstanding.len()

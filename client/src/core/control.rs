@@ -87,6 +87,12 @@ impl ClientControl {
         Some(op)
     }
 
+    /// How many more requests callers may start.
+    #[cfg(feature = "shell")]
+    pub(crate) fn room(&self) -> usize {
+        MAX_CONTROL.saturating_sub(self.conversation.len())
+    }
+
     fn ask(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
         let asked = self.conversation.ask(ASKED, owner, request, deadline);
         asked.expect("callers leave room for the map and the lease");

@@ -142,6 +142,10 @@ impl Core {
                     }
                 }
                 ControlEvent::Done(op, result) => {
+                    let result = result.map_err(|error| match &self.cut_off {
+                        Some(cut_off) if error.is_safe_to_repeat() => cut_off.clone(),
+                        _ => error,
+                    });
                     self.complete_request(op, result.map(Outcome::Answer));
                 }
             }
@@ -177,7 +181,10 @@ impl Core {
     /// A connection that was being opened is up.
     pub(crate) fn handle_link_up(&mut self, to: Target, cluster: ClusterId) {
         match to {
-            Target::Coordinator(peer) => self.control.conversation.link_up(peer, cluster),
+            Target::Coordinator(peer) => {
+                self.cut_off = None;
+                self.control.conversation.link_up(peer, cluster);
+            }
             Target::Server(server) => {
                 if let Some(link) = self.servers.get_mut(&server) {
                     link.state = LinkState::Usable;
@@ -200,19 +207,63 @@ impl Core {
         }
     }
 
+    /// Every coordinator refuses this client, and will do so again.
+    pub(crate) fn handle_refused_by_all(&mut self, reason: &str) {
+        let reason = reason.to_owned();
+        self.cut_off = Some(Error::Unavailable { reason });
+    }
+
+    /// The process at the address of `at` belongs to `cluster`, which is not this client's.
+    #[cfg(feature = "shell")]
+    pub(crate) fn handle_other_cluster(&mut self, at: Target, cluster: ClusterId) {
+        if matches!(at, Target::Coordinator(_)) {
+            self.control.conversation.met(cluster);
+        }
+    }
+
     /// A connection broke or could not be opened. Its unanswered operations are sent again.
     pub(crate) fn handle_link_down(&mut self, now: Micros, to: Target, reason: &str) {
-        let server = match to {
+        self.attention = true;
+        match to {
             Target::Coordinator(peer) => {
-                self.attention = true;
-                return self.control.conversation.link_down(now, peer, reason);
+                let conversation = &mut self.control.conversation;
+                conversation.link_down(now, peer, reason);
+                if conversation.foreign().is_some() && conversation.is_deserted() {
+                    self.cut_off = Some(Error::ClusterReplaced);
+                }
             }
-            Target::Server(server) => server,
-        };
-        let Some(link) = self.servers.get_mut(&server) else {
-            return;
-        };
-        link.break_down(now, reason);
+            Target::Server(server) => {
+                let Some(link) = self.servers.get_mut(&server) else {
+                    return;
+                };
+                link.break_down(now, reason);
+                self.send_again(now, server);
+                self.control.refresh();
+            }
+        }
+        if self.cut_off.is_some() {
+            self.sweep_soon();
+        }
+    }
+
+    /// This client has closed a connection that was sound. It opens another when it needs one.
+    #[cfg(feature = "shell")]
+    pub(crate) fn handle_link_closed(&mut self, now: Micros, to: Target) {
+        self.attention = true;
+        match to {
+            Target::Coordinator(peer) => self.control.conversation.link_closed(peer),
+            Target::Server(server) => {
+                if let Some(link) = self.servers.get_mut(&server) {
+                    (link.state, link.in_flight) = (LinkState::Usable, 0);
+                }
+                self.send_again(now, server);
+                self.list(server);
+            }
+        }
+    }
+
+    /// Routes the operations again whose answers `server` owes on a connection that is gone.
+    fn send_again(&mut self, now: Micros, server: ServerId) {
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             if slot.wire != Some(server) {
@@ -231,7 +282,5 @@ impl Core {
             }
             self.dispatch(now, op);
         }
-        self.control.refresh();
-        self.attention = true;
     }
 }

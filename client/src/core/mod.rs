@@ -8,7 +8,8 @@
 //! # Invariants
 //! 1. A mutation is sent under a lease, and if it may have been applied it is sent again only as
 //!    the same call: under the same lease and rpc id, which masters run once.
-//! 2. Every operation begun gets one result, at its deadline at the latest.
+//! 2. Every operation begun gets one result, at its deadline at the latest. It is not sent after
+//!    its deadline.
 //! 3. `Timeout { maybe_applied: false }` and `Unavailable` mean that no server has, or will, apply
 //!    the operation.
 //! 4. Operations on one server leave in the order in which they were begun, unless they are sent
@@ -20,6 +21,8 @@ mod events;
 mod lease;
 mod links;
 mod map;
+#[cfg(feature = "shell")]
+mod room;
 mod routing;
 mod sending;
 mod slots;
@@ -38,10 +41,13 @@ use self::control::ClientControl;
 use self::lease::Lease;
 use self::links::ServerLink;
 use self::map::Routes;
+#[cfg(feature = "shell")]
+pub(crate) use self::room::Room;
 pub use self::slots::OpId;
 use self::slots::{OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
+use crate::session::LATE;
 use crate::types::{NewValue, Operation, Outcome, Reject};
 
 /// The receiver of a request.
@@ -78,10 +84,13 @@ pub(crate) struct Core {
     lease: Lease,
     rpcs: RpcIds,
     completed: VecDeque<OpId>,
-    control_results: BTreeMap<OpId, Result<Outcome, Error>>,
+    /// The results that no slot holds.
+    results: BTreeMap<OpId, Result<Outcome, Error>>,
     closing: VecDeque<Target>,
     /// No deadline or waiting time of a slot is earlier.
     wake_bound: Micros,
+    /// Why no coordinator will answer, however long the client waits.
+    cut_off: Option<Error>,
     next_correlation: u64,
     attention: bool,
 }
@@ -103,9 +112,10 @@ impl Core {
             lease: Lease::new(nonce),
             rpcs: RpcIds::default(),
             completed: VecDeque::new(),
-            control_results: BTreeMap::new(),
+            results: BTreeMap::new(),
             closing: VecDeque::new(),
             wake_bound: Micros::NEVER,
+            cut_off: None,
             next_correlation: 1,
             attention: true,
         }
@@ -130,6 +140,9 @@ impl Core {
             }
             _ => (self.routes.hasher().hash(item.table, item.key), None),
         };
+        if now >= deadline {
+            return Err(LATE.into());
+        }
         let callable = !item.op.mutates() || self.rpcs.has_room();
         if !callable || !self.has_room(data::item_len(&item)) {
             return Err(NotStarted::Full);
@@ -144,6 +157,9 @@ impl Core {
         let op = self.slots.begin(&item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
         self.dispatch(now, op);
+        if self.cut_off.is_some() {
+            self.sweep_soon();
+        }
         Ok(op)
     }
 
@@ -165,6 +181,9 @@ impl Core {
         self.attention = true;
         if is_mutation(&request) {
             self.lease.want_soon();
+        }
+        if self.cut_off.is_some() {
+            self.sweep_soon();
         }
         let op = self.control.start(request, deadline);
         op.ok_or(NotStarted::Full)
@@ -219,6 +238,12 @@ impl Core {
         self.control.conversation.trouble()
     }
 
+    /// Why no coordinator will answer, however long the client waits.
+    #[must_use]
+    pub(crate) fn cut_off(&self) -> Option<&Error> {
+        self.cut_off.as_ref()
+    }
+
     /// This client's id; 0 until it has a client lease.
     #[must_use]
     pub(crate) fn client(&self) -> ClientId {
@@ -245,12 +270,14 @@ impl Core {
     pub(crate) fn cancel(&mut self, op: OpId) {
         if op.is_control() {
             self.control.cancel(op);
-            self.control_results.remove(&op);
+            self.results.remove(&op);
         } else if let Some(slot) = self.slots.get(op) {
             if slot.phase != OperationPhase::Done && slot.rpc != RpcId(0) {
                 self.rpcs.finish(slot.rpc);
             }
             self.slots.abandon(op);
+        } else {
+            self.results.remove(&op);
         }
     }
 
@@ -274,9 +301,9 @@ impl Core {
     #[inline]
     pub(crate) fn take(&mut self, op: OpId) -> Option<Result<Outcome, Error>> {
         if op.is_control() {
-            self.control_results.remove(&op)
+            self.results.remove(&op)
         } else {
-            self.slots.take(op)
+            self.slots.take(op).or_else(|| self.results.remove(&op))
         }
     }
 
@@ -307,7 +334,7 @@ impl Core {
     }
 
     fn complete_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
-        self.control_results.insert(op, result);
+        self.results.insert(op, result);
         self.completed.push_back(op);
     }
 }

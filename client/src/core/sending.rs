@@ -90,6 +90,8 @@ impl Core {
         while link.is_ready() && count < MAX_ITEMS && payload.len() - start < MAX_BATCH_BYTES {
             let Some(&op) = link.queue.front() else { break };
             let slot = self.slots.get_mut(op);
+            // The next sweep ends an operation that is late.
+            let slot = slot.filter(|slot| now < slot.deadline);
             let Some(slot) = slot.filter(|slot| slot.phase == OperationPhase::Queued(server))
             else {
                 link.queue.pop_front();

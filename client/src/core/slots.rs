@@ -3,8 +3,8 @@
 //! # Invariants
 //! 1. A wire id is not reused on a connection while its server owes an answer under it: a slot
 //!    with `wire` set is not free, also when nobody waits for its result any more.
-//! 2. A slot's item is encoded once, when the operation begins, and lies unchanged until the slot
-//!    is free (a scan's alone is fitted to the server it is sent to).
+//! 2. A slot's item is encoded once, when the operation begins, and lies unchanged until it
+//!    has its result (a scan's alone is fitted to the server it is sent to).
 //! 3. Once warm, an operation allocates only its result, and a scan also its position.
 
 use ramkeep_wire::bytes::Reader;
@@ -262,6 +262,8 @@ impl Slots {
         if let Some(slot) = self.get_mut(op) {
             slot.phase = OperationPhase::Done;
             slot.result = Some(result);
+            // Its caller may leave the result there for long.
+            self.free_item(op);
         }
     }
 
@@ -304,15 +306,22 @@ impl Slots {
         if slot.wire.is_some() {
             return;
         }
-        self.bytes -= slot.item.len();
-        if slot.item.capacity() > KEEP_BUFFER {
-            self.spare.truncate(KEEP_LARGE_BUFFERS - 1);
-            self.spare.push(std::mem::take(&mut slot.item));
-        }
         slot.scan = None;
         slot.phase = OperationPhase::Free;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(op.index());
+        self.free_item(op);
+    }
+
+    #[inline]
+    fn free_item(&mut self, op: OpId) {
+        let item = &mut self.slots[op.index() as usize].item;
+        self.bytes -= item.len();
+        item.clear();
+        if item.capacity() > KEEP_BUFFER {
+            self.spare.truncate(KEEP_LARGE_BUFFERS - 1);
+            self.spare.push(std::mem::take(item));
+        }
     }
 }
 

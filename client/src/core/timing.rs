@@ -5,12 +5,15 @@ use ramkeep_wire::Micros;
 use super::Core;
 use super::links::ServerLink;
 use super::map::Route;
-use super::slots::{OperationPhase, OperationSlot};
+use super::slots::{Awaited, OperationPhase, OperationSlot};
 use crate::error::Error;
 
 impl Core {
     /// Handles the deadlines, waits and renewals that are due.
     pub(crate) fn handle_tick(&mut self, now: Micros) {
+        if self.cut_off.is_some() {
+            self.control.conversation.stop_waiting();
+        }
         if now >= self.wake_bound {
             self.sweep(now);
         }
@@ -42,7 +45,7 @@ impl Core {
             ) {
                 continue;
             }
-            if slot.deadline <= now {
+            if slot.deadline <= now || (self.cut_off.is_some() && self.needs_coordinator(slot)) {
                 let error = self.expiry(slot);
                 self.complete(op, Err(error));
                 continue;
@@ -59,12 +62,35 @@ impl Core {
         }
     }
 
+    /// Makes the next tick sweep, and asks for one.
+    pub(super) fn sweep_soon(&mut self) {
+        (self.wake_bound, self.attention) = (Micros(0), true);
+    }
+
+    /// Whether only an answer of a coordinator can help an operation on.
+    fn needs_coordinator(&self, slot: &OperationSlot) -> bool {
+        match slot.phase {
+            OperationPhase::Queued(server) => {
+                (self.servers.get(&server)).is_none_or(|link| link.trouble.is_some())
+            }
+            OperationPhase::Waiting { awaited, .. } => awaited != Awaited::Time,
+            _ => false,
+        }
+    }
+
     /// Why an operation could not be finished in time.
     pub(super) fn expiry(&self, slot: &OperationSlot) -> Error {
         if slot.op.mutates() && (slot.uncertain || slot.phase == OperationPhase::Sent) {
             return Error::Timeout {
                 maybe_applied: true,
             };
+        }
+        if let Some(error) = self
+            .cut_off
+            .as_ref()
+            .filter(|_| self.needs_coordinator(slot))
+        {
+            return error.clone();
         }
         let trouble = match slot.phase {
             OperationPhase::Sent => None,

@@ -21,7 +21,7 @@ mod connections;
 mod tests;
 mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
 
 use ramkeep_rpc::Identity;
@@ -58,8 +58,8 @@ pub struct ClientSession<L> {
     room: Vec<Waker>,
     /// The earliest deadline of those callers.
     room_until: Option<Micros>,
-    /// The coordinators that refused this client permanently, and why. Cleared when one accepts it.
-    refused: BTreeMap<usize, String>,
+    /// The coordinators that refused this client permanently. Cleared when one accepts it.
+    refused: BTreeSet<usize>,
 }
 
 impl<L: Clone> ClientSession<L> {
@@ -76,7 +76,7 @@ impl<L: Clone> ClientSession<L> {
             wakes: Vec::new(),
             room: Vec::new(),
             room_until: None,
-            refused: BTreeMap::new(),
+            refused: BTreeSet::new(),
         }
     }
 
@@ -121,7 +121,6 @@ impl<L: Clone> ClientSession<L> {
             begun.push(match self.begin(now, call, operation, deadline) {
                 Ok(op) => Ok(op),
                 Err(NotStarted::Refused(error)) => Err(error),
-                Err(NotStarted::Full) if now >= deadline => Err(LATE),
                 Err(NotStarted::Full) => return,
             });
         }
@@ -339,10 +338,18 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// The target refused the connection, and retrying will not help. Once all coordinators have
-    /// refused, callers that wait for a map fail.
+    /// refused, all that waits for them fails.
     pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if let Target::Coordinator(peer) = target {
-            self.refused.insert(peer, reason.to_owned());
+            self.refused.insert(peer);
+            let is_known =
+                |peer: &usize| !self.core.addresses(Target::Coordinator(*peer)).is_empty();
+            if (0..)
+                .take_while(is_known)
+                .all(|peer| self.refused.contains(&peer))
+            {
+                self.core.handle_refused_by_all(reason);
+            }
             self.wake_room();
         }
         self.lost(now, target, number, reason);
@@ -384,20 +391,12 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the answer to the refresh of this number is there.
     ///
     /// # Errors
-    /// If all coordinators refuse this client.
+    /// If all coordinators refuse this client, or another cluster has replaced theirs.
     pub fn has_map(&self, number: u64) -> Result<bool, Error> {
         if self.core.map_number() >= number {
             return Ok(true);
         }
-        let is_known = |peer: &usize| !self.core.addresses(Target::Coordinator(*peer)).is_empty();
-        let mut all = (0..).take_while(is_known);
-        match self.refused.values().next_back() {
-            Some(reason) if all.all(|peer| self.refused.contains_key(&peer)) => {
-                let reason = reason.clone();
-                Err(Error::Unavailable { reason })
-            }
-            _ => Ok(false),
-        }
+        self.core.cut_off().cloned().map_or(Ok(false), Err)
     }
 
     /// The envelope that returns the lease when the client ends, and the connection to send it on.
@@ -413,6 +412,17 @@ impl<L: Clone> ClientSession<L> {
             &postcards::encode(&request),
         );
         Some((connection.link.clone(), bytes))
+    }
+
+    /// Closes all connections, although nothing is wrong with them. Unfinished operations connect
+    /// anew.
+    #[cfg(feature = "shell")]
+    pub(crate) fn reconnect(&mut self, now: Micros) {
+        for target in self.connections.targets() {
+            self.connections.forget(target);
+            self.core.handle_link_closed(now, target);
+        }
+        self.drain_core();
     }
 
     /// Gives up all connections, also those being made. Unfinished operations connect anew.

@@ -1,5 +1,5 @@
-//! The part of a session that only the async lanes need: wakers, and the choice of the call that
-//! receives for all (the leader).
+//! The part of a session that only async drivers need: wakers, and for a driver that wants it the
+//! choice of one call that receives for all (the leader).
 
 use std::task::Waker;
 

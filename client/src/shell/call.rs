@@ -9,118 +9,202 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
 
-use super::lane::{Lane, LaneState};
-use super::lead::Turn;
+use super::lane::{Lane, LaneGuard, LaneState};
+use super::queue::Ticket;
+use super::turn::Turn;
+use crate::core::Room;
 use crate::error::Error;
 use crate::session::{CallId, LATE, NotStarted, OpId};
 use crate::types::{Operation, Outcome};
 
 /// Operations of one call that are under way at once.
 const WINDOW: usize = 4_096;
+/// A window takes no further operation once it has this many bytes.
+const WINDOW_BYTES: usize = 8 << 20;
 
 type OpResult = Result<Outcome, Error>;
 
+/// A caller that has not begun yet.
+#[derive(Default)]
+struct Admission {
+    ticket: Option<Ticket>,
+    /// See [`LaneState::yields_to_driver`].
+    yields: u32,
+}
+
+impl Admission {
+    /// Calls `begin` when it is this caller's turn. `begin` returns `None` if there is no room.
+    #[inline]
+    fn poll<T>(
+        &mut self,
+        state: &mut LaneState,
+        (now, deadline): (Micros, Micros),
+        cx: &Context<'_>,
+        need: impl Fn() -> Room,
+        mut begin: impl FnMut(&mut LaneState) -> Option<T>,
+    ) -> Poll<T> {
+        let mut is_due = self.ticket.is_none() && state.queue.is_empty();
+        loop {
+            if let Some(ticket) = self.ticket {
+                if now < deadline && state.queue.waits(ticket, cx.waker()) {
+                    state.sleep(&mut self.yields, cx.waker());
+                    return Poll::Pending;
+                }
+                state.queue.leave(ticket);
+                is_due = true;
+            }
+            // After the deadline, `begin` fails without taking room.
+            if (is_due || now >= deadline)
+                && let Some(begun) = begin(state)
+            {
+                self.ticket = None;
+                state.wake_driver_by(deadline);
+                return Poll::Ready(begun);
+            }
+            let ticket = *self.ticket.get_or_insert_with(|| state.queue.draw());
+            state.queue.join(now, ticket, need(), deadline);
+            state.admit();
+        }
+    }
+
+    /// Gives up the place in the queue.
+    #[inline]
+    fn cancel(&self, lane: &Lane) {
+        if let Some(ticket) = self.ticket {
+            let mut state = lane.lock();
+            state.queue.leave(ticket);
+            Lane::release(state);
+        }
+    }
+}
+
+/// What a call with one operation does.
+#[derive(Clone, Copy)]
+enum Work<'a> {
+    Data(Operation<'a>),
+    Control(&'a Request),
+}
+
+impl Work<'_> {
+    fn need(self) -> Room {
+        match self {
+            Self::Data(operation) => Room::of(operation),
+            Self::Control(_) => Room::REQUEST,
+        }
+    }
+
+    /// `None`: there is no room.
+    #[inline]
+    fn begin(
+        self,
+        state: &mut LaneState,
+        now: Micros,
+        deadline: Micros,
+    ) -> Option<Result<(OpId, Turn), Error>> {
+        let session = &mut state.session;
+        let call = session.open(false);
+        let begun =
+            match self {
+                _ if now >= deadline => Err(LATE.into()),
+                Self::Data(operation) => (session.begin(now, call, operation, deadline))
+                    .map(|op| (op, Turn::sending(call))),
+                Self::Control(request) => (session.ask(call, request.clone(), deadline))
+                    .map(|op| (op, Turn::asleep(call))),
+            };
+        match begun.inspect_err(|_| session.close(call)) {
+            Ok(running) => Some(Ok(running)),
+            Err(NotStarted::Refused(error)) => Some(Err(error)),
+            Err(NotStarted::Full) => None,
+        }
+    }
+}
+
 /// A call with one operation under way; given up when dropped.
-struct One<'a, S> {
+struct One<'a> {
     lane: &'a Lane,
-    running: Option<(OpId, Turn)>,
-    may_lead: bool,
+    work: Work<'a>,
     time: Duration,
     /// Set by the first poll.
     deadline: Option<Micros>,
-    start: S,
+    admission: Admission,
+    running: Option<(OpId, Turn)>,
 }
 
-impl<S> Drop for One<'_, S> {
+impl Drop for One<'_> {
+    #[inline]
     fn drop(&mut self) {
+        self.admission.cancel(self.lane);
         if let Some((op, turn)) = self.running {
-            let mut state = self.lane.lock();
-            state.session.cancel(op);
-            state.close(turn.call);
-            Lane::release(state);
+            cancel(self.lane, turn.call, [op]);
         }
     }
 }
 
-impl<'a, S> One<'a, S>
-where
-    S: Fn(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted>,
-{
-    fn new(lane: &'a Lane, time: Duration, may_lead: bool, start: S) -> Self {
+fn cancel(lane: &Lane, call: CallId, operations: impl IntoIterator<Item = OpId>) {
+    let mut state = lane.lock();
+    for op in operations {
+        state.session.cancel(op);
+    }
+    state.session.close(call);
+    Lane::release(state);
+}
+
+/// Releases the lock, and passes `polled` on.
+fn released<T>(state: LaneGuard<'_>, polled: Poll<T>) -> Poll<T> {
+    Lane::release(state);
+    polled
+}
+
+impl<'a> One<'a> {
+    fn new(lane: &'a Lane, work: Work<'a>, time: Duration) -> Self {
         Self {
             lane,
-            running: None,
-            may_lead,
+            work,
             time,
             deadline: None,
-            start,
+            admission: Admission::default(),
+            running: None,
         }
-    }
-
-    /// Begins the operation, or waits for room.
-    fn begin(&mut self, state: &mut LaneState, now: Micros, cx: &Context<'_>) -> Result<(), Error> {
-        let deadline = *self.deadline.get_or_insert(now + self.time);
-        let call = state.session.open(self.may_lead);
-        match (self.start)(state, now, call, deadline) {
-            Ok(op) => {
-                self.running = Some((op, Turn::new(call, self.may_lead)));
-                state.wake_driver_by(deadline);
-            }
-            Err(why) => {
-                state.session.close(call);
-                match why {
-                    NotStarted::Refused(error) => return Err(error),
-                    NotStarted::Full if now >= deadline => return Err(LATE),
-                    NotStarted::Full => state.wait_for_room(cx.waker(), deadline),
-                }
-            }
-        }
-        Ok(())
     }
 }
 
-impl<S> Future for One<'_, S>
-where
-    S: Fn(&mut LaneState, Micros, CallId, Micros) -> Result<OpId, NotStarted> + Unpin,
-{
+impl Future for One<'_> {
     type Output = OpResult;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OpResult> {
-        let (lane, begun) = (self.lane, self.running.is_none().then(clock::now));
-        let mut state = lane.lock();
+        let this = &mut *self;
+        let begun = this.running.is_none().then(clock::now);
+        let mut state = this.lane.lock();
         if let Some(now) = begun {
-            self.begin(&mut state, now, cx)?;
+            let (work, deadline) = (this.work, *this.deadline.get_or_insert(now + this.time));
+            let begin = |state: &mut LaneState| work.begin(state, now, deadline);
+            match (this.admission).poll(&mut state, (now, deadline), cx, || work.need(), begin) {
+                Poll::Ready(Ok(running)) => this.running = Some(running),
+                Poll::Ready(Err(error)) => return released(state, Poll::Ready(Err(error))),
+                Poll::Pending => return released(state, Poll::Pending),
+            }
         }
-        let Some((op, turn)) = &mut self.running else {
-            Lane::release(state);
-            return Poll::Pending;
-        };
-        let mut state = ready!(lane.poll_call(state, turn, begun, cx));
+        let (op, turn) = this.running.as_mut().expect("the call has begun");
+        let mut state = ready!(this.lane.poll_call(state, turn, begun, cx));
         let result = state.session.take(*op);
-        state.close(turn.call);
-        self.running = None;
-        Lane::release(state);
-        Poll::Ready(result)
+        state.session.close(turn.call);
+        this.running = None;
+        released(state, Poll::Ready(result))
     }
 }
 
 /// One operation.
-pub(crate) fn one(
-    lane: &Lane,
-    operation: Operation<'_>,
+pub(crate) fn one<'a>(
+    lane: &'a Lane,
+    operation: Operation<'a>,
     time: Duration,
 ) -> impl Future<Output = OpResult> {
-    One::new(lane, time, true, move |state, now, call, deadline| {
-        state.session.begin(now, call, operation, deadline)
-    })
+    One::new(lane, Work::Data(operation), time)
 }
 
 /// One request to the coordinator.
 pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result<Answer, Error> {
-    let start = |state: &mut LaneState, _, call, deadline| {
-        state.session.ask(call, request.clone(), deadline)
-    };
-    match One::new(lane, time, false, start).await? {
+    match One::new(lane, Work::Control(&request), time).await? {
         Outcome::Answer(answer) => Ok(*answer),
         other => Err(Error::Protocol(format!("{other:?} is no answer"))),
     }
@@ -130,98 +214,112 @@ pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result
 struct Many<'a> {
     lane: &'a Lane,
     deadline: Micros,
+    admission: Admission,
     running: Option<Turn>,
     /// The operations of the current window.
     begun: Vec<Result<OpId, Error>>,
-    results: Vec<OpResult>,
 }
 
 impl Drop for Many<'_> {
     fn drop(&mut self) {
+        self.admission.cancel(self.lane);
         if let Some(turn) = self.running {
-            let mut state = self.lane.lock();
-            for op in self.begun.drain(..).flatten() {
-                state.session.cancel(op);
-            }
-            state.close(turn.call);
-            Lane::release(state);
+            cancel(self.lane, turn.call, self.begun.drain(..).flatten());
         }
     }
+}
+
+/// The first operations of `rest`.
+fn window<'o>(rest: impl Iterator<Item = Operation<'o>>) -> impl Iterator<Item = Operation<'o>> {
+    let mut bytes = 0;
+    rest.take(WINDOW).take_while(move |operation| {
+        let before = bytes;
+        bytes += Room::of(*operation).bytes;
+        before < WINDOW_BYTES
+    })
 }
 
 impl Many<'_> {
-    /// Begins the next window if there is room, waits for it and takes its results.
+    /// Begins the next window of `rest`, waits for it, and hands its results to `take`.
     fn poll_window<'o>(
         &mut self,
-        operation: &impl Fn(usize) -> Operation<'o>,
-        count: usize,
+        rest: &(impl Iterator<Item = Operation<'o>> + Clone),
+        mut take: impl FnMut(OpResult),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let begun = self.running.is_none().then(clock::now);
         let mut state = self.lane.lock();
-        if let Some(now) = begun {
-            let session = &mut state.session;
-            let (call, from) = (session.open(true), self.results.len());
-            let window = (from..count.min(from + WINDOW)).map(operation);
-            session.begin_many(now, call, window, self.deadline, &mut self.begun);
-            match self.begun.is_empty() {
-                true => session.close(call),
-                false => self.running = Some(Turn::new(call, true)),
+        let mut begun_at = None;
+        if self.running.is_none() {
+            let (now, deadline, begun) = (clock::now(), self.deadline, &mut self.begun);
+            let need = || (window(rest.clone()).map(Room::of)).fold(Room::NONE, Room::plus);
+            let begin = |state: &mut LaneState| {
+                let call = state.session.open(false);
+                (state.session).begin_many(now, call, window(rest.clone()), deadline, begun);
+                if begun.is_empty() {
+                    state.session.close(call);
+                    return None;
+                }
+                Some(Turn::sending(call))
+            };
+            match (self.admission).poll(&mut state, (now, deadline), cx, need, begin) {
+                Poll::Ready(turn) => self.running = Some(turn),
+                Poll::Pending => return released(state, Poll::Pending),
             }
-            state.wake_driver_by(self.deadline);
+            // Copying a window takes a while, and nothing may be sent after the deadline.
+            begun_at = Some(clock::now());
         }
-        let Some(turn) = &mut self.running else {
-            state.wait_for_room(cx.waker(), self.deadline);
-            Lane::release(state);
-            return Poll::Pending;
-        };
-        let mut state = ready!(self.lane.poll_call(state, turn, begun, cx));
-        let results = self.begun.drain(..);
-        let results = results.map(|begun| begun.and_then(|op| state.session.take(op)));
-        self.results.extend(results);
-        state.close(turn.call);
+        let turn = self.running.as_mut().expect("the window has begun");
+        let mut state = ready!(self.lane.poll_call(state, turn, begun_at, cx));
+        for begun in self.begun.drain(..) {
+            take(begun.and_then(|op| state.session.take(op)));
+        }
+        state.session.close(turn.call);
         self.running = None;
-        Lane::release(state);
-        Poll::Ready(())
+        released(state, Poll::Ready(()))
     }
 }
 
-/// Many operations. The results are in the order of the operations.
-pub(crate) async fn many<'o>(
+/// Many operations. The results are in the order of the operations, each as `convert` gives it.
+pub(crate) async fn many<'o, T>(
     lane: &Lane,
     count: usize,
     operation: impl Fn(usize) -> Operation<'o>,
+    convert: impl Fn(OpResult) -> Result<T, Error>,
     time: Duration,
-) -> Vec<OpResult> {
+) -> Vec<Result<T, Error>> {
     let mut many = Many {
         lane,
         deadline: clock::now() + time,
+        admission: Admission::default(),
         running: None,
         begun: Vec::with_capacity(count.min(WINDOW)),
-        results: Vec::with_capacity(count),
     };
-    poll_fn(|cx| {
-        while many.results.len() < count {
-            ready!(many.poll_window(&operation, count, cx));
-        }
-        Poll::Ready(())
-    })
-    .await;
-    std::mem::take(&mut many.results)
+    let mut results = Vec::with_capacity(count);
+    while results.len() < count && clock::now() < many.deadline {
+        let rest = results.len()..count;
+        poll_fn(|cx| {
+            let take = |result| results.push(convert(result));
+            many.poll_window(&rest.clone().map(&operation), take, cx)
+        })
+        .await;
+    }
+    results.resize_with(count, || Err(LATE));
+    results
 }
 
 /// Waits until the refresh of this number was answered.
 pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Result<(), Error> {
-    let deadline = clock::now() + time;
+    let (deadline, mut yields) = (clock::now() + time, 0);
     poll_fn(|cx| {
         let mut state = lane.lock();
         if state.session.has_map(number)? {
             return Poll::Ready(Ok(()));
         }
         if clock::now() < deadline {
-            state.wait_for_room(cx.waker(), deadline);
-            Lane::release(state);
-            return Poll::Pending;
+            state.session.wait_for_room(cx.waker(), deadline);
+            state.wake_driver_by(deadline);
+            state.sleep(&mut yields, cx.waker());
+            return released(state, Poll::Pending);
         }
         let trouble = state.session.trouble().map(str::to_owned);
         Poll::Ready(Err(

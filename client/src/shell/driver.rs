@@ -1,24 +1,27 @@
-//! The driver: the task that connects, watches the time, and sleeps on the sockets when no caller
-//! polls them.
+//! The driver: the task that connects, watches the time, and sends and receives for the callers that
+//! sleep.
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::ptr;
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ramkeep_rpc::{Address, Link, clock};
+use ramkeep_rpc::polling::pause;
+use ramkeep_rpc::{Address, ConnectError, Link, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
-use super::lane::{CallersRound, DriverPlace, DriverPulse, Lane, LaneState};
+use super::lane::{CallersRound, DriverPlace, DriverPulse, Lane, LaneGuard, LaneState};
+use super::spin;
 use crate::session::{Connect, OpenConnection, Target};
 
 /// Receives on one link in one turn. If more is there, other tasks run first.
 const MAX_RECEIVES: usize = 4;
-/// After this many turns of leaders in one round, the servers' sockets leave `epoll`. There each
+/// After this many turns of callers in one round, the servers' sockets leave `epoll`. There each
 /// answer would wake an idle thread.
 const BUSY_TURNS: u64 = 32;
 
@@ -32,7 +35,7 @@ struct DriverState {
 
 /// Starts a lane's driver as a task. The task ends when the lane is shut or the driver moves.
 pub(super) fn drive_on_runtime(lane: &Arc<Lane>, runtime: &Handle) {
-    runtime.spawn(run(lane.clone(), DriverPlace::Runtime));
+    runtime.spawn(run(DriverState::new(lane.clone(), DriverPlace::Runtime)));
 }
 
 /// Starts a lane's driver on a new thread, in place of its task. The thread ends when the lane is
@@ -47,12 +50,10 @@ pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
                 state.place = DriverPlace::Thread;
                 state.wake_driver();
                 // Only the runtime that opened a socket can sleep on it.
-                state
-                    .session
-                    .disconnect(clock::now(), "the client moves to another thread");
+                state.session.reconnect(clock::now());
                 Lane::release(state);
                 drop(failed);
-                runtime.block_on(run(lane, DriverPlace::Thread));
+                runtime.block_on(run(DriverState::new(lane, DriverPlace::Thread)));
             }
             Err(error) => drop(failed.send(error)),
         },
@@ -60,12 +61,7 @@ pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
     failure.recv().map_or(Ok(()), Err)
 }
 
-async fn run(lane: Arc<Lane>, place: DriverPlace) {
-    let mut driver = DriverState {
-        lane,
-        place,
-        watched: Vec::new(),
-    };
+async fn run(mut driver: DriverState) {
     let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), Micros::NEVER);
     poll_fn(|cx| {
         let Some(alarm) = driver.turn(cx) else {
@@ -81,13 +77,30 @@ async fn run(lane: Arc<Lane>, place: DriverPlace) {
         Poll::Pending
     })
     .await;
-    // A successor finishes what the last turn has left.
-    let mut state = driver.lane.lock();
-    state.wake_driver();
-    Lane::release(state);
+}
+
+impl Drop for DriverState {
+    fn drop(&mut self) {
+        let mut state = self.lane.lock();
+        if drives(&state, self.place) {
+            state.pulse = DriverPulse::Dropped;
+        }
+        // A successor finishes what the last turn has left.
+        state.wake_driver();
+        Lane::release(state);
+    }
 }
 
 impl DriverState {
+    fn new(lane: Arc<Lane>, place: DriverPlace) -> Self {
+        let watched = Vec::new();
+        Self {
+            lane,
+            place,
+            watched,
+        }
+    }
+
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
     /// client was dropped, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
@@ -118,10 +131,11 @@ impl DriverState {
         }
         drop(state);
         polled.iter().for_each(Link::unwatch);
+        let mut received = false;
         for (target, up) in watched {
-            receive_ready(lane, now, *target, up, cx);
+            received |= receive_ready(lane, now, *target, up, cx);
         }
-        let mut state = lane.lock();
+        let (mut state, now) = (lane.lock(), clock::now());
         lane.pump(&mut state, now);
         if !drives(&state, *place) {
             return None;
@@ -132,7 +146,16 @@ impl DriverState {
         // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
         let alarm = state.alarm.min(timeout).min(round);
         state.alarm = alarm;
+        let keeps_polling = keeps_polling(lane, &mut state, now, received);
+        let giving_way = std::mem::take(&mut state.giving_way);
         Lane::release(state);
+        giving_way.iter().for_each(wake_after_timers);
+        if keeps_polling {
+            if !received {
+                pause();
+            }
+            wake_after_timers(cx.waker());
+        }
         for wish in wishes {
             tokio::spawn(connect(lane.clone(), wish));
         }
@@ -140,23 +163,41 @@ impl DriverState {
     }
 }
 
+/// Whether the driver looks for answers again without sleeping. Callers then need not wake it.
+fn keeps_polling(lane: &Lane, state: &mut LaneGuard<'_>, now: Micros, received: bool) -> bool {
+    if received {
+        state.window.answered(now);
+    }
+    let expects = |(to, _)| is_server(to) && state.session.expects(to);
+    if state.round.is_some() || !state.session.connections().any(expects) {
+        return false;
+    }
+    spin::note_resumed(ptr::from_ref(lane).addr(), || now);
+    let polls = lane.polls(now) && !lane.stops_polling(state, now);
+    if polls {
+        state.driver = None;
+    }
+    polls
+}
+
+/// Wakes a task when the current runtime has run its ready tasks and has handled timers and IO.
+fn wake_after_timers(waker: &Waker) {
+    let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
+}
+
 /// Whether the driver in this place is still wanted.
 fn drives(state: &LaneState, place: DriverPlace) -> bool {
     !state.stopping && state.place == place
 }
 
-/// Handles the timers. Takes the sockets back if no leader had a turn for a whole round.
+/// Handles the timers. Takes the sockets back if no caller had a turn for a whole round.
 fn tick(state: &mut LaneState, now: Micros) {
     state.alarm = Micros::NEVER;
-    if state.session.next_timeout().is_some_and(|at| at <= now) {
-        state.session.handle_tick(now);
-    }
+    state.handle_tick(now);
     // This turn covers the reasons for attention so far.
     state.session.take_attention();
-    match state.round.take_if(|round| round.until <= now) {
-        Some(CallersRound { turns: 0, .. }) => state.leader = None,
-        Some(_) => state.round = Some(CallersRound::new(now)),
-        None => {}
+    if let Some(ended) = state.round.take_if(|round| round.until <= now) {
+        state.round = (ended.turns > 0).then(|| CallersRound::new(now));
     }
 }
 
@@ -169,28 +210,31 @@ fn to_watch(state: &LaneState) -> impl Iterator<Item = (Target, &OpenConnection<
     all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
 }
 
-/// Receives what has arrived on a connection. The next arrival wakes the driver.
+/// Receives what has arrived on a connection. The next arrival wakes the driver. Returns whether
+/// anything happened.
 fn receive_ready(
     lane: &Lane,
     now: Micros,
     from: Target,
     up: &OpenConnection<Link>,
     cx: &mut Context<'_>,
-) {
+) -> bool {
+    let mut received = false;
     for _ in 0..MAX_RECEIVES {
         if up.link.poll_ready(cx).is_pending() {
-            return;
+            return received;
         }
-        lane.receive_from(now, from, up);
+        received |= lane.receive_from(now, from, up);
     }
     cx.waker().wake_by_ref();
+    received
 }
 
 /// Opens a connection to the first of a target's addresses that answers.
 async fn connect(lane: Arc<Lane>, wish: Connect) {
     let party = wish.party();
     let mut reason = "it has no address".to_owned();
-    let mut is_final = false;
+    let mut failure: Option<ConnectError> = None;
     for address in &wish.addresses {
         let address: Address = match address.parse() {
             Ok(address) => address,
@@ -210,17 +254,19 @@ async fn connect(lane: Arc<Lane>, wish: Connect) {
             }
             Err(error) => {
                 reason = error.to_string();
-                is_final = error.is_final();
+                failure = Some(error);
             }
         }
     }
     let (now, mut state) = (clock::now(), lane.lock());
     let (target, number) = (wish.target, wish.number);
     let session = &mut state.session;
-    if is_final {
-        session.refused(now, target, number, &reason);
-    } else {
-        session.lost(now, target, number, &reason);
+    if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
+        session.core.handle_other_cluster(target, cluster);
+    }
+    match failure.is_some_and(|error| error.is_final()) {
+        true => session.refused(now, target, number, &reason),
+        false => session.lost(now, target, number, &reason),
     }
     state.wake_driver();
     Lane::release(state);

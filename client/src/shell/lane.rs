@@ -9,9 +9,10 @@ use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::{KeyHasher, Micros, TableId};
 
+use super::queue::RoomQueue;
 use super::spin::PollWindow;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
-use crate::session::{CallId, ClientSession, OpenConnection, Target};
+use crate::session::{ClientSession, OpenConnection, Target};
 
 /// The driver's interval while callers poll.
 const ROUND: Duration = Duration::from_millis(10);
@@ -21,11 +22,11 @@ thread_local! {
     static SPARE_WAKES: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
 }
 
-/// A time in which the driver leaves the servers' sockets to the callers.
+/// A time in which the driver leaves the servers' sockets to lone calls.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallersRound {
     pub(super) until: Micros,
-    /// Turns of leaders so far.
+    /// Their turns so far.
     pub(super) turns: u64,
 }
 
@@ -55,19 +56,20 @@ pub(super) enum DriverPulse {
     /// Callers wait, so the watchdog has woken the driver.
     Woken,
     /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
-    Silent { yields: u32 },
-    /// The callers have yielded in vain.
-    Missed,
-    /// The driver has one last round, in case its runtime has only just resumed.
-    Stranded,
+    Silent,
+    /// A caller has yielded in vain, so many rounds of the watchdog ago.
+    Missed { rounds: u32 },
+    /// The runtime has dropped the driver.
+    Dropped,
 }
 
 /// What a lane's lock guards.
 pub(super) struct LaneState {
     pub(super) session: ClientSession<Link>,
-    /// The call that receives for all calls.
-    pub(super) leader: Option<CallId>,
-    /// `None`: the driver receives, and no call leads.
+    pub(super) queue: RoomQueue,
+    /// Callers that the driver wakes once its runtime has handled timers and IO.
+    pub(super) giving_way: Vec<Waker>,
+    /// `None`: the driver receives.
     pub(super) round: Option<CallersRound>,
     /// Wakes the driver. `None`: the driver is woken already.
     pub(super) driver: Option<Waker>,
@@ -83,16 +85,15 @@ pub(super) struct LaneState {
 pub(super) type LaneGuard<'a> = MutexGuard<'a, LaneState>;
 
 impl LaneState {
-    /// While the driver is silent, counts a yield of this caller and returns true.
-    pub(super) fn yields_to_driver(&mut self) -> bool {
-        let DriverPulse::Silent { yields } = &mut self.pulse else {
-            return false;
-        };
-        *yields += 1;
-        if *yields == WATCHDOG_YIELDS {
-            self.pulse = DriverPulse::Missed;
+    /// While the driver is silent, counts a yield in `yields` and returns true. Each caller has its
+    /// own count, because a runtime may poll any number of callers once before the driver.
+    pub(super) fn yields_to_driver(&mut self, yields: &mut u32) -> bool {
+        let is_silent = self.pulse == DriverPulse::Silent;
+        *yields = if is_silent { *yields + 1 } else { 0 };
+        if *yields >= WATCHDOG_YIELDS {
+            self.pulse = DriverPulse::Missed { rounds: 0 };
         }
-        true
+        is_silent
     }
 
     /// Wakes the driver when the state is released.
@@ -112,46 +113,69 @@ impl LaneState {
         }
     }
 
-    /// Counts a turn of this call as the leader.
-    pub(super) fn lead(&mut self, call: CallId, now: Micros) {
-        self.leader = Some(call);
+    /// Counts a turn of a call that polls.
+    pub(super) fn count_turn(&mut self, now: Micros) {
         let round = self.round.get_or_insert_with(|| CallersRound::new(now));
         round.turns += 1;
         let until = round.until;
         self.wake_driver_by(until);
     }
 
-    /// The callers stop polling, and the driver takes over.
+    /// A caller that has left its waker goes to sleep. The driver takes the sockets.
     #[inline]
-    pub(super) fn hand_to_driver(&mut self) {
-        self.leader = None;
+    pub(super) fn sleep(&mut self, yields: &mut u32, waker: &Waker) {
         if self.round.take().is_some() {
             self.wake_driver();
         }
-    }
-
-    /// Closes a finished or cancelled call, and passes the lead on if the call has it.
-    #[inline]
-    pub(super) fn close(&mut self, call: CallId) {
-        self.session.close(call);
-        if self.leader == Some(call) {
-            self.leader = self.session.pass_lead();
-            if self.leader.is_none() && self.session.has_callers() {
-                self.hand_to_driver();
-            }
+        if self.yields_to_driver(yields) {
+            self.session.wake(waker.clone());
         }
     }
 
-    /// Registers a caller that waits for room or for a map. The driver watches its deadline.
-    pub(super) fn wait_for_room(&mut self, waker: &Waker, deadline: Micros) {
-        if self.yields_to_driver() {
-            return self.session.wake(waker.clone());
+    /// A caller that polls lets the runtime handle timers and IO. A task that only wakes itself
+    /// would not: tokio polls dozens of tasks in between. The caller cannot use `yield_now` either,
+    /// because it may run in another executor that blocks the runtime.
+    pub(super) fn give_way(&mut self, yields: &mut u32, waker: &Waker) {
+        match self.yields_to_driver(yields) {
+            true => self.session.wake(waker.clone()),
+            false => self.giving_way.push(waker.clone()),
         }
-        self.session.wait_for_room(waker, deadline);
-        self.wake_driver_by(deadline);
-        if self.leader.is_none() {
-            self.hand_to_driver();
+        self.wake_driver();
+    }
+
+    /// Wakes the first callers in the queue for which there is room.
+    pub(super) fn admit(&mut self) {
+        let free = self.session.core.free_room();
+        self.queue.admit(free, |waker| self.session.wake(waker));
+        if let Some(at) = self.queue.next_timeout() {
+            self.wake_driver_by(at);
         }
+    }
+
+    /// Handles the timers that are due.
+    pub(super) fn handle_tick(&mut self, now: Micros) {
+        let Self { session, queue, .. } = self;
+        if session.next_timeout().is_some_and(|at| at <= now) {
+            session.handle_tick(now);
+        }
+        if queue.next_timeout().is_some_and(|at| at <= now)
+            && queue.check(now, session.waiting() == 0, |waker| session.wake(waker))
+            && !queue.is_empty()
+        {
+            session.core.set_results_aside();
+        }
+    }
+
+    /// Whether a caller waits for anything.
+    pub(super) fn has_callers(&self) -> bool {
+        self.session.has_callers() || !self.queue.is_empty() || !self.giving_way.is_empty()
+    }
+
+    /// Wakes every caller that waits.
+    pub(super) fn wake_callers(&mut self) {
+        self.session.wake_callers();
+        (self.giving_way.drain(..)).for_each(|waker| self.session.wake(waker));
+        self.queue.wake_all(|waker| self.session.wake(waker));
     }
 }
 
@@ -166,7 +190,8 @@ impl Lane {
     pub(crate) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
         let state = LaneState {
             session,
-            leader: None,
+            queue: RoomQueue::default(),
+            giving_way: Vec::new(),
             round: None,
             driver: None,
             alarm: Micros::NEVER,
@@ -191,6 +216,9 @@ impl Lane {
     /// it.
     #[inline]
     pub(super) fn release(mut state: LaneGuard<'_>) {
+        if !state.queue.is_empty() {
+            state.admit();
+        }
         if state.session.take_attention() {
             state.wake_driver_by(Micros(0));
         }
@@ -254,8 +282,13 @@ impl Lane {
     }
 
     /// Sends the queued operations. Wakes the driver if a connection is missing.
-    pub(super) fn pump(&self, state: &mut LaneGuard<'_>, now: Micros) {
+    pub(super) fn pump(&self, state: &mut LaneGuard<'_>, mut now: Micros) {
+        let mut is_first = true;
         while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
+            // Sending takes a while, and the time decides what is too late to be sent.
+            if !std::mem::take(&mut is_first) {
+                now = clock::now();
+            }
             let sent = LaneGuard::unlocked(state, move || {
                 if link.unsent() > MAX_LINK_UNSENT {
                     return Err(SendError::Full);

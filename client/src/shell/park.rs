@@ -21,6 +21,11 @@ thread_local! {
     static UNPARKER: Waker = unparker();
 }
 
+/// Whether `waker` is that of [`block_on`] on this thread.
+pub(super) fn is_blocking(waker: &Waker) -> bool {
+    UNPARKER.try_with(|ours| ours.data() == waker.data()) == Ok(true)
+}
+
 /// Runs `call` to its end on the calling thread.
 pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
     let waker = (UNPARKER.try_with(Waker::clone)).unwrap_or_else(|_| unparker());

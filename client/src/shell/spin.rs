@@ -13,7 +13,8 @@ const MAX_WINDOW: u64 = 1_000;
 pub(super) const FIRST_TURN: u64 = 4;
 /// How long a lone call polls in each later turn. Other tasks of its thread wait meanwhile.
 pub(super) const LATER_TURN: u64 = 20;
-/// How long calls in a row may hold their thread without yielding.
+/// How long calls in a row may hold their thread before its runtime handles timers and IO. What the
+/// program does between the calls counts too.
 const MAX_HOLD: u64 = 250;
 /// How long a thread counts as crowded after the calls of two lanes overlapped on it.
 const CROWDED_FOR: u64 = 1_000;
@@ -56,8 +57,8 @@ thread_local! {
     /// The address of the lane whose call this thread polled last.
     static LAST_LANE: Cell<usize> = const { Cell::new(0) };
     static CROWDED_UNTIL: Cell<u64> = const { Cell::new(0) };
-    /// Time in first turns since this thread last resumed a call.
-    static HELD: Cell<u64> = const { Cell::new(0) };
+    /// When a call of this thread must next give way to the runtime.
+    static HOLD_UNTIL: Cell<u64> = const { Cell::new(0) };
 }
 
 /// This thread begins a call of the lane at this address.
@@ -69,7 +70,6 @@ pub(super) fn note_begun(lane: usize) {
 /// This thread polls a call again. If another lane ran in between, the thread is crowded.
 #[inline]
 pub(super) fn note_resumed(lane: usize, clock: impl FnOnce() -> Micros) {
-    HELD.set(0);
     if ![0, lane].contains(&LAST_LANE.replace(lane)) {
         CROWDED_UNTIL.set(clock().0 + CROWDED_FOR);
     }
@@ -81,16 +81,15 @@ pub(super) fn is_crowded(now: Micros) -> bool {
     now.0 < CROWDED_UNTIL.get()
 }
 
-/// How long a new call may poll before it yields.
+/// How long a call may poll before it gives way to the runtime.
 #[inline]
-pub(super) fn hold_left() -> u64 {
-    MAX_HOLD.saturating_sub(HELD.get())
+pub(super) fn hold_left(now: Micros) -> u64 {
+    HOLD_UNTIL.get().saturating_sub(now.0)
 }
 
-/// A first turn took this long.
-#[inline]
-pub(super) fn note_held(micros: u64) {
-    HELD.set(HELD.get() + micros.max(1));
+/// A call has given way to the runtime, and runs again.
+pub(super) fn note_gave_way(now: Micros) {
+    HOLD_UNTIL.set(now.0 + MAX_HOLD);
 }
 
 #[cfg(test)]
@@ -121,13 +120,5 @@ mod tests {
         note_begun(2);
         note_resumed(1, || Micros(0));
         assert!(is_crowded(Micros(0)) && !is_crowded(Micros(CROWDED_FOR)));
-    }
-
-    #[test]
-    fn calls_that_end_at_once_do_not_starve_other_tasks() {
-        (0..MAX_HOLD).for_each(|_| note_held(0));
-        assert_eq!(hold_left(), 0);
-        note_resumed(1, || Micros(0));
-        assert!(hold_left() > 0);
     }
 }

@@ -5,23 +5,34 @@
 //! then gives the driver a thread of its own.
 //!
 //! # Invariants
-//! 1. A driver moves only if callers run and the driver does not. A runtime that is slow, or pauses
-//!    with its callers, keeps its driver.
-//! 2. The watchdog wakes no driver that takes turns, and no driver that nobody waits for.
-//! 3. The thread runs exactly while [`WATCHED`] is not empty.
+//! 1. A driver moves only if a caller runs and the driver does not. A runtime that is slow, or
+//!    pauses with its callers, keeps its driver.
+//! 2. A runtime that has workers, or finishes polls, is busy rather than idle. It keeps its driver
+//!    for [`WATCHDOG_PATIENCE`]. Calls end at their deadlines meanwhile.
+//! 3. The watchdog wakes no driver that takes turns, and no driver that nobody waits for.
+//! 4. The thread runs exactly while [`WATCHED`] is not empty.
 
 use std::io;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_rpc::clock;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::driver::{drive_on_runtime, drive_on_thread};
 use super::lane::{DriverPlace, DriverPulse, Lane};
-use crate::limits::WATCHDOG_ROUND;
+use crate::limits::{WATCHDOG_PATIENCE, WATCHDOG_ROUND};
 
-static WATCHED: Mutex<Vec<Weak<Lane>>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<WatchedLane>> = Mutex::new(Vec::new());
+
+/// A lane whose driver is a task of `runtime`.
+struct WatchedLane {
+    lane: Weak<Lane>,
+    runtime: Handle,
+    /// How long the runtime had worked when its driver was found silent.
+    worked: Duration,
+}
 
 /// Starts a lane's driver on the current runtime, under watch. Outside of a runtime the driver gets
 /// a thread at once.
@@ -35,52 +46,97 @@ pub(crate) fn drive(lane: &Arc<Lane>) -> io::Result<()> {
         let thread = std::thread::Builder::new().name("ramkeep-watch".to_owned());
         thread.spawn(watch)?;
     }
-    watched.push(Arc::downgrade(lane));
+    watched.push(WatchedLane::new(lane, runtime));
     Ok(())
 }
 
 fn watch() {
-    let mut lanes = Vec::new();
     loop {
         std::thread::sleep(WATCHDOG_ROUND);
         let mut watched = WATCHED.lock();
-        watched.retain(|lane| lane.strong_count() > 0);
+        watched.retain_mut(WatchedLane::look);
         if watched.is_empty() {
             return;
-        }
-        lanes.extend(watched.iter().filter_map(Weak::upgrade));
-        drop(watched);
-        for lane in lanes.drain(..).filter(|lane| is_stranded(lane)) {
-            if let Err(error) = drive_on_thread(&lane) {
-                tracing::warn!(%error, "cannot start a thread for the client");
-                // The calls still end at their deadlines, and these tries end with the calls.
-                let mut state = lane.lock();
-                state.session.handle_tick(clock::now());
-                Lane::release(state);
-            }
         }
     }
 }
 
-/// Advances the lane's pulse by one round. Returns whether the driver must move.
-fn is_stranded(lane: &Lane) -> bool {
-    let mut state = lane.lock();
-    let stranded = state.pulse == DriverPulse::Stranded && state.place == DriverPlace::Runtime;
-    state.pulse = match state.pulse {
-        DriverPulse::Quiet if state.session.has_callers() => {
-            state.wake_driver();
-            DriverPulse::Woken
+impl WatchedLane {
+    fn new(lane: &Arc<Lane>, runtime: Handle) -> Self {
+        Self {
+            lane: Arc::downgrade(lane),
+            runtime,
+            worked: Duration::ZERO,
         }
-        DriverPulse::Woken => {
-            state.session.wake_callers();
-            DriverPulse::Silent { yields: 0 }
+    }
+
+    /// Moves the driver if it must. Returns whether the lane still needs watching.
+    fn look(&mut self) -> bool {
+        let Some(lane) = self.lane.upgrade() else {
+            return false;
+        };
+        if !self.is_stranded(&lane) {
+            return true;
         }
-        silent @ DriverPulse::Silent { .. } => silent,
-        DriverPulse::Missed => DriverPulse::Stranded,
-        DriverPulse::Running | DriverPulse::Quiet | DriverPulse::Stranded => DriverPulse::Quiet,
-    };
-    Lane::release(state);
-    stranded
+        let moved = drive_on_thread(&lane);
+        match &moved {
+            Ok(()) => tracing::info!("the client's runtime does not run it; it moves to a thread"),
+            Err(error) => tracing::warn!(%error, "cannot start a thread for the client"),
+        }
+        moved.is_err()
+    }
+
+    /// Advances the lane's pulse by one round. Returns whether the driver must move.
+    fn is_stranded(&mut self, lane: &Lane) -> bool {
+        let mut state = lane.lock();
+        let mut stranded = false;
+        state.pulse = match state.pulse {
+            DriverPulse::Dropped => {
+                stranded = state.has_callers();
+                DriverPulse::Dropped
+            }
+            _ if !state.has_callers() => DriverPulse::Quiet,
+            DriverPulse::Running => DriverPulse::Quiet,
+            DriverPulse::Quiet => {
+                state.wake_driver();
+                self.worked = self.work();
+                DriverPulse::Woken
+            }
+            DriverPulse::Woken => {
+                state.wake_callers();
+                DriverPulse::Silent
+            }
+            DriverPulse::Silent => DriverPulse::Silent,
+            DriverPulse::Missed { rounds } => {
+                // At least one round, in case the runtime has only just resumed.
+                stranded = WATCHDOG_ROUND * rounds >= self.patience();
+                DriverPulse::Missed { rounds: rounds + 1 }
+            }
+        };
+        if matches!(
+            state.pulse,
+            DriverPulse::Missed { .. } | DriverPulse::Dropped
+        ) {
+            state.handle_tick(clock::now());
+        }
+        let stranded = stranded && state.place == DriverPlace::Runtime;
+        Lane::release(state);
+        stranded
+    }
+
+    /// How long the driver may stay silent after a caller has yielded in vain.
+    fn patience(&self) -> Duration {
+        let has_workers = self.runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        match has_workers || self.work() != self.worked {
+            true => WATCHDOG_PATIENCE,
+            false => WATCHDOG_ROUND,
+        }
+    }
+
+    /// How long the runtime's first thread has run tasks. The runtime updates it now and then.
+    fn work(&self) -> Duration {
+        self.runtime.metrics().worker_total_busy_duration(0)
+    }
 }
 
 #[cfg(test)]
@@ -89,24 +145,55 @@ mod tests {
 
     use ramkeep_rpc::{Identity, PollMode};
     use ramkeep_wire::Micros;
+    use tokio::runtime::{Builder, Runtime};
 
     use super::*;
     use crate::limits::WATCHDOG_YIELDS;
     use crate::session::ClientSession;
 
-    #[test]
-    fn a_driver_moves_only_when_callers_run_without_it() {
+    /// A lane whose driver never runs, and for which a caller waits from `poll` on.
+    fn watched(runtime: &Runtime) -> (Arc<Lane>, WatchedLane) {
         let identity = Identity::from_files(None, None, false, false).unwrap();
         let session = ClientSession::new(identity.clone(), vec!["a:1".to_owned()], [0; 16]);
-        let lane = Lane::new(session, identity, PollMode::Never);
-        let moves = || (0..10).any(|_| is_stranded(&lane));
-        let poll = || lane.lock().wait_for_room(Waker::noop(), Micros(1));
-        assert!(!moves(), "nobody waits");
-        poll();
-        assert!(!moves(), "the caller pauses too");
-        (1..WATCHDOG_YIELDS).for_each(|_| poll());
-        assert!(!moves(), "the runtime may only be slow");
-        poll();
-        assert!(moves());
+        let lane = Arc::new(Lane::new(session, identity, PollMode::Never));
+        let watched = WatchedLane::new(&lane, runtime.handle().clone());
+        (lane, watched)
+    }
+
+    fn poll(lane: &Lane, yields: &mut u32) {
+        let mut state = lane.lock();
+        state.session.wait_for_room(Waker::noop(), Micros::NEVER);
+        state.sleep(yields, Waker::noop());
+    }
+
+    /// Rounds until the driver moves, with a caller that does not run.
+    fn rounds(watched: &mut WatchedLane, lane: &Lane) -> Option<u32> {
+        (0..1_000).find(|_| {
+            poll(lane, &mut 0);
+            watched.is_stranded(lane)
+        })
+    }
+
+    #[test]
+    fn a_driver_moves_only_when_one_caller_runs_on_without_it() {
+        let runtime = Builder::new_current_thread().build().unwrap();
+        let (lane, mut watched) = watched(&runtime);
+        assert!(!(0..10).any(|_| watched.is_stranded(&lane)), "nobody waits");
+        assert_eq!(rounds(&mut watched, &lane), None, "many run once each");
+        let mut yields = 0;
+        (1..WATCHDOG_YIELDS).for_each(|_| poll(&lane, &mut yields));
+        assert_eq!(rounds(&mut watched, &lane), None, "it may only be slow");
+        poll(&lane, &mut yields);
+        assert_eq!(rounds(&mut watched, &lane), Some(1));
+    }
+
+    #[test]
+    fn a_runtime_with_workers_keeps_its_driver_for_longer() {
+        let runtime = Builder::new_multi_thread().build().unwrap();
+        let (lane, mut watched) = watched(&runtime);
+        assert_eq!(rounds(&mut watched, &lane), None);
+        poll(&lane, &mut { WATCHDOG_YIELDS });
+        let rounds = rounds(&mut watched, &lane).unwrap();
+        assert_eq!(WATCHDOG_ROUND * rounds, WATCHDOG_PATIENCE);
     }
 }

@@ -55,6 +55,7 @@ struct World {
     faults: VecDeque<Fault>,
     envelopes: Vec<usize>,
     clients: u64,
+    connections: usize,
     /// The coordinator says that it doesn't lead.
     deposed: bool,
 }
@@ -70,6 +71,7 @@ pub(crate) struct Cluster {
     serving: Vec<Serving>,
     pub(crate) coordinator: String,
     key: Option<SharedKey>,
+    id: ClusterId,
 }
 
 fn loopback() -> Address {
@@ -91,8 +93,9 @@ impl Cluster {
             serving: Vec::new(),
             coordinator: String::new(),
             key,
+            id: ClusterId([9; 16]),
         };
-        cluster.coordinator = cluster.serve(Party::coordinator(PeerId(1)), None);
+        cluster.coordinator = cluster.serve(&loopback(), None);
         for id in 1..=servers {
             cluster.add_server(ServerId(id));
         }
@@ -101,7 +104,7 @@ impl Cluster {
 
     /// Starts one more server; it owns nothing yet.
     pub(crate) fn add_server(&mut self, id: ServerId) {
-        let address = self.serve(Party::server(id), Some(id));
+        let address = self.serve(&loopback(), Some(id));
         let mut world = self.world.lock();
         world.map.owners.push(TabletOwner {
             server: id,
@@ -111,12 +114,14 @@ impl Cluster {
         world.map.version.0 += 1;
     }
 
-    fn serve(&mut self, party: Party, server: Option<ServerId>) -> String {
+    fn serve(&mut self, at: &Address, server: Option<ServerId>) -> String {
+        let party = server.map_or(Party::coordinator(PeerId(1)), Party::server);
         let identity = Identity::new(self.key.clone())
-            .with_cluster(ClusterId([9; 16]))
+            .with_cluster(self.id)
             .with_party(party);
         let world = self.world.clone();
         let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
+            world.lock().connections += 1;
             let world = world.clone();
             Box::new(Player { world, server })
         };
@@ -125,7 +130,7 @@ impl Cluster {
             None => Kind::CoordinatorRequest,
         };
         let router = Router::new().route(&[kind], Arc::new(open));
-        let serving = self.pool.serve(&loopback(), &identity, router).unwrap();
+        let serving = self.pool.serve(at, &identity, router).unwrap();
         let address = serving.address().to_string();
         self.serving.push(serving);
         address
@@ -165,6 +170,25 @@ impl Cluster {
     /// Ends the server or coordinator that was started as number `index` (0: the coordinator).
     pub(crate) async fn stop(&mut self, index: usize) {
         self.serving.remove(index).stop(Duration::ZERO).await;
+    }
+
+    /// The address of the process that was started as number `index`.
+    pub(crate) fn address(&self, index: usize) -> String {
+        self.serving[index].address().to_string()
+    }
+
+    /// How many connections have sent a request so far.
+    pub(crate) fn connections(&self) -> usize {
+        self.world.lock().connections
+    }
+
+    /// Ends all processes. The coordinator of another cluster takes the coordinator's address.
+    pub(crate) async fn replace_by_another(&mut self) {
+        while !self.serving.is_empty() {
+            self.stop(0).await;
+        }
+        self.id = ClusterId([10; 16]);
+        self.serve(&self.coordinator.parse().unwrap(), None);
     }
 
     pub(crate) fn depose_coordinator(&self, deposed: bool) {

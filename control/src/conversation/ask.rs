@@ -70,7 +70,8 @@ impl<O> OpenRequest<O> {
                 Sequencing::AwaitsLease => true,
                 Sequencing::Under(_) => !has_room,
             };
-        self.sent.is_none() && self.not_before <= now && !held_back
+        let is_late = self.deadline.is_some_and(|deadline| deadline <= now);
+        self.sent.is_none() && self.not_before <= now && !held_back && !is_late
     }
 
     pub(super) fn is_slow(&self) -> bool {

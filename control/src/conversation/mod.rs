@@ -276,9 +276,26 @@ impl<O: PartialEq> Conversation<O> {
         self.peers.foreign()
     }
 
-    /// This side has closed the connection, or the attempt to open it.
+    /// Whether every known coordinator has failed to answer since the leader last answered.
+    #[must_use]
+    pub fn is_deserted(&self) -> bool {
+        self.peers.are_all_silent()
+    }
+
+    /// Requests that have a deadline end with the next tick.
+    pub fn stop_waiting(&mut self) {
+        for ask in &mut self.asks {
+            ask.deadline = ask.deadline.map(|_| Micros(0));
+        }
+    }
+
+    /// This side has closed the connection, or the attempt to open it. Its unanswered requests are
+    /// sent again.
     pub fn link_closed(&mut self, peer: usize) {
         self.peers.link_closed(peer);
+        if self.expects(peer) {
+            self.ask_anew();
+        }
     }
 
     /// The next connection to close: its coordinator is silent, foreign or no longer a member.

@@ -218,6 +218,33 @@ fn a_caller_that_waits_for_room_is_woken_by_a_cancel_and_by_its_deadline() {
 }
 
 #[test]
+fn an_operation_is_not_sent_after_its_deadline() {
+    let mut bench = Bench::new();
+    let (key, deadline) = (key(false, 0), bench.now + Duration::from_millis(1));
+    let op = bench.begin(read(&key), deadline).unwrap();
+    bench.now = deadline;
+    assert!(bench.sent().is_empty());
+    bench.session.handle_tick(deadline);
+    assert_eq!(bench.result(op), Some(Err(super::super::LATE)));
+    let refused = bench.begin(read(&key), deadline);
+    assert_eq!(refused, Err(super::super::LATE.into()));
+}
+
+#[cfg(feature = "shell")]
+#[test]
+fn a_client_that_reconnects_sends_again_and_reports_no_trouble() {
+    let mut bench = Bench::new();
+    let op = bench.start(read(&key(false, 0)));
+    bench.session.refresh_map();
+    bench.drain();
+    assert_eq!((bench.sent().len(), bench.asked().len()), (1, 1));
+    bench.session.reconnect(bench.now);
+    bench.drain();
+    assert_eq!((bench.sent().len(), bench.asked().len()), (1, 1));
+    assert_eq!((bench.session.trouble(), bench.result(op)), (None, None));
+}
+
+#[test]
 fn answers_nobody_waits_for_are_ignored() {
     let mut bench = Bench::new();
     let key = key(false, 0);

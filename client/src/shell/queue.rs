@@ -1,0 +1,255 @@
+//! The callers that wait for room: first come, first served.
+//!
+//! Room is reserved for a caller when it is woken. The caller then begins its operations itself,
+//! because it only borrows their keys and values.
+//!
+//! # Invariants
+//! 1. A caller passes an earlier one only if it needs nothing of what the earlier one lacks.
+//! 2. A caller keeps its ticket until it begins, however often it has to wait.
+//! 3. A future that nobody polls keeps no room from others while nothing is under way.
+
+use std::collections::BTreeMap;
+use std::task::Waker;
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+
+use crate::core::Room;
+
+/// Reservations end when nothing is under way and no caller has begun for this long.
+const MAX_STANDSTILL: Duration = Duration::from_millis(5);
+
+/// A caller's place in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ticket(u64);
+
+struct RoomWaiter {
+    need: Room,
+    deadline: Micros,
+    waker: Option<Waker>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct RoomQueue {
+    tickets: u64,
+    /// Reads, mutations and requests. Each kind may lack what the others do not need.
+    waiting: [BTreeMap<Ticket, RoomWaiter>; 3],
+    /// The callers that have room and have not begun yet.
+    admitted: BTreeMap<Ticket, RoomWaiter>,
+    /// The sum of their needs.
+    reserved: Room,
+    /// A caller was admitted or has begun since the last check.
+    has_moved: bool,
+    /// The time of the next check. `None`: the queue is empty.
+    check_at: Option<Micros>,
+    /// No deadline of a caller is earlier.
+    deadline: Micros,
+}
+
+impl RoomQueue {
+    /// Whether a caller may begin without a ticket.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.check_at.is_none()
+    }
+
+    /// When [`RoomQueue::check`] is due.
+    pub(super) fn next_timeout(&self) -> Option<Micros> {
+        self.check_at.map(|at| at.min(self.deadline))
+    }
+
+    /// A ticket behind all others.
+    pub(super) fn draw(&mut self) -> Ticket {
+        self.tickets += 1;
+        Ticket(self.tickets)
+    }
+
+    /// Queues a caller at the place of its ticket.
+    pub(super) fn join(&mut self, now: Micros, ticket: Ticket, need: Room, deadline: Micros) {
+        if self.is_empty() {
+            (self.check_at, self.deadline) = (Some(now + MAX_STANDSTILL), deadline);
+        }
+        self.deadline = self.deadline.min(deadline);
+        let kind = usize::from(need.rpc_ids > 0) + 2 * usize::from(need.requests > 0);
+        let waker = None;
+        let waiter = RoomWaiter {
+            need,
+            deadline,
+            waker,
+        };
+        self.waiting[kind].insert(ticket, waiter);
+    }
+
+    /// Returns true if the caller still waits, and will wake it. Otherwise the caller has left the
+    /// queue and tries to begin.
+    pub(super) fn waits(&mut self, ticket: Ticket, waker: &Waker) -> bool {
+        match self.waiting.iter_mut().find_map(|one| one.get_mut(&ticket)) {
+            Some(waiter) => waiter.waker = Some(waker.clone()),
+            None => {
+                self.leave(ticket);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Removes a caller, and ends its reservation.
+    pub(super) fn leave(&mut self, ticket: Ticket) {
+        for waiting in &mut self.waiting {
+            waiting.remove(&ticket);
+        }
+        if let Some(waiter) = self.admitted.remove(&ticket) {
+            self.reserved = self.reserved.minus(waiter.need);
+            self.has_moved = true;
+        }
+        self.note_if_empty();
+    }
+
+    fn note_if_empty(&mut self) {
+        if self.admitted.is_empty() && self.waiting.iter().all(BTreeMap::is_empty) {
+            self.check_at = None;
+        }
+    }
+
+    /// Reserves room out of `free` for the first callers, and wakes them.
+    pub(super) fn admit(&mut self, free: Room, mut wake: impl FnMut(Waker)) {
+        let (mut lacking, mut is_open) = (Room::NONE, [true; 3]);
+        while let Some(kind) = (0..is_open.len())
+            .filter(|kind| is_open[*kind] && !self.waiting[*kind].is_empty())
+            .min_by_key(|kind| self.waiting[*kind].keys().next())
+        {
+            let first = self.waiting[kind].first_entry().expect("it is not empty");
+            let need = first.get().need;
+            let lacks = need.minus(free.minus(self.reserved));
+            if lacks != Room::NONE || need.overlaps(lacking) {
+                (lacking, is_open[kind]) = (lacking.plus(lacks), false);
+                continue;
+            }
+            let (ticket, mut waiter) = first.remove_entry();
+            waiter.waker.take().map(&mut wake);
+            self.reserved = self.reserved.plus(need);
+            self.admitted.insert(ticket, waiter);
+            self.has_moved = true;
+        }
+    }
+
+    /// Removes and wakes the callers whose deadline has passed. Returns true after a standstill,
+    /// which ends all reservations. `is_idle`: no operation is under way.
+    pub(super) fn check(
+        &mut self,
+        now: Micros,
+        is_idle: bool,
+        mut wake: impl FnMut(Waker),
+    ) -> bool {
+        if self.deadline <= now {
+            self.deadline = Micros::NEVER;
+            for callers in self.waiting.iter_mut().chain([&mut self.admitted]) {
+                let late = callers.extract_if(.., |_, waiter| waiter.deadline <= now);
+                late.filter_map(|(_, late)| late.waker).for_each(&mut wake);
+                let deadlines = callers.values().map(|waiter| waiter.deadline);
+                self.deadline = deadlines.fold(self.deadline, Micros::min);
+            }
+        }
+        let mut stands_still = false;
+        if self.check_at.is_some_and(|at| at <= now) {
+            self.check_at = Some(now + MAX_STANDSTILL);
+            stands_still = !std::mem::take(&mut self.has_moved) && is_idle;
+        }
+        if stands_still {
+            self.admitted.clear();
+        }
+        let needs = self.admitted.values().map(|waiter| waiter.need);
+        self.reserved = needs.fold(Room::NONE, Room::plus);
+        self.note_if_empty();
+        stands_still
+    }
+
+    /// Wakes all callers that wait. They keep their places.
+    pub(super) fn wake_all(&mut self, wake: impl FnMut(Waker)) {
+        let all = self.waiting.iter_mut().flat_map(BTreeMap::values_mut);
+        all.filter_map(|waiter| waiter.waker.take()).for_each(wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FREE: Room = Room {
+        slots: 100,
+        bytes: 10,
+        rpc_ids: 100,
+        requests: 1,
+    };
+
+    fn write(bytes: usize) -> Room {
+        Room {
+            slots: 1,
+            bytes,
+            rpc_ids: 1,
+            requests: 0,
+        }
+    }
+
+    fn read() -> Room {
+        Room {
+            rpc_ids: 0,
+            ..write(1)
+        }
+    }
+
+    fn queue_of<const N: usize>(needs: [Room; N]) -> (RoomQueue, [Ticket; N]) {
+        let mut queue = RoomQueue::default();
+        let tickets = needs.map(|need| {
+            let ticket = queue.draw();
+            queue.join(Micros(0), ticket, need, Micros(1_000_000));
+            ticket
+        });
+        (queue, tickets)
+    }
+
+    fn admitted(queue: &mut RoomQueue, free: Room) -> Vec<Ticket> {
+        queue.admit(free, drop);
+        queue.admitted.keys().copied().collect()
+    }
+
+    #[test]
+    fn small_callers_do_not_pass_a_large_one() {
+        let (mut queue, [small, large, last, reader, request]) =
+            queue_of([write(4), write(8), write(1), read(), Room::REQUEST]);
+        assert_eq!(admitted(&mut queue, FREE), [small, request]);
+        queue.leave(small);
+        assert_eq!(admitted(&mut queue, FREE), [large, last, reader, request]);
+    }
+
+    #[test]
+    fn a_read_passes_writes_that_lack_only_rpc_ids() {
+        let (mut queue, [_, reader]) = queue_of([write(1), read()]);
+        assert_eq!(admitted(&mut queue, Room { rpc_ids: 0, ..FREE }), [reader]);
+    }
+
+    #[test]
+    fn an_unused_reservation_ends_only_at_a_standstill() {
+        let (mut queue, [resting, next]) = queue_of([write(8), write(8)]);
+        let after = |checks| Micros(0) + MAX_STANDSTILL * checks;
+        assert_eq!(admitted(&mut queue, FREE), [resting]);
+        assert!(!queue.check(after(1), true, drop), "it was just admitted");
+        assert!(!queue.check(after(2), false, drop), "room will come free");
+        assert!(queue.check(after(3), true, drop));
+        assert_eq!(admitted(&mut queue, FREE), [next]);
+        assert!(!queue.waits(resting, Waker::noop()), "it may still try");
+        assert!(!queue.waits(next, Waker::noop()) && queue.is_empty());
+    }
+
+    #[test]
+    fn a_caller_is_woken_at_its_deadline() {
+        let (mut queue, [ticket]) = queue_of([write(99)]);
+        assert!(queue.waits(ticket, Waker::noop()));
+        let mut woken = 0;
+        queue.check(Micros(999_999), false, |_| woken += 1);
+        assert_eq!((woken, queue.next_timeout()), (0, Some(Micros(1_000_000))));
+        queue.check(Micros(1_000_000), false, |_| woken += 1);
+        assert!(woken == 1 && queue.is_empty());
+    }
+}

@@ -1,0 +1,185 @@
+//! A caller's turn: a lone call polls the sockets for itself, and all others sleep.
+
+use std::ptr;
+use std::task::{Context, Poll, Waker};
+
+use ramkeep_rpc::polling::{is_core_busy, pause};
+use ramkeep_rpc::{PollMode, clock};
+use ramkeep_wire::Micros;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::lane::{Lane, LaneGuard};
+use super::park;
+use super::spin::{self, FIRST_TURN, LATER_TURN};
+use crate::session::CallId;
+
+/// After this many lone calls in a row, a call sends without waiting for company. The first of
+/// several joined calls is always lone.
+const LIKELY_ALONE: u32 = 2;
+/// After this many, a call avoids a costly yield, although joined calls may then begin later.
+const SURELY_ALONE: u32 = 16;
+
+/// An open call between its turns.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    pub(super) call: CallId,
+    stage: TurnStage,
+    /// See [`LaneState::yields_to_driver`](super::lane::LaneState::yields_to_driver).
+    yields: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TurnStage {
+    /// Nobody has yet taken on sending its operations.
+    Sending,
+    /// It polls for its answers, and has yielded.
+    Polling,
+    /// It polls for its answers, and lets its runtime handle timers and IO.
+    GivingWay,
+    /// The driver receives its answers.
+    Asleep,
+}
+
+impl Turn {
+    /// A call that has queued operations for servers.
+    pub(super) fn sending(call: CallId) -> Self {
+        let (stage, yields) = (TurnStage::Sending, 0);
+        Self {
+            call,
+            stage,
+            yields,
+        }
+    }
+
+    /// A call that the driver sends.
+    pub(super) fn asleep(call: CallId) -> Self {
+        let stage = TurnStage::Asleep;
+        Self {
+            stage,
+            ..Self::sending(call)
+        }
+    }
+}
+
+impl Lane {
+    /// Gives the call a turn, and keeps the lock if its results are there. `begun` is the time, if
+    /// the call began in this poll.
+    #[inline]
+    pub(super) fn poll_call<'a>(
+        &self,
+        mut state: LaneGuard<'a>,
+        turn: &mut Turn,
+        begun: Option<Micros>,
+        cx: &mut Context<'_>,
+    ) -> Poll<LaneGuard<'a>> {
+        match begun {
+            Some(_) => spin::note_begun(ptr::from_ref(self).addr()),
+            None => spin::note_resumed(ptr::from_ref(self).addr(), clock::now),
+        }
+        if turn.stage == TurnStage::GivingWay {
+            spin::note_gave_way(clock::now());
+        }
+        if turn.stage != TurnStage::Asleep && !state.session.is_over(turn.call) {
+            turn.stage = self.take_turn(&mut state, turn, begun.unwrap_or_else(clock::now));
+        }
+        if state.session.is_over(turn.call) {
+            return Poll::Ready(state);
+        }
+        match turn.stage {
+            TurnStage::Asleep => {
+                state.session.follow(turn.call, cx.waker());
+                state.sleep(&mut turn.yields, cx.waker());
+            }
+            TurnStage::GivingWay if runs_timers(cx.waker()) => {
+                state.give_way(&mut turn.yields, cx.waker());
+            }
+            TurnStage::Sending | TurnStage::Polling | TurnStage::GivingWay => {
+                state.yields_to_driver(&mut turn.yields);
+                Self::release(state);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        Self::release(state);
+        Poll::Pending
+    }
+
+    /// Whether this thread polls for answers, rather than sleep.
+    pub(super) fn polls(&self, now: Micros) -> bool {
+        match self.mode {
+            PollMode::Always => true,
+            PollMode::Never => false,
+            PollMode::Adaptive => !spin::is_crowded(now) && !is_core_busy(now),
+        }
+    }
+
+    /// A lone call sends at once and polls. In company, the driver sends when the other tasks have
+    /// added their operations.
+    fn take_turn(&self, state: &mut LaneGuard<'_>, turn: &Turn, now: Micros) -> TurnStage {
+        if state.session.lone_calls() < LIKELY_ALONE || !state.queue.is_empty() {
+            state.wake_driver();
+            return TurnStage::Asleep;
+        }
+        if !self.polls(now) {
+            self.pump(state, now);
+            if let Some(at) = state.session.next_timeout() {
+                state.wake_driver_by(at);
+            }
+            return TurnStage::Asleep;
+        }
+        state.count_turn(now);
+        self.pump(state, now);
+        let length = match turn.stage {
+            TurnStage::Sending => {
+                state.window.open(now);
+                match state.session.lone_calls() >= SURELY_ALONE && is_on_worker() {
+                    true => spin::hold_left(now),
+                    false => spin::hold_left(now).min(FIRST_TURN),
+                }
+            }
+            _ => LATER_TURN,
+        };
+        self.poll_sockets(state, turn.call, now.0 + length)
+    }
+
+    /// Polls until something arrives or another call opens, at most until the microsecond `until`.
+    fn poll_sockets(&self, state: &mut LaneGuard<'_>, call: CallId, until: u64) -> TurnStage {
+        let mut now = clock::now();
+        while now.0 < until && state.session.lone_calls() >= LIKELY_ALONE {
+            if self.receive(state, now) {
+                state.window.answered(now);
+                break;
+            }
+            if state.session.is_over(call) || self.stops_polling(state, now) {
+                return TurnStage::Asleep;
+            }
+            now = LaneGuard::unlocked(state, || {
+                pause();
+                clock::now()
+            });
+        }
+        match spin::hold_left(now) {
+            0 => TurnStage::GivingWay,
+            _ => TurnStage::Polling,
+        }
+    }
+
+    /// After an empty look: whether to sleep rather than look again.
+    pub(super) fn stops_polling(&self, state: &mut LaneGuard<'_>, now: Micros) -> bool {
+        self.mode == PollMode::Adaptive && state.window.closes(now)
+    }
+}
+
+/// Whether a task of a multi-thread runtime is calling. Each of its yields wakes an idle worker,
+/// which costs as much as a read. That holds for `tokio::task::yield_now` too.
+fn is_on_worker() -> bool {
+    let has_workers = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    tokio::task::try_id().is_some() && Handle::try_current().is_ok_and(has_workers)
+}
+
+/// Whether the thread of this caller may also have to handle the timers and IO of a runtime.
+fn runs_timers(waker: &Waker) -> bool {
+    let has_one = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread;
+    !park::is_blocking(waker)
+        && (tokio::task::try_id().is_some() || Handle::try_current().is_ok_and(has_one))
+}
