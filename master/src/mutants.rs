@@ -65,6 +65,10 @@ planted::mutants! {
     DROP_ENDS_REPLAY = "drop-ends-replay",
     /// Recovery master: ends a finished try on a verdict that predates its finish.
     OLD_VERDICTS_END_TRIES = "old-verdicts-end-tries",
+    /// Recovery master: the first step of an obsolete try ends the replay that has its tablets.
+    STALLED_TRY_ENDS_REPLAY = "stalled-try-ends-replay",
+    /// Recovery master: an order ends the replay of another crashed master's log.
+    LATE_ORDER_ENDS_REPLAY = "late-order-ends-replay",
     /// Recovery master: begins to replay what it has no memory for.
     ADMIT_UNMEASURED = "admit-unmeasured",
     /// Recovery master: clients may take the memory that a replay was admitted for.

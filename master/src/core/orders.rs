@@ -109,7 +109,7 @@ impl Master {
             }
         }
         replication.recovering(list.servers.iter().any(waits_for_recovery));
-        self.recoveries().take_list(list);
+        self.recoveries().take_list(&self.store, list);
         self.list_version.store(list.version.0, Ordering::Release);
     }
 

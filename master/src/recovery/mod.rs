@@ -17,7 +17,9 @@
 //! 2. The master reports tablets as recovered only when all segments of the digest are replayed,
 //!    the appended entries are durable, and it knows all client leases that had ended when the try
 //!    began. So it runs no call that the crashed master would have refused.
-//! 3. Among orders with overlapping tablets, the highest attempt wins and ends the others.
+//! 3. A try gets its replay when its order is accepted, and the replay ends when the try is removed
+//!    untaken. An order ends only lower attempts at the same crashed master. It waits for any other
+//!    replay of its tablets, until the coordinators end the obsolete one (SAFETY 36).
 //! 4. A [`TryId`] alone identifies a try. A repeated order, even with other contents, neither
 //!    restarts the try nor discards its result (SAFETY 25).
 //! 5. Memory, requests and recoveries under way are bounded, and so are tries that are remembered.
@@ -41,7 +43,7 @@ use ramkeep_wire::{
 
 use crate::mutants;
 use crate::store::tablets::first_overlap;
-use crate::store::{Finished, ReplayId, Store};
+use crate::store::{Finished, Replay, ReplayError, ReplayId, Store};
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
 pub use replayer::{Driven, Replayer, ReplayerOutcome};
@@ -94,7 +96,7 @@ struct Active {
     id: RecoveryId,
     order: RecoveryOrder,
     gather: Gather,
-    replay: Option<ReplayId>,
+    replay: ReplayId,
     progress: TryState,
     /// Progress in learning from orders which client leases have ended; `None` once complete.
     untold: Option<EndedRound>,
@@ -139,19 +141,30 @@ impl RecoveryMaster {
         if let Some(reply) = served(store, &order) {
             return reply;
         }
-        if let Err(reason) = self.check_room_for(&order, list) {
+        if let Err(reason) = self.check_room_for(store, &order, list) {
             return OrderReply::CannotRecover(reason);
         }
         let others: Vec<_> = self
             .active
             .extract_if(.., |active| overlaps(&active.order, &order))
             .collect();
-        others.iter().for_each(|active| end(store, active));
-        self.start(order, list).report(durable)
+        for lower in others {
+            store.end_replay(lower.replay);
+        }
+        match store.begin_replay(&order.tablets) {
+            Ok(replay) => self.start(order, replay, list).report(durable),
+            Err(ReplayError::InUse) => OrderReply::NotReady,
+            Err(error) => OrderReply::CannotRecover(format!("the replay failed: {error}")),
+        }
     }
 
     /// Checks that a new try may begin. Changes nothing on error.
-    fn check_room_for(&mut self, order: &RecoveryOrder, list: &ServerList) -> Result<(), String> {
+    fn check_room_for(
+        &mut self,
+        store: &Store,
+        order: &RecoveryOrder,
+        list: &ServerList,
+    ) -> Result<(), String> {
         let same = |active: &&Active| overlaps(&active.order, order);
         let newest = self.active.iter().filter(same).map(|a| a.order.attempt);
         if newest.max().is_some_and(|newest| newest > order.attempt) {
@@ -170,24 +183,24 @@ impl RecoveryMaster {
             let Some(oldest) = self.active.iter().position(failed) else {
                 return Err(format!("{MAX_TRIES_HELD} tries wait here to be taken"));
             };
-            self.active.remove(oldest);
+            store.end_replay(self.active.remove(oldest).replay);
         }
         Ok(())
     }
 
-    fn start(&mut self, order: RecoveryOrder, list: &ServerList) -> &Active {
+    fn start(&mut self, order: RecoveryOrder, replay: Replay, list: &ServerList) -> &Active {
         self.last += 1;
         let id = RecoveryId(self.last);
         let mut gather = Gather::new(self.cluster, &order);
         gather.take_list(list);
-        let replayer = Replayer::new(&order);
+        let (replay, replayer) = (replay.id(), Replayer::new(&order, replay));
         let TryId { master, attempt } = order.id();
         tracing::info!(%master, tablets = order.tablets.len(), attempt, "replay begins");
         self.started.push_back((id, replayer));
         self.active.push_mut(Active {
             id,
             gather,
-            replay: None,
+            replay,
             progress: TryState::Running,
             untold: advance_round(EndedRound::default(), &order.ended),
             order,
@@ -205,12 +218,14 @@ impl RecoveryMaster {
     }
 
     /// Applies a new server list.
-    pub fn take_list(&mut self, list: &ServerList) {
+    pub fn take_list(&mut self, store: &Store, list: &ServerList) {
         // Keep finished tries: their tablets may be assigned to this master but not taken yet.
         let is_needed = |active: &Active| {
             matches!(active.progress, TryState::Finished(_)) || !is_over(list, active.order.master)
         };
-        self.active.retain(is_needed);
+        for over in self.active.extract_if(.., |active| !is_needed(active)) {
+            store.end_replay(over.replay);
+        }
         for active in &mut self.active {
             active.gather.take_list(list);
         }
@@ -307,7 +322,6 @@ impl RecoveryMaster {
         };
         let gather = &mut active.gather;
         match outcome {
-            ReplayerOutcome::Begun(replay) => active.replay = Some(replay),
             ReplayerOutcome::Digest { items, admitted } => {
                 tracing::info!(segments = items.len(), admitted, "the end is proved");
                 if let Err(why) = gather.handle_digest(items, admitted) {
@@ -349,7 +363,7 @@ impl RecoveryMaster {
         for active in self.active.extract_if(.., is_over) {
             let TryId { master, attempt } = active.order.id();
             tracing::info!(%master, attempt, "the coordinator cancelled a recovery attempt");
-            end(store, &active);
+            store.end_replay(active.replay);
         }
     }
 
@@ -442,13 +456,6 @@ fn note_bad(all: &mut BTreeSet<DamagedReplica>, gather: &mut Gather) {
             } = bad;
             tracing::warn!(%backup, %master, %segment, "a replica is damaged; another is used");
         }
-    }
-}
-
-fn end(store: &Store, active: &Active) {
-    // A replayer that has not begun learns of the end when it asks for a job.
-    if let Some(replay) = active.replay {
-        store.end_replay(replay);
     }
 }
 

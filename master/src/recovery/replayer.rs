@@ -13,7 +13,7 @@ use std::ops::DerefMut;
 
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
-use ramkeep_wire::order::{LastReport, LostTablet, RecoveryOrder};
+use ramkeep_wire::order::{LastReport, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
@@ -21,7 +21,7 @@ use super::gather::{Fetched, ReplayJob, Supplied};
 use super::sieve::{Extracts, Sieve};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
-use crate::store::{Finished, Replay, ReplayError, ReplayId, ReplayStep, Store};
+use crate::store::{Finished, Replay, ReplayError, ReplayStep, Store};
 
 /// After this many bytes a replay waits until its earlier bytes are durable.
 const MAX_AHEAD: usize = 1 << 20;
@@ -29,8 +29,6 @@ const MAX_AHEAD: usize = 1 << 20;
 /// The result of a replayer's job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayerOutcome {
-    /// The replay is known to the store.
-    Begun(ReplayId),
     /// The end is proved.
     Digest {
         /// The segments that its digest names.
@@ -110,7 +108,6 @@ enum Stepped {
 
 #[derive(Debug)]
 enum ReplayerState {
-    Begin,
     Purge,
     Idle,
     Job(ReplayJob),
@@ -123,11 +120,8 @@ enum ReplayerState {
 #[derive(Debug)]
 pub struct Replayer {
     key: CertificateKey,
-    tablets: Vec<LostTablet>,
     sieve: Sieve,
-    /// Some of the log is lost, and with it versions that were used.
-    has_losses: bool,
-    replay: Option<Replay>,
+    replay: Replay,
     /// The end, once it is proved and until it is replayed.
     end: Option<ProvedSegment>,
     /// What the crashed master reported last.
@@ -142,19 +136,20 @@ pub struct Replayer {
 }
 
 impl Replayer {
-    pub(super) fn new(order: &RecoveryOrder) -> Self {
+    pub(super) fn new(order: &RecoveryOrder, mut replay: Replay) -> Self {
+        if order.given_up.is_some() {
+            replay.skip_lost_versions();
+        }
         Self {
             key: order.key,
-            tablets: order.tablets.clone(),
             sieve: Sieve::new(&order.team),
-            has_losses: order.given_up.is_some(),
-            replay: None,
+            replay,
             end: None,
             last: order.last,
             admitted: false,
             ahead: 0,
             behind: LogPosition::ZERO,
-            work: ReplayerState::Begin,
+            work: ReplayerState::Purge,
         }
     }
 
@@ -217,10 +212,8 @@ impl Replayer {
         }
     }
 
-    fn abandon(&mut self, store: &Store) -> Driven {
-        if let Some(replay) = self.replay.take() {
-            store.end_replay(replay.id());
-        }
+    fn abandon(&self, store: &Store) -> Driven {
+        store.end_replay(self.replay.id());
         Driven::Ended
     }
 
@@ -243,18 +236,8 @@ impl Replayer {
 
     fn try_step(&mut self, store: &Store) -> Result<Stepped, ReplayError> {
         match std::mem::replace(&mut self.work, ReplayerState::Over) {
-            ReplayerState::Begin => {
-                let mut replay = store.begin_replay(&self.tablets)?;
-                if self.has_losses {
-                    replay.skip_lost_versions();
-                }
-                let id = replay.id();
-                self.replay = Some(replay);
-                self.work = ReplayerState::Purge;
-                Ok(Stepped::Said(ReplayerOutcome::Begun(id)))
-            }
             ReplayerState::Purge => {
-                let more = self.replay()?.purge(store)?;
+                let more = self.replay.purge(store)?;
                 self.work = if more {
                     ReplayerState::Purge
                 } else {
@@ -269,7 +252,7 @@ impl Replayer {
             ReplayerState::Job(job) => self.run_job(store, job),
             ReplayerState::Measure(proved) => {
                 self.work = ReplayerState::Idle;
-                self.measure(&proved)?;
+                self.measure(&proved);
                 let segment = proved.segment().claim().segment;
                 let memory = proved.into_contents();
                 Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
@@ -282,7 +265,7 @@ impl Replayer {
     fn run_job(&mut self, store: &Store, job: ReplayJob) -> Result<Stepped, ReplayError> {
         match job {
             ReplayJob::End(fetched) => {
-                self.prove(fetched, |this, end| this.tell_digest(store, end))
+                self.prove(fetched, |this, end| Ok(this.tell_digest(store, end)))
             }
             ReplayJob::Proof(supplied) => self.open(store, supplied, ReplayerState::Measure),
             ReplayJob::Segment(supplied) => {
@@ -290,7 +273,7 @@ impl Replayer {
                 self.open(store, supplied, replay)
             }
             ReplayJob::Admit => {
-                let Some(need) = self.replay()?.admit(store)? else {
+                let Some(need) = self.replay.admit(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
                     return Ok(Stepped::Wait);
                 };
@@ -304,17 +287,13 @@ impl Replayer {
                 self.replay_batch(store, proved, 0)
             }
             ReplayJob::Finish => {
-                let Some(finished) = self.replay()?.finish(store)? else {
+                let Some(finished) = self.replay.finish(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Finish);
                     return Ok(Stepped::Wait);
                 };
                 Ok(Stepped::Said(ReplayerOutcome::Finished(finished)))
             }
         }
-    }
-
-    fn replay(&mut self) -> Result<&mut Replay, ReplayError> {
-        self.replay.as_mut().ok_or(ReplayError::Ended)
     }
 
     /// Checks a replica or an extract, fills the mates' extracts, and goes on with `next`.
@@ -362,29 +341,26 @@ impl Replayer {
         }
     }
 
-    fn measure(&mut self, proved: &ProvedSegment) -> Result<(), ReplayError> {
+    fn measure(&mut self, proved: &ProvedSegment) {
         if !self.admitted {
-            let key = self.key;
-            self.replay()?.measure(&key, &proved.segment());
+            self.replay.measure(&self.key, &proved.segment());
         }
-        Ok(())
     }
 
     /// Reads the digest of the proved end. The log's length decides whether to measure first.
-    fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> Result<Stepped, ReplayError> {
+    fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> Stepped {
         let Some(items) = digest_of(&end.segment()) else {
             let segment = end.segment().claim().segment;
-            return Ok(self.fail(format!("the log's end, {segment:?}, has no digest")));
+            return self.fail(format!("the log's end, {segment:?}, has no digest"));
         };
         let lengths = items.iter().map(|item| u64::from(item.length));
         let bytes = lengths.sum::<u64>() + end.segment().contents().len() as u64;
-        let last = self.last;
-        let admitted = self.replay()?.admit_all(store, bytes, last);
+        let admitted = self.replay.admit_all(store, bytes, self.last);
         self.admitted = admitted.is_ok() || mutants::REPLAY_BEFORE_PROOF.is_planted();
-        self.measure(&end)?;
+        self.measure(&end);
         self.end = Some(end);
         let admitted = self.admitted;
-        Ok(Stepped::Said(ReplayerOutcome::Digest { items, admitted }))
+        Stepped::Said(ReplayerOutcome::Digest { items, admitted })
     }
 
     fn replay_batch(
@@ -393,7 +369,7 @@ impl Replayer {
         proved: ProvedSegment,
         at: usize,
     ) -> Result<Stepped, ReplayError> {
-        let (at, stepped) = match self.replay()?.step(store, &proved.segment(), at)? {
+        let (at, stepped) = match self.replay.step(store, &proved.segment(), at)? {
             ReplayStep::At(next) => {
                 self.ahead += next - at;
                 (next, Stepped::Worked)

@@ -457,7 +457,7 @@ fn backups_that_come_and_show_nothing_do_not_keep_it_from_saying_what_is_missing
         world.backups.remove(&ServerId(number - 1));
         world.backups.insert(ServerId(number), silent);
         let list = world.list();
-        world.recoveries.take_list(&list);
+        world.recoveries.take_list(&world.store, &list);
         for _ in 0..100 {
             if let OrderReply::CannotProve { segments, .. } = world.order(&order) {
                 assert_eq!(segments, [copies[0].0.segment]);
@@ -482,12 +482,12 @@ fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
     }
     world.backups.remove(&ServerId(2));
     let list = world.list();
-    world.recoveries.take_list(&list);
+    world.recoveries.take_list(&world.store, &list);
     // What was asked of the living one is not answered either.
     world.now = Micros(world.now.0 + 1);
     world.backups.insert(ServerId(4), Backup::with(&copies));
     let list = world.list();
-    world.recoveries.take_list(&list);
+    world.recoveries.take_list(&world.store, &list);
     world.succeed(&order);
 }
 
@@ -529,7 +529,7 @@ fn what_was_replayed_and_is_wanted_by_nobody_is_swept_once_that_is_known() {
     let mut list = world.list();
     list.version.0 += 1;
     list.servers[0].recovered = true;
-    world.recoveries.take_list(&list);
+    world.recoveries.take_list(&world.store, &list);
     assert_eq!(world.recoveries.held(), [held]);
     world.recoveries.end_over(&world.store, &[held]);
     assert_eq!(world.recoveries.held(), []);
@@ -566,6 +566,23 @@ fn a_try_ends_by_nothing_that_was_said_before_it_was_finished() {
 }
 
 #[test]
+fn an_order_waits_for_the_replay_of_another_log_until_the_coordinators_end_that() {
+    let (mut world, order, held) = replayed();
+    let other = RecoveryOrder {
+        master: ServerId(77),
+        ..order.clone()
+    };
+    assert_eq!(world.order(&other), OrderReply::NotReady);
+    world.settle();
+    while world.store.sweep(64) {}
+    assert_eq!(world.store.stats().objects, world::OBJECTS);
+    world.recoveries.end_over(&world.store, &[held]);
+    assert!(matches!(world.order(&other), OrderReply::Recovering { .. }));
+    // A try that is under way is as safe as a finished one.
+    assert_eq!(world.order(&order), OrderReply::NotReady);
+}
+
+#[test]
 fn a_try_under_way_that_is_over_appends_nothing_more() {
     let (copies, order) = crashed();
     let mut world = World::new([(2, Backup::with(&copies))]);
@@ -588,6 +605,7 @@ fn what_is_under_way_is_bounded() {
     for number in 0..=MAX_RECOVERIES as u64 {
         let mut other = order.clone();
         other.master = ServerId(100 + number);
+        other.tablets[0].range.table.0 += number as u32;
         let taken = matches!(world.order(&other), OrderReply::Recovering { .. });
         assert_eq!(taken, number < MAX_RECOVERIES as u64, "recovery {number}");
     }
@@ -609,7 +627,7 @@ fn recoveries_that_were_given_up_make_room() {
     let mut list = world.list();
     list.version.0 += 1;
     list.servers[0].recovered = true;
-    world.recoveries.take_list(&list);
+    world.recoveries.take_list(&world.store, &list);
     world.settle();
     assert!(world.recoveries.is_idle(), "nothing is left to recover");
 }
@@ -684,6 +702,7 @@ planted::caught! {
     ramkeep_master::mutants::REPLAY_BEFORE_PROOF => where_memory_is_short_nothing_is_appended_before_all_is_proved,
     ramkeep_master::mutants::FIRST_DAMAGE_ONLY => all_segments_that_no_copy_proves_are_named_at_once,
     ramkeep_master::mutants::OLD_VERDICTS_END_TRIES => a_try_ends_by_nothing_that_was_said_before_it_was_finished,
+    ramkeep_master::mutants::LATE_ORDER_ENDS_REPLAY => an_order_waits_for_the_replay_of_another_log_until_the_coordinators_end_that,
     ramkeep_master::mutants::RECOVERED_BEFORE_TOLD => tablets_are_recovered_only_once_it_is_known_which_clients_have_ended,
     ramkeep_master::mutants::RECOVERED_BEFORE_DURABLE => segments_spread_over_backups_are_recovered_once_all_is_durable,
     ramkeep_master::mutants::RESTART_ON_NEWS => a_try_goes_on_whatever_is_learned_meanwhile,

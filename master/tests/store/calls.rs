@@ -325,7 +325,12 @@ fn a_tablet_that_is_recovered_a_second_time_brings_its_calls_again() {
     let done = call(&first, 0, 1, ask(Op::Increment, b"n", ONE));
     let target = empty(200);
     let all = [lost(whole(TABLE), LogPosition::ZERO)];
-    recover(&target, &all, &log_of(&first, MASTER));
+    let mut earlier = crate::replay::begin(&target, &all);
+    for segment in log_of(&first, MASTER) {
+        crate::replay::replay_segment(&mut earlier, &target, &segment).unwrap();
+    }
+    crate::replay::finish(&mut earlier, &target);
+    target.end_replay(earlier.id());
     // It was not taken; another attempt begins, and what the first appended is before its takeover.
     let finished = recover(&target, &all, &log_of(&first, MASTER));
     let range = whole(TABLE);

@@ -256,10 +256,7 @@ fn follow(
         for segment in shuffled(log, plan.orders[attempt]).into_iter().take(*count) {
             replay_segment(&mut replay, store, segment).unwrap();
         }
-        // Every other one is ended by the next attempt.
-        if count % 2 == 0 {
-            store.end_replay(replay.id());
-        }
+        store.end_replay(replay.id());
     }
     let mut replay = begin(store, tablets);
     for segment in shuffled(log, plan.orders[5]) {
@@ -389,6 +386,7 @@ fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_s
     for segment in &log {
         replay_segment(&mut earlier, &target, segment).unwrap();
     }
+    target.end_replay(earlier.id());
     let mut replay = begin(&target, &[lost(whole(TABLE), LogPosition::ZERO)]);
     // The oldest first: k appears, is superseded, and is removed.
     for segment in &log {
@@ -464,8 +462,12 @@ fn a_range_that_was_never_here_needs_no_sweep() {
         replay_segment(&mut replay, &store, &segment).unwrap();
     }
     // What this try left is in the way of the next, and only of that.
+    let refused = store.begin_replay(&[elsewhere]);
+    assert_eq!(refused.err(), Some(ReplayError::InUse));
+    store.end_replay(replay.id());
     let mut again = store.begin_replay(&[elsewhere]).unwrap();
     assert!(swept(&mut again) > 0);
+    store.end_replay(again.id());
     let mut third = store.begin_replay(&[elsewhere]).unwrap();
     assert_eq!(swept(&mut third), 0);
 }
@@ -549,6 +551,7 @@ fn a_replay_goes_on_without_the_tables_that_are_dropped() {
         finish(&mut replay, &target);
         while target.sweep(64) {}
         assert_eq!(target.stats().objects, left);
+        target.end_replay(replay.id());
     }
 }
 

@@ -31,7 +31,8 @@ pub(super) enum TryStatus {
     /// Nothing yet.
     #[default]
     Nothing,
-    /// The master can't begin yet: its own log is not open on backups.
+    /// The master can't begin yet: its own log is not open on backups, or an obsolete replay has
+    /// the tablets.
     NotReady,
     /// Segments are replayed.
     Replays {

@@ -194,7 +194,9 @@ fn replays(
                 format!("{by:?} replays: {done} of {of} segments")
             }
             Some(TryStatus::Replays { .. }) => format!("{by:?} replays the log"),
-            Some(TryStatus::NotReady) => format!("{by:?} waits for its own backups"),
+            Some(TryStatus::NotReady) => {
+                format!("{by:?} waits for its own backups, or for an obsolete replay to end")
+            }
             Some(TryStatus::Nothing) | None => format!("{by:?} is about to replay the log"),
         });
     }

@@ -25,6 +25,9 @@ pub enum ReplayError {
     /// A range is served here.
     #[error("{:?} to {:?} of {:?} overlaps a tablet that is served here", .0.first, .0.last, .0.table)]
     Served(TabletGrant),
+    /// Another replay has one of the ranges, and must end first.
+    #[error("another replay has some of these tablets")]
+    InUse,
     /// A range is empty, or overlaps another.
     #[error("the tablets to recover overlap or are empty")]
     Ranges,
@@ -33,7 +36,7 @@ pub enum ReplayError {
         "memory is damaged that may hold older objects of these tablets, and is not mended yet"
     )]
     Rotten,
-    /// Another replay has begun over its ranges, or their table was dropped.
+    /// Its try was ended, or its tables were dropped.
     #[error("it was given up")]
     Ended,
 }

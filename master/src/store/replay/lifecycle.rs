@@ -13,7 +13,7 @@ use crate::store::tablets::{Tablets, first_overlap};
 use crate::store::writer::Writer;
 
 impl Writer {
-    /// Registers a replay of sorted ranges. Others with ranges that overlap are ended.
+    /// Registers a replay of sorted ranges. It never ends another replay (SAFETY 36).
     pub(super) fn register_replay(
         &mut self,
         ranges: &[TabletGrant],
@@ -24,18 +24,12 @@ impl Writer {
                 return Err(ReplayError::Served(*range));
             }
         }
-        let overlapping = |known: &&RegisteredReplay| {
-            let mine = |one: &TabletGrant| first_overlap(ranges, one).is_some();
-            known.ranges.iter().any(mine)
-        };
-        let ended: Vec<ReplayId> = self
-            .replays
-            .known
-            .iter()
-            .filter(overlapping)
-            .map(|k| k.id)
-            .collect();
-        ended.into_iter().for_each(|id| self.end_replay(id));
+        if mutants::LATE_ORDER_ENDS_REPLAY.is_planted() {
+            self.end_overlapping_replay(ranges);
+        }
+        if self.replays.overlapping(ranges).is_some() {
+            return Err(ReplayError::InUse);
+        }
         // Completions from an earlier attempt or ownership precede the takeover and no longer
         // count.
         self.completions.forget_where(ranges);
@@ -51,6 +45,13 @@ impl Writer {
             promised: Need::default(),
         });
         Ok(id)
+    }
+
+    /// For planted faults: ends a replay by its ranges, whichever try it belongs to.
+    pub(super) fn end_overlapping_replay(&mut self, ranges: &[TabletGrant]) {
+        if let Some(id) = self.replays.overlapping(ranges) {
+            self.end_replay(id);
+        }
     }
 
     /// The takeover of the replay that covers this hash, if any.

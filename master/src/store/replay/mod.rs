@@ -102,11 +102,11 @@ struct WantedEntry {
 }
 
 impl Store {
-    /// Begins a replay of these tablets and ends any overlapping replay. Run [`Replay::purge`] to
-    /// completion before replaying segments.
+    /// Begins a replay of these tablets. Run [`Replay::purge`] to completion before replaying
+    /// segments.
     ///
     /// # Errors
-    /// If a tablet overlaps one that is served here, or another of the tablets.
+    /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
     pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
         let mut tablets = Tablets::new(*self.hasher());
         for one in lost {
@@ -160,6 +160,10 @@ impl Replay {
     pub fn purge(&mut self, store: &Store) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
+        if mutants::STALLED_TRY_ENDS_REPLAY.is_planted() && writer.replay_phase(self.id).is_err() {
+            let ranges: Vec<_> = self.tablets.iter().map(|tablet| tablet.range).collect();
+            writer.end_overlapping_replay(&ranges);
+        }
         if writer.replay_phase(self.id)? != ReplayPhase::Purging {
             return Ok(false);
         }

@@ -69,6 +69,13 @@ impl Replays {
         }
     }
 
+    /// A replay that overlaps these sorted ranges.
+    pub(super) fn overlapping(&self, ranges: &[TabletGrant]) -> Option<ReplayId> {
+        let is_wanted = |one: &TabletGrant| first_overlap(ranges, one).is_some();
+        let mut known = self.known.iter();
+        Some(known.find(|known| known.ranges.iter().any(is_wanted))?.id)
+    }
+
     /// The ranges of all replays.
     pub(in crate::store) fn ranges(&self) -> impl Iterator<Item = &TabletGrant> {
         self.known.iter().flat_map(|known| &known.ranges)
