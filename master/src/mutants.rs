@@ -7,6 +7,10 @@ planted::mutants! {
     SHOW_NOT_DURABLE = "show-not-durable",
     /// Master: a miss (absent key, rejection) answers without waiting for the durable position.
     MISS_DOES_NOT_WAIT = "miss-does-not-wait",
+    /// Master: a read calls an object absent that was swept with its table during the batch.
+    MISS_IGNORES_DROP = "miss-ignores-drop",
+    /// Master: a scan shows a page although its table was dropped during the last step.
+    PAGE_IGNORES_DROP = "page-ignores-drop",
     /// Master: a removal appends no tombstone.
     LOSE_TOMBSTONE = "lose-tombstone",
     /// Master: a key written after its removal starts again at version 1.

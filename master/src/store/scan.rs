@@ -8,6 +8,7 @@
 //! 2. A page is shown when the newest object on it, and the newest removal that it may have seen,
 //!    is durable.
 //! 3. A scan removes an overdue object before it leaves the object out (SAFETY 35).
+//! 4. A page is shown only if its ranges are still owned after its last bucket (SAFETY 37).
 
 use std::cell::LazyCell;
 use std::cmp::Ordering;
@@ -28,6 +29,7 @@ use super::entries::{Entries, LocatedObject};
 use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::{EntryHashes, Reference};
+use crate::mutants;
 
 /// Scans that one connection may have under way.
 pub const MAX_SCANS: usize = 16;
@@ -164,6 +166,12 @@ impl Scans {
             if !matches!(progress, PageProgress::Building | PageProgress::Removed) {
                 break;
             }
+        }
+        if matches!(progress, PageProgress::Until(_))
+            && !scan.is_owned(store)
+            && !mutants::PAGE_IGNORES_DROP.is_planted()
+        {
+            progress = PageProgress::Refused(Status::WrongServer);
         }
         let until = match progress {
             PageProgress::Building | PageProgress::Removed => return,

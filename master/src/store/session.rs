@@ -9,6 +9,9 @@
 //! 3. An operation that appended nothing is answered only if the master lease was held after its
 //!    lookup (SAFETY 1). An append needs its backups instead of the lease.
 //! 4. A client's calls run only if its client lease has a valid seal.
+//! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
+
+use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -65,7 +68,7 @@ pub struct OperationBatch<'s> {
     wall: WallClock<'s>,
     peer: &'s mut DataPeer,
     guard: Guard,
-    tablets: arc_swap::Guard<std::sync::Arc<Tablets>>,
+    tablets: arc_swap::Guard<Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
     /// See [`OperationBatch::owes_help`].
     owes: Option<u64>,
@@ -344,6 +347,10 @@ impl<'s> OperationBatch<'s> {
                 attributes,
             },
             Some((_, None)) if !mutants::EXPIRE_UNLOGGED.is_planted() => return false,
+            None if self.has_lost(owned) => {
+                self.output.refuse(reply, id, Status::WrongServer);
+                return true;
+            }
             _ => response(id, Status::Absent, &[]),
         };
         // Other workers must not wait for the writer while this one sends.
@@ -357,6 +364,16 @@ impl<'s> OperationBatch<'s> {
             self.output.put(read.shown, false, reply, &item);
         }
         true
+    }
+
+    /// Whether a key's tablet has left since this batch loaded the tablets. The sweep starts only
+    /// after the new tablets are stored, so a reader that missed a swept object sees them here.
+    #[inline(never)]
+    fn has_lost(&self, owned: Owned<'_>) -> bool {
+        let (now, table, hash) = (self.store.tablets(), owned.table(), owned.hash());
+        !Arc::ptr_eq(&now, &self.tablets)
+            && now.tablet_of(table, hash) != self.tablets.tablet_of(table, hash)
+            && !mutants::MISS_IGNORES_DROP.is_planted()
     }
 
     /// Removes an overdue object and reads again. The miss waits for the tombstone (SAFETY 35).
