@@ -377,9 +377,38 @@ const OF_COORDINATORS: &[(Mutant, &str)] = &[
     ),
 ];
 
+/// Faults that need a stalled thread or a very late order, each with its story.
+const OF_STALLS: &[(Mutant, &str)] = &[
+    (
+        master::STALLED_TRY_ENDS_REPLAY,
+        "safety_36_a_stalled_try_leaves_a_decided_replay_alone",
+    ),
+    (
+        master::LATE_ORDER_ENDS_REPLAY,
+        "safety_36_a_late_order_leaves_a_finished_replay_alone",
+    ),
+    (
+        master::MISS_IGNORES_DROP,
+        "safety_37_a_read_that_races_a_drop_calls_nothing_absent",
+    ),
+    (
+        master::PAGE_IGNORES_DROP,
+        "safety_37_a_scan_that_races_a_drop_leaves_nothing_out",
+    ),
+];
+
 #[test]
 fn faults_of_coordinators_are_caught_by_their_own_story() {
-    for (mutant, name) in OF_COORDINATORS {
+    are_caught_by_their_own_story(OF_COORDINATORS);
+}
+
+#[test]
+fn faults_of_stalls_are_caught_by_their_own_story() {
+    are_caught_by_their_own_story(OF_STALLS);
+}
+
+fn are_caught_by_their_own_story(faults: &[(Mutant, &str)]) {
+    for (mutant, name) in faults {
         let story = Scenario::named(name).expect("the list above names scenarios that exist");
         let played = story.play(Some(*mutant), Lines::No);
         println!("{}: {played:?}", mutant.0);

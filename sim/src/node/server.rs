@@ -54,6 +54,9 @@ struct DataConnection {
 #[derive(Debug)]
 struct ReplayThreads {
     replayers: Vec<(RecoveryId, Box<Replayer>)>,
+    /// Whether the next replayer stalls before its first step.
+    stalls_next: bool,
+    stalled: Option<(RecoveryId, Box<Replayer>)>,
     steps: usize,
     pace: Duration,
     /// The time of their next turn.
@@ -106,6 +109,8 @@ impl ServerNode {
         let mut rng = Rng::new(config.seed).fork(7);
         let replays = ReplayThreads {
             replayers: Vec::new(),
+            stalls_next: false,
+            stalled: None,
             steps: *rng.choose(&STEPS),
             pace: Duration::from_micros(*rng.choose(&PACES)),
             next: now,
@@ -192,7 +197,7 @@ impl ServerNode {
         all.into_iter().flatten().min().filter(|_| !self.stopped)
     }
 
-    pub(super) fn timer(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn timer(&mut self, context: &mut Context<'_>) {
         let news = self.connections.handle_tick(context);
         news.into_iter().for_each(|one| self.hear(context, one));
         self.core.handle_tick(context.now);
@@ -371,7 +376,11 @@ impl ServerNode {
                     context.say(format_args!("enlisted as {server:?} at {}", self.address));
                 }
                 ServerOutput::StartReplay(id, replayer) => {
-                    self.replays.replayers.push((id, replayer));
+                    if std::mem::take(&mut self.replays.stalls_next) {
+                        self.replays.stalled = Some((id, replayer));
+                    } else {
+                        self.replays.replayers.push((id, replayer));
+                    }
                 }
                 ServerOutput::Pump => {
                     let plane = self.core.plane().expect("a master is pumped");
@@ -424,6 +433,21 @@ impl ServerNode {
         if told {
             self.core.handle_tick(now);
         }
+    }
+
+    /// The thread of the next replayer stalls before its first step.
+    pub fn stall_next_replayer(&mut self) {
+        self.replays.stalls_next = true;
+    }
+
+    /// The stalled thread goes on at once. Returns whether there was one.
+    pub fn resume_replayer(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(stalled) = self.replays.stalled.take() else {
+            return false;
+        };
+        self.replays.replayers.push(stalled);
+        self.act(context);
+        true
     }
 
     /// From now on the cleaner frees all that it can.

@@ -1,6 +1,7 @@
 //! The stories of `docs/safety.md`, each played out: a small cluster, a script, an assertion.
 
 mod detection;
+mod drops;
 mod end_of_the_log;
 mod fencing;
 mod group;
@@ -11,6 +12,7 @@ mod recovery;
 mod refusals;
 mod replication;
 mod stage;
+mod tries;
 mod windows;
 
 use planted::Mutant;
@@ -100,6 +102,10 @@ pub const ALL: &[Scenario] = scenarios![
     lies::safety_34_who_forges_is_named,
     windows::window_of_one_client_moves_on_after_a_kill,
     windows::windows_of_several_clients_move_on_after_a_pause,
+    tries::safety_36_a_stalled_try_leaves_a_decided_replay_alone,
+    tries::safety_36_a_late_order_leaves_a_finished_replay_alone,
+    drops::safety_37_a_read_that_races_a_drop_calls_nothing_absent,
+    drops::safety_37_a_scan_that_races_a_drop_leaves_nothing_out,
     refusals::refusal_a_quota_holds_through_a_recovery,
     refusals::refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusals::refusal_a_write_may_have_run_before_its_table_was_dropped,

@@ -27,6 +27,8 @@ pub(super) const REPLICAS: u8 = 2;
 const SEGMENT: u32 = 8 << 10;
 /// Frames of each backup.
 const FRAMES: u32 = 256;
+/// Bytes of a partition: more than any log has.
+const PARTITION: u64 = 1 << 30;
 
 /// A cluster with one master and a script.
 #[derive(Debug)]
@@ -48,22 +50,27 @@ pub struct ScenarioStage {
 impl ScenarioStage {
     /// A cluster with so many backups and two clients, ready to serve.
     pub fn new(backups: usize, lines: Lines) -> Result<Self, String> {
-        Self::build(REPLICAS, 1, backups, FRAMES, lines)
+        Self::build(REPLICAS, 1, backups, FRAMES, PARTITION, lines)
     }
 
     /// The same, with another number of copies.
     pub fn with(replicas: u8, backups: usize, lines: Lines) -> Result<Self, String> {
-        Self::build(replicas, 1, backups, FRAMES, lines)
+        Self::build(replicas, 1, backups, FRAMES, PARTITION, lines)
     }
 
     /// The same, whose backups have so many frames.
     pub fn with_frames(frames: u32, backups: usize, lines: Lines) -> Result<Self, String> {
-        Self::build(REPLICAS, 1, backups, frames, lines)
+        Self::build(REPLICAS, 1, backups, frames, PARTITION, lines)
     }
 
     /// The same with a group of so many coordinators.
     pub fn with_group(group: u32, backups: usize, lines: Lines) -> Result<Self, String> {
-        Self::build(REPLICAS, group, backups, FRAMES, lines)
+        Self::build(REPLICAS, group, backups, FRAMES, PARTITION, lines)
+    }
+
+    /// The same, where every master gets a partition of a crashed master's log.
+    pub fn with_small_partitions(backups: usize, lines: Lines) -> Result<Self, String> {
+        Self::build(REPLICAS, 1, backups, FRAMES, 1, lines)
     }
 
     fn build(
@@ -71,6 +78,7 @@ impl ScenarioStage {
         group: u32,
         backups: usize,
         frames: u32,
+        partition_bytes: u64,
         lines: Lines,
     ) -> Result<Self, String> {
         let mut world = World::new(WorldConfig {
@@ -89,7 +97,7 @@ impl ScenarioStage {
                 late: (0, 0),
             },
             sync: vec![(500, 600)],
-            partition_bytes: 1 << 30,
+            partition_bytes,
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(10),
             lines,
