@@ -13,6 +13,10 @@ planted::mutants! {
     RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
     /// Coordinator: after a rescue, lists and maps look older than those of the lost coordinators.
     RESCUE_KEEPS_VERSIONS = "rescue-keeps-versions",
+    /// Coordinator: after a rescue, a server gets an id that the lost coordinators have issued.
+    RESCUE_REUSES_SERVER_IDS = "rescue-reuses-server-ids",
+    /// Coordinator: after a rescue, a try gets a number that the lost coordinators have ordered.
+    RESCUE_REUSES_TRIES = "rescue-reuses-tries",
     /// Coordinator: an empty group makes a new cluster although nobody asked for one.
     FOUND_UNASKED = "found-unasked",
     /// Coordinator: a leader does not say who the coordinators are.

@@ -122,6 +122,14 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
         "coordinator/tests/core/rescue.rs: as above",
     ),
     (
+        coordinator::RESCUE_REUSES_SERVER_IDS,
+        "coordinator/tests/core/rescue.rs: as above",
+    ),
+    (
+        coordinator::RESCUE_REUSES_TRIES,
+        "coordinator/tests/core/rescue.rs: as above",
+    ),
+    (
         coordinator::FOUND_UNASKED,
         "coordinator/tests/core/lost_disks.rs: no run loses the disks of all coordinators",
     ),

@@ -38,6 +38,10 @@ pub use servers::{RecordedEpoch, Server, Servers};
 pub use tables::{TableRecord, Tables};
 pub(crate) use tables::{grant, takeover_of};
 
+/// More servers, tables or tries of one recovery than lost coordinators can have numbered without
+/// the survivor of a rescue.
+const SKIPPED_IDS: u32 = 1 << 20;
+
 /// What never changes in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constants {
@@ -199,11 +203,17 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Raises versions, table ids and client ids above any that lost coordinators published.
+    /// Raises all versions and ids above any that lost coordinators published (SAFETY 38).
     pub(crate) fn skip_versions(&mut self, skipped: u64) {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);
         self.clients.skip_ids(skipped);
+        if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
+            self.servers.skip_ids();
+        }
+        if !mutants::RESCUE_REUSES_TRIES.is_planted() {
+            self.skip_tries();
+        }
     }
 
     fn list_changed(&mut self) {

@@ -19,8 +19,8 @@ use ramkeep_wire::order::{LogEnd, LostTablet, TabletGrant};
 use ramkeep_wire::{HeldTry, LogPosition, ServerId, TableId, TryId};
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use super::tables::{Tables, grant, takeover_of};
+use super::{SKIPPED_IDS, State};
 use crate::command::{Applied, CommandOutcome};
 use crate::limits::MAX_PLANNED_TABLETS;
 use crate::mutants;
@@ -60,7 +60,7 @@ impl RecoveryRecord {
 pub struct PlannedRecoveries {
     changes: u64,
     by_master: BTreeMap<ServerId, RecoveryRecord>,
-    /// Tries of plans that were given up: numbers are not used twice.
+    /// Tries of plans that were given up, or lost in a rescue: numbers are not used twice.
     tried: BTreeMap<ServerId, u32>,
 }
 
@@ -95,6 +95,22 @@ fn invalid(why: impl Into<String>) -> Refused {
 }
 
 impl State {
+    /// Skips the numbers of tries that lost coordinators may have ordered. They may have declared
+    /// any master crashed, and a recovery master knows a try by its number alone.
+    pub(super) fn skip_tries(&mut self) {
+        let PlannedRecoveries {
+            by_master, tried, ..
+        } = &mut self.recoveries;
+        let masters = self.servers.iter();
+        for (id, _) in masters.filter(|(_, server)| server.roles.master && !server.recovered) {
+            let attempts = match by_master.get_mut(&id) {
+                Some(record) => &mut record.attempts,
+                None => tried.entry(id).or_default(),
+            };
+            *attempts = attempts.saturating_add(SKIPPED_IDS);
+        }
+    }
+
     pub(super) fn plan_recovery(
         &mut self,
         master: ServerId,

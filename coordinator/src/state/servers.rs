@@ -18,7 +18,7 @@ use ramkeep_wire::limits::{MAX_ADDRESS, MAX_EPOCH, MAX_REPLICAS, MAX_SERVERS, is
 use ramkeep_wire::{BootId, ListVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{SKIPPED_IDS, State};
 use crate::command::{Applied, CommandOutcome};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
@@ -209,6 +209,12 @@ impl Servers {
     #[must_use]
     pub fn was_issued(&self, server: ServerId) -> bool {
         (1..=self.last).contains(&server.0)
+    }
+
+    /// Skips ids that lost coordinators may have issued. Those servers count as crashed, so they
+    /// can enlist again with their directories.
+    pub(super) fn skip_ids(&mut self) {
+        self.last += u64::from(SKIPPED_IDS);
     }
 
     fn issue(&mut self, server: Server) -> ServerId {

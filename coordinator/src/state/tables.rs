@@ -23,7 +23,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, MapVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{SKIPPED_IDS, State};
 use crate::command::{Applied, CommandOutcome, Principal};
 use crate::limits::{KEPT_TABLETS, MAX_MAP_BYTES, TABLE_BYTES, TABLET_BYTES};
 
@@ -189,8 +189,7 @@ impl Tables {
     /// these tables lack, so everything counts as changed afterwards. Table ids are skipped too:
     /// masters and clients may still have a table whose creation was lost.
     pub(super) fn skip_versions(&mut self, skipped: u64) {
-        const SKIPPED_TABLES: u32 = 1 << 20;
-        self.last = self.last.saturating_add(SKIPPED_TABLES);
+        self.last = self.last.saturating_add(SKIPPED_IDS);
         self.version.0 += skipped;
         self.removed = self.version;
         self.by_change.clear();

@@ -3,9 +3,10 @@
 use paxos::{Record, Stored};
 use ramkeep_coordinator::journal::JournalOwner;
 use ramkeep_coordinator::rescue::{Rescue, RescueError, RescueSeat, rescue};
-use ramkeep_wire::coordinator::Answer;
-use ramkeep_wire::{Ballot, PeerId};
+use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request};
+use ramkeep_wire::{Ballot, PeerId, ServerId};
 
+use crate::recovery::cast;
 use crate::world::*;
 
 fn place(world: &World, peer: u32) -> RescueSeat {
@@ -157,7 +158,65 @@ fn a_rescue_reuses_no_id_of_a_table_or_client() {
     assert!(new.unwrap().table.table.0 > 1 << 20);
 }
 
+/// Rescues a lone coordinator from an earlier state of its disk, which lacks the later decisions.
+fn rescue_from(world: &mut World, earlier: Stored) {
+    let rescued = rescue(&[place(world, ALONE)], earlier).unwrap();
+    world.stop(ALONE);
+    put(world, ALONE, &rescued);
+    world.restart();
+}
+
+#[test]
+fn a_rescue_reuses_no_id_of_a_server() {
+    let mut world = World::alone();
+    world.enlist(1);
+    let earlier = world.machines[&ALONE].disk.clone();
+    let unknown = world.enlist(2);
+    rescue_from(&mut world, earlier);
+    assert!(world.enlist(3) > unknown);
+    // The server that only the lost coordinators knew stops, and joins again with its directory.
+    assert_eq!(world.beat(unknown), Answer::Refused(Refused::Crashed));
+    let again = world.answer(Request::Enlist(Enlist {
+        replaces: Some(unknown),
+        ..enlistment(4)
+    }));
+    assert!(matches!(again, Answer::Enlisted { .. }), "{again:?}");
+}
+
+/// The number of the last try at a master's log.
+fn last_try(world: &World, master: ServerId) -> Option<u32> {
+    let parts = &world.state().recoveries().by_master(master)?.partitions;
+    parts.iter().map(|part| part.attempt).max()
+}
+
+/// A recovery master would answer an order with the result of another try that has its number.
+#[test]
+fn a_rescue_reuses_no_number_of_a_try() {
+    for knows_the_plan in [false, true] {
+        let (mut world, [m, ..], _) = cast();
+        world.behave(&Behaviour::Goes);
+        let mut earlier = world.machines[&ALONE].disk.clone();
+        world.kill(m);
+        world.until("planned", |world| last_try(world, m).is_some());
+        let mut known = None;
+        if knows_the_plan {
+            earlier = world.machines[&ALONE].disk.clone();
+            known = last_try(&world, m);
+            world.behave(&Behaviour::Cannot("a fault".into()));
+            world.until("tried again", |world| last_try(world, m) > known);
+        }
+        let lost = last_try(&world, m);
+        rescue_from(&mut world, earlier);
+        world.until("tried anew", |world| last_try(world, m) > known);
+        assert!(last_try(&world, m) > lost, "{knows_the_plan}");
+        world.behave(&Behaviour::Recovers);
+        world.until_recovered(&[m]);
+    }
+}
+
 planted::caught! {
+    ramkeep_coordinator::mutants::RESCUE_REUSES_SERVER_IDS => a_rescue_reuses_no_id_of_a_server,
+    ramkeep_coordinator::mutants::RESCUE_REUSES_TRIES => a_rescue_reuses_no_number_of_a_try,
     ramkeep_coordinator::mutants::RESCUE_FORGETS => one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost,
     ramkeep_coordinator::mutants::RESCUE_KEEPS_GENERATION => those_who_were_lost_can_form_no_quorum_against_it,
     ramkeep_coordinator::mutants::RESCUE_KEEPS_VERSIONS => servers_and_clients_believe_one_that_is_rescued,
