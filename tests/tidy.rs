@@ -3,6 +3,7 @@
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -151,6 +152,38 @@ fn nothing_is_left_half_done() {
         }
     }
     assert_none("no unfinished places", &findings);
+}
+
+#[test]
+fn no_match_over_entry_types_would_skip_a_new_one() {
+    let kinds = [
+        "Object",
+        "Tombstone",
+        "Completion",
+        "SafeVersion",
+        "Digest",
+        "Active",
+    ];
+    let mut findings = BTreeSet::new();
+    for source in sources().iter().filter(|one| !one.path.contains("tests")) {
+        let is_definition = source.path == "wire/src/entry.rs";
+        let name = if is_definition { "Self" } else { "Entry" };
+        let lines: Vec<(usize, &str)> = code(&source.text).collect();
+        for (at, (_, line)) in lines.iter().enumerate() {
+            let (indent, arm) = line.split_at(line.len() - line.trim_start().len());
+            let is_of = |kind: &&str| arm.starts_with(&format!("{name}::{kind}("));
+            if !arm.starts_with(name) || !kinds.iter().any(is_of) {
+                continue;
+            }
+            let inside = |(number, line): &(usize, &str)| {
+                Some((*number, line.strip_prefix(indent)?.starts_with("_ =>")))
+            };
+            let catch_alls = lines[at..].iter().map_while(inside).filter(|(_, is)| *is);
+            findings.extend(catch_alls.map(|(number, _)| format!("{}:{number}", source.path)));
+        }
+    }
+    let findings: Vec<String> = findings.into_iter().collect();
+    assert_none("a match names every type of entry", &findings);
 }
 
 #[test]

@@ -609,7 +609,9 @@ impl Entry<'_> {
             Self::Object(o) => Some((o.table, hasher.hash(o.table, o.key))),
             Self::Tombstone(t) => Some((t.table, hasher.hash(t.table, t.key))),
             Self::Completion(c) => Some((c.table, c.hash)),
-            _ => None,
+            Self::SafeVersion(_) | Self::SegmentHeader(_) | Self::Digest(_) | Self::Active(_) => {
+                None
+            }
         }
     }
 }

@@ -391,7 +391,12 @@ impl Replayer {
 fn digest_of(segment: &VerifiedSegment<'_>) -> Option<Vec<DigestItem>> {
     let digests = segment.entries().filter_map(|(_, entry)| match entry {
         Entry::Digest(digest) => Some(digest),
-        _ => None,
+        Entry::Object(_)
+        | Entry::Tombstone(_)
+        | Entry::Completion(_)
+        | Entry::SafeVersion(_)
+        | Entry::SegmentHeader(_)
+        | Entry::Active(_) => None,
     });
     let counts = match mutants::FIRST_DIGEST_COUNTS.is_planted() {
         true => digests.min_by_key(|_| 0),

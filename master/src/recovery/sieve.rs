@@ -53,7 +53,11 @@ impl Sieve {
                     let highest = acks.entry(call.client).or_insert(found);
                     *highest = found.max(*highest);
                 }
-                _ => {}
+                Entry::Object(_)
+                | Entry::Tombstone(_)
+                | Entry::SegmentHeader(_)
+                | Entry::Digest(_)
+                | Entry::Active(_) => {}
             }
         }
         for_all.extend(acks.into_values().map(|(_, entry)| entry));

@@ -64,7 +64,10 @@ impl Replayed {
                 self.safe = self.safe.max(*version);
                 return;
             }
-            _ => return,
+            Entry::Completion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => return,
         };
         // Objects that expire have a checker of their own.
         if !counts(&place) || lifetimes::number_of(&place.1).is_some() {

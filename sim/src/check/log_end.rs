@@ -215,7 +215,11 @@ fn read_head(segment: VerifiedSegment<'_>) -> Head<'_> {
             Entry::Digest(digest) => head.digest = Some(digest.iter().collect()),
             // Entries written during the roll over precede the active mark.
             Entry::Active(_) => head.active = true,
-            _ => {}
+            Entry::Object(_)
+            | Entry::Tombstone(_)
+            | Entry::Completion(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_) => {}
         }
     }
     head

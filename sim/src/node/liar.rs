@@ -322,7 +322,12 @@ fn forge(bytes: &mut [u8]) {
     let found = entries(bytes).map_while(Result::ok);
     let mut objects = found.filter_map(|(at, entry)| match entry {
         Entry::Object(object) => Some((at, object)),
-        _ => None,
+        Entry::Tombstone(_)
+        | Entry::Completion(_)
+        | Entry::SafeVersion(_)
+        | Entry::SegmentHeader(_)
+        | Entry::Digest(_)
+        | Entry::Active(_) => None,
     });
     let Some((at, object)) = objects.next() else {
         return;

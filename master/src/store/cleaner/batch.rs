@@ -142,13 +142,15 @@ impl RelocationBatch {
 /// The key hash and kind of an entry; `None` for kinds that are never relocated.
 #[inline]
 fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
-    let (_, hash) = entry.place(hasher)?;
     let what = match entry {
         Entry::Object(object) => What::Object(object.replaces),
         Entry::Tombstone(dead) => What::Tombstone(dead.table, dead.segment),
         Entry::Completion(one) => What::Completion(one.table, one.client, one.rpc),
-        _ => return None,
+        Entry::SafeVersion(_) | Entry::SegmentHeader(_) | Entry::Digest(_) | Entry::Active(_) => {
+            return None;
+        }
     };
+    let (_, hash) = entry.place(hasher)?;
     Some((hash, what))
 }
 
@@ -236,7 +238,7 @@ impl Writer {
             (What::Tombstone(_, victim), _) => (Some(victim), len),
             (What::Object(_), NewEntry::Tombstone(dead)) => (Some(dead.segment), len),
             (What::Object(victim), NewEntry::Verbatim(_)) => (victim, OPTIONAL_LEN),
-            _ => (None, 0),
+            (What::Object(_) | What::Completion(..), _) => (None, 0),
         };
         if let Some(victim) = victim.and_then(|victim| self.log.slot_of(victim)) {
             self.log.usage_mut().add_tombstone(slot, victim, takes);

@@ -41,24 +41,28 @@ impl Replay {
             if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
                 return at;
             }
-            if let Entry::SafeVersion(version) = entry {
-                self.safe = self.safe.max(version);
-            }
-            if let Entry::Completion(completion) = &entry {
-                let position = LogPosition::new(id, segment.origin(at));
-                calls::note(&mut self.calls, tablets, completion, position);
-            }
-            if !matches!(entry, Entry::Object(_) | Entry::Tombstone(_)) {
-                continue;
-            }
+            let removed = match &entry {
+                Entry::Object(_) => None,
+                Entry::Tombstone(dead) => Some(dead.version),
+                Entry::Completion(completion) => {
+                    let position = LogPosition::new(id, segment.origin(at));
+                    calls::note(&mut self.calls, tablets, completion, position);
+                    continue;
+                }
+                Entry::SafeVersion(version) => {
+                    self.safe = self.safe.max(*version);
+                    continue;
+                }
+                Entry::SegmentHeader(_) | Entry::Digest(_) | Entry::Active(_) => continue,
+            };
             let Some((table, hash)) = entry.place(tablets.hasher()) else {
                 continue;
             };
             let Some(tablet) = tablets.tablet_of(table, hash) else {
                 continue;
             };
-            if let Entry::Tombstone(dead) = entry {
-                self.safe = self.safe.max(dead.version.next());
+            if let Some(version) = removed {
+                self.safe = self.safe.max(version.next());
             }
             let before = LogPosition::new(id, segment.origin(at)) < tablet.takeover;
             if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
@@ -77,7 +81,7 @@ impl Replay {
                 offset: at as u32,
                 len: len as u32,
                 hash,
-                is_object: matches!(entry, Entry::Object(_)),
+                is_object: removed.is_none(),
             });
         }
         contents.len()
@@ -150,7 +154,7 @@ impl Replay {
         }
         for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
             let Ok((Entry::Tombstone(dead), _)) = entry::read_again(bytes(wanted)) else {
-                continue;
+                unreachable!("a batch has only objects and tombstones");
             };
             let owned = owned(dead.table, dead.key, wanted.hash);
             writer.replay_tombstone(guard, owned, dead.version, tombstones)?;

@@ -71,9 +71,6 @@ impl Replay {
         let winners = self.winners.get_or_insert_with(|| Winners::new(*key));
         for (at, entry) in segment.entries() {
             let at_position = LogPosition::new(segment.claim().segment, segment.origin(at));
-            if let Entry::Completion(completion) = &entry {
-                calls::note(&mut self.calls, &self.tablets, completion, at_position);
-            }
             let found = match &entry {
                 Entry::Object(object) => {
                     let len = entry::entry_len(&segment.contents()[at..]).unwrap_or(0);
@@ -83,7 +80,14 @@ impl Replay {
                     (object.table, object.key, object.version, takes)
                 }
                 Entry::Tombstone(dead) => (dead.table, dead.key, dead.version, None),
-                _ => continue,
+                Entry::Completion(completion) => {
+                    calls::note(&mut self.calls, &self.tablets, completion, at_position);
+                    continue;
+                }
+                Entry::SafeVersion(_)
+                | Entry::SegmentHeader(_)
+                | Entry::Digest(_)
+                | Entry::Active(_) => continue,
             };
             let (table, key, version, takes) = found;
             let place = entry.place(self.tablets.hasher());

@@ -257,7 +257,11 @@ impl Finder {
                     match entry {
                         Entry::Digest(digest) => facts.digest = Some(digest.iter().collect()),
                         Entry::Active(_) => facts.active = true,
-                        _ => {}
+                        Entry::Object(_)
+                        | Entry::Tombstone(_)
+                        | Entry::Completion(_)
+                        | Entry::SafeVersion(_)
+                        | Entry::SegmentHeader(_) => {}
                     }
                 }
                 self.facts.insert(proved(replica), facts);
