@@ -116,7 +116,7 @@ pub struct Frames<S> {
     boot: BootId,
     superblock: Superblock,
     superblock_slot: usize,
-    /// The last sequence number used in a certificate slot.
+    /// No certificate slot in the store has a higher sequence number.
     sequence: u64,
     /// Per frame, the slot that holds its state.
     active: Vec<u8>,

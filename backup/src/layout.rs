@@ -25,8 +25,9 @@
 //!    other holds the state (SAFETY 15).
 //! 2. A certificate slot names its own replica. So a reused frame cannot attach an old certificate
 //!    to a new replica.
-//! 3. Sequence numbers are never used twice in one file. 0 means an empty slot. Numbers from
-//!    [`MAX_SEQUENCE`] on are rejected, so that incrementing never overflows.
+//! 3. A new sequence number is above all that are in the file; those of freed frames may return
+//!    after a restart. 0 means an empty slot. Numbers from [`MAX_SEQUENCE`] on are rejected, so
+//!    that incrementing never overflows.
 
 use ramkeep_wire::bytes::{FieldWriter, Reader, Short};
 use ramkeep_wire::checksum::crc32c;
