@@ -241,7 +241,8 @@ fn a_client_that_reconnects_sends_again_and_reports_no_trouble() {
     bench.session.reconnect(bench.now);
     bench.drain();
     assert_eq!((bench.sent().len(), bench.asked().len()), (1, 1));
-    assert_eq!((bench.session.trouble(), bench.result(op)), (None, None));
+    assert_eq!(bench.result(op), None);
+    assert_eq!(bench.session.trouble(), None);
 }
 
 #[test]
