@@ -46,7 +46,7 @@ impl Obstacle {
             }
             ConnectError::Handshake { error, .. } => match error {
                 HandshakeError::Tls(_) | HandshakeError::NoCredentials => return Self::Credentials,
-                HandshakeError::NotACoordinator => return Self::NotACoordinator,
+                HandshakeError::NotACoordinator(_) => return Self::NotACoordinator,
                 HandshakeError::Io(error) => error.get_ref().and_then(|why| why.downcast_ref()),
                 error => error.refusal(),
             },

@@ -41,7 +41,7 @@ pub enum HandshakeError {
     Hello(#[from] HelloError),
     /// The peer wants to be told the cluster, which only a server does.
     #[error("that is a server, not a coordinator; give the address of a coordinator")]
-    NotACoordinator,
+    NotACoordinator(Refusal),
     /// The peer was silent for too long.
     #[error("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}")]
     Timeout,
@@ -62,11 +62,8 @@ impl HandshakeError {
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
             Self::Hello(error) => Some(error.refusal()),
-            Self::Io(_)
-            | Self::Tls(_)
-            | Self::NoCredentials
-            | Self::NotACoordinator
-            | Self::Timeout => None,
+            Self::NotACoordinator(refusal) => Some(refusal),
+            Self::Io(_) | Self::Tls(_) | Self::NoCredentials | Self::Timeout => None,
         }
     }
 
@@ -96,7 +93,7 @@ impl HandshakeError {
         use rustls::Error::{AlertReceived, InvalidCertificate};
         match self {
             Self::Tls(error) => matches!(error, AlertReceived(_) | InvalidCertificate(_)),
-            Self::NoCredentials | Self::NotACoordinator => true,
+            Self::NoCredentials | Self::NotACoordinator(_) => true,
             Self::Hello(error) => error.refusal().is_final(),
             Self::Io(_) | Self::Timeout => false,
         }

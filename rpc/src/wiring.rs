@@ -245,7 +245,7 @@ impl<H: WireHandler> EventSource for WireReceiver<H> {
 /// Classifies a failure to connect.
 pub(crate) fn attempt(error: &ConnectError) -> Attempt {
     use io::ErrorKind::{ConnectionRefused, NotFound};
-    if let Some(refusal) = error.refusal() {
+    if let Some(refusal) = error.refusal().filter(|_| !error.is_no_coordinator()) {
         return Attempt::Refused(refusal.clone());
     }
     match error {

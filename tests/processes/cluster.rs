@@ -163,6 +163,9 @@ fn a_server_says_itself_how_it_is_also_without_a_coordinator() {
     assert!(server["backup"]["frames"].as_u64().unwrap() > 0);
     assert_eq!(backup["master"], Value::Null);
     assert_eq!(backup["backup"]["used"], 1);
+    let address = &cluster.of_role("server")[0].address;
+    let mistaken = cluster.run(&["get", "t", "key", "--coordinators", address]);
+    mistaken.assert_failed(4, "a server, not a coordinator");
 }
 
 #[test]

@@ -68,9 +68,21 @@ impl ConnectError {
     #[must_use]
     pub fn other_cluster(&self) -> Option<ClusterId> {
         match self.refusal()? {
-            Refusal::Cluster(cluster) => Some(*cluster),
+            Refusal::Cluster(cluster) if !self.is_no_coordinator() => Some(*cluster),
             _ => None,
         }
+    }
+
+    /// Whether a process that looked for a coordinator has met a server.
+    pub(crate) fn is_no_coordinator(&self) -> bool {
+        use HandshakeError::NotACoordinator;
+        matches!(
+            self,
+            Self::Handshake {
+                error: NotACoordinator(_),
+                ..
+            }
+        )
     }
 
     /// Whether a retry will fail in the same way until the configuration changes.
@@ -131,8 +143,8 @@ impl Link {
             && [to, identity.party()].map(Party::as_server) == [None; 2];
         let connected = connector.connect(&NAMES).await;
         connected.map_err(|error| match error.refusal() {
-            Some(Refusal::Cluster(_) | Refusal::NoCluster) if seeks_cluster => {
-                connector.no_link(HandshakeError::NotACoordinator)
+            Some(refusal @ (Refusal::Cluster(_) | Refusal::NoCluster)) if seeks_cluster => {
+                connector.no_link(HandshakeError::NotACoordinator(refusal.clone()))
             }
             _ => error,
         })
