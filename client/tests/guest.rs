@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use common::Cluster;
+use common::{Cluster, Fault};
 use ramkeep_client::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::limits::MAX_VALUE;
@@ -86,6 +86,9 @@ async fn futures_that_rest_keep_no_bytes_from_others() {
 async fn futures_that_rest_keep_no_slots_from_others() {
     let cluster = Cluster::start(1);
     let table = table(&cluster, PollMode::Adaptive).await;
+    cluster.order(&[Fault::Silence]);
+    let patient = table.with_deadline(2 * PATIENCE);
+    let _never_answered = begun(patient.read("k")).await;
     let (keys, mut resting) = (vec!["k"; 4_096], Vec::new());
     for _ in 0..MAX_PENDING / keys.len() {
         resting.push(begun(table.multi_read(&keys)).await);

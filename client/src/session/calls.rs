@@ -116,6 +116,12 @@ impl OpenCalls {
         }
     }
 
+    /// Drops the call's waker.
+    #[cfg(feature = "shell")]
+    pub(crate) fn unfollow(&mut self, id: CallId) {
+        self.calls[id.0 as usize].waker = None;
+    }
+
     /// Takes the first waiting call that may lead, with its waker.
     pub(crate) fn next_leader(&mut self) -> Option<(CallId, Waker)> {
         while let Some(id) = self.followers.pop_front() {

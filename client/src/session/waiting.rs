@@ -20,6 +20,12 @@ impl<L: Clone> ClientSession<L> {
         self.calls.follow(call, waker);
     }
 
+    /// Undoes [`ClientSession::follow`].
+    #[cfg(feature = "shell")]
+    pub(crate) fn unfollow(&mut self, call: CallId) {
+        self.calls.unfollow(call);
+    }
+
     /// Chooses a waiting call as the next leader and wakes it. `None`: no waiting call may lead.
     pub fn pass_lead(&mut self) -> Option<CallId> {
         let (call, waker) = self.calls.next_leader()?;

@@ -168,13 +168,12 @@ impl LaneState {
 
     /// Whether a caller waits for anything.
     pub(super) fn has_callers(&self) -> bool {
-        self.session.has_callers() || !self.queue.is_empty() || !self.giving_way.is_empty()
+        self.session.has_callers() || !self.queue.is_empty()
     }
 
     /// Wakes every caller that waits.
     pub(super) fn wake_callers(&mut self) {
         self.session.wake_callers();
-        (self.giving_way.drain(..)).for_each(|waker| self.session.wake(waker));
         self.queue.wake_all(|waker| self.session.wake(waker));
     }
 }

@@ -6,7 +6,8 @@
 //! # Invariants
 //! 1. A caller passes an earlier one only if it needs nothing of what the earlier one lacks.
 //! 2. A caller keeps its ticket until it begins, however often it has to wait.
-//! 3. A future that nobody polls keeps no room from others while nothing is under way.
+//! 3. A future that nobody polls keeps room from others for at most [`MAX_STANDSTILL`] in which
+//!    the queue does not move.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -16,8 +17,10 @@ use ramkeep_wire::Micros;
 
 use crate::core::Room;
 
-/// Reservations end when nothing is under way and no caller has begun for this long.
-const MAX_STANDSTILL: Duration = Duration::from_millis(5);
+/// Reservations end when the queue has not moved for this long, and nothing is under way.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+/// They end after this long even if operations are under way: those may wait for a recovery.
+const MAX_STANDSTILL: Duration = Duration::from_millis(100);
 
 /// A caller's place in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +44,8 @@ pub(super) struct RoomQueue {
     reserved: Room,
     /// A caller was admitted or has begun since the last check.
     has_moved: bool,
+    /// The last check that found a move, or ended the reservations.
+    still_since: Micros,
     /// The time of the next check. `None`: the queue is empty.
     check_at: Option<Micros>,
     /// No deadline of a caller is earlier.
@@ -68,7 +73,8 @@ impl RoomQueue {
     /// Queues a caller at the place of its ticket.
     pub(super) fn join(&mut self, now: Micros, ticket: Ticket, need: Room, deadline: Micros) {
         if self.is_empty() {
-            (self.check_at, self.deadline) = (Some(now + MAX_STANDSTILL), deadline);
+            (self.check_at, self.deadline) = (Some(now + CHECK_EVERY), deadline);
+            self.still_since = now;
         }
         self.deadline = self.deadline.min(deadline);
         let kind = usize::from(need.rpc_ids > 0) + 2 * usize::from(need.requests > 0);
@@ -153,8 +159,12 @@ impl RoomQueue {
         }
         let mut stands_still = false;
         if self.check_at.is_some_and(|at| at <= now) {
-            self.check_at = Some(now + MAX_STANDSTILL);
-            stands_still = !std::mem::take(&mut self.has_moved) && is_idle;
+            self.check_at = Some(now + CHECK_EVERY);
+            let has_moved = std::mem::take(&mut self.has_moved);
+            stands_still = !has_moved && (is_idle || now >= self.still_since + MAX_STANDSTILL);
+            if has_moved || stands_still {
+                self.still_since = now;
+            }
         }
         if stands_still {
             self.admitted.clear();
@@ -232,7 +242,7 @@ mod tests {
     #[test]
     fn an_unused_reservation_ends_only_at_a_standstill() {
         let (mut queue, [resting, next]) = queue_of([write(8), write(8)]);
-        let after = |checks| Micros(0) + MAX_STANDSTILL * checks;
+        let after = |checks| Micros(0) + CHECK_EVERY * checks;
         assert_eq!(admitted(&mut queue, FREE), [resting]);
         assert!(!queue.check(after(1), true, drop), "it was just admitted");
         assert!(!queue.check(after(2), false, drop), "room will come free");

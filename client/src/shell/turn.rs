@@ -78,6 +78,8 @@ impl Lane {
         }
         if turn.stage == TurnStage::GivingWay {
             spin::note_gave_way(clock::now());
+            // Its answer must not wake the task again: that would cut the next pause short.
+            state.session.unfollow(turn.call);
         }
         if turn.stage != TurnStage::Asleep && !state.session.is_over(turn.call) {
             turn.stage = self.take_turn(&mut state, turn, begun.unwrap_or_else(clock::now));
@@ -91,6 +93,7 @@ impl Lane {
                 state.sleep(&mut turn.yields, cx.waker());
             }
             TurnStage::GivingWay if runs_timers(cx.waker()) => {
+                state.session.follow(turn.call, cx.waker());
                 state.give_way(&mut turn.yields, cx.waker());
             }
             TurnStage::Sending | TurnStage::Polling | TurnStage::GivingWay => {
