@@ -10,6 +10,7 @@ use std::io::{BufRead, Cursor, Read};
 
 use serde_json::Value;
 
+use super::doubts::Doubts;
 use super::input::{InputBytes, beginning, not_utf8};
 use super::text::{MAX_LINE, TextLine, TextLines};
 
@@ -27,17 +28,24 @@ pub(super) struct JsonRow {
 /// The values of a file, in order. An error names its line.
 pub(super) type JsonRows = Box<dyn Iterator<Item = Result<JsonRow, String>>>;
 
-/// One value on each line that is not blank.
-pub(super) fn of_lines(lines: TextLines) -> JsonRows {
+/// One value on each line that is not blank. With `tolerant`, a line that is not JSON is noted
+/// there and taken as it is: Python writes `NaN`, for instance.
+pub(super) fn of_lines(lines: TextLines, tolerant: Option<Doubts>) -> JsonRows {
     let is_blank = |line: &TextLine| line.bytes.trim_ascii().is_empty();
     let lines = lines.filter(move |line| !line.as_ref().is_ok_and(is_blank));
-    Box::new(lines.map(|line| {
+    Box::new(lines.map(move |line| {
         let line = line?;
-        let json = serde_json::from_str(line.text()?).map_err(|error| {
+        let json = serde_json::from_str(line.text()?).or_else(|error| {
             let why = error.to_string().replace("line 1 column", "column");
+            if let Some(doubts) = &tolerant {
+                let what =
+                    format!("not JSON ({why}), and stored as it is; --format jsonl refuses it");
+                doubts.note("format", line.number, &what);
+                return Ok(Value::Null);
+            }
             let advice = "put one value on each line, give --format json for an array, leave out \
                           a title with --skip-lines, or use --format lines";
-            format!("line {}: not JSON ({why}); {advice}", line.number)
+            Err(format!("line {}: not JSON ({why}); {advice}", line.number))
         })?;
         Ok(JsonRow {
             json,
@@ -48,18 +56,30 @@ pub(super) fn of_lines(lines: TextLines) -> JsonRows {
     }))
 }
 
-/// The values of a file in any layout. `input` begins after `skipped` lines.
-pub(super) fn of_any_layout(mut input: InputBytes, skipped: u64) -> Result<JsonRows, String> {
+/// The values of a file in any layout. `input` begins after `skipped` lines. `tolerant` is for
+/// [`of_lines`].
+pub(super) fn of_any_layout(
+    mut input: InputBytes,
+    skipped: u64,
+    tolerant: Option<Doubts>,
+) -> Result<JsonRows, String> {
     let start = beginning(&mut input, MAX_LINE as u64)?;
     let text = start.trim_ascii();
     let first = text.split(|byte| matches!(byte, b'\n' | b'\r')).next();
     let first = first.unwrap_or_default();
     // An array that is alone in its file holds the rows. Followed by more lines, it is a row.
     let is_one_array = text.starts_with(b"[") && first.len() == text.len();
-    let is_lines = !is_one_array && serde_json::from_slice::<Value>(first).is_ok();
+    let is_whole = match serde_json::from_slice::<Value>(first) {
+        Ok(_) => true,
+        Err(error) => {
+            let is_object = matches!(first.trim_ascii(), [b'{', .., b'}']);
+            is_object && error.to_string().starts_with("expected value")
+        }
+    };
+    let is_lines = !is_one_array && is_whole;
     let input = Box::new(Cursor::new(start).chain(input));
     if is_lines {
-        return Ok(of_lines(TextLines::new(input, skipped)));
+        return Ok(of_lines(TextLines::new(input, skipped), tolerant));
     }
     let mut values = JsonValues {
         input,

@@ -109,8 +109,11 @@ impl ReadingArgs {
                     doubts.clone(),
                 )?)?
             }
-            Some(Format::Json) => self.json_rows(json::of_any_layout(input, skipped)?, doubts)?,
-            Some(Format::Jsonl) => self.json_rows(json::of_lines(lines(input)), doubts)?,
+            Some(Format::Json) => {
+                let tolerant = self.key_names().is_none().then(|| doubts.clone());
+                self.json_rows(json::of_any_layout(input, skipped, tolerant)?, doubts)?
+            }
+            Some(Format::Jsonl) => self.json_rows(json::of_lines(lines(input), None), doubts)?,
             Some(Format::Lines) => plain_rows(lines(input)),
             None => self.unnamed_rows(lines(input), doubts)?,
         };
@@ -154,6 +157,12 @@ impl ReadingArgs {
             && values.peek().is_none()
         {
             doubt_lone_value(first, doubts);
+        } else if let Some(first) = first.as_ref().filter(|first| first.position.is_none())
+            && first.json[0].is_object()
+        {
+            let what = "each array is stored as one row; to load the objects in them, take them \
+                        out, as with `jq -c '.[]'`";
+            doubts.note("format", first.line, what);
         }
         let first_json = first.as_ref().map(|one| (&one.json, one.line));
         let is_export = first_json.is_some_and(|(json, line)| self.is_export(json, line, doubts));
@@ -201,7 +210,7 @@ impl ReadingArgs {
         if let Some(first) = lines.peek(0)? {
             let json = serde_json::from_slice(&first.bytes);
             if json.is_ok_and(|json| self.is_export(&json, first.number, doubts)) {
-                return self.json_rows(json::of_lines(lines), doubts);
+                return self.json_rows(json::of_lines(lines, None), doubts);
             }
             let mut tokens = first.bytes.iter().filter(|one| !one.is_ascii_whitespace());
             if let (Some(b'['), None | Some(b'{')) = (tokens.next(), tokens.next()) {

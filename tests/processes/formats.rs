@@ -135,6 +135,10 @@ fn json_lines_and_exports_keep_their_keys_in_a_file_named_json() {
         &[("1", "[1, 2]"), ("2", "[3]")],
         "",
     );
+    let python = [("1", "{\"a\": NaN}"), ("2", "{}")];
+    load.gives("a.json", "{\"a\": NaN}\n{}\n", &python, "line 1: not JSON");
+    let pages = [("1", "[{}]"), ("2", "[{}, {}]")];
+    load.gives("a.json", "[{}]\n[{}, {}]\n", &pages, "stored as one row");
     let export = r#"{"key":"k","value":"v","version":3}"#;
     load.gives("a.json", export, &[("k", "v")], "");
     load.gives("a.json", format!("[{export}]"), &[("k", "v")], "");
