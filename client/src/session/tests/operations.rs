@@ -223,8 +223,10 @@ fn an_operation_is_not_sent_after_its_deadline() {
     let (key, deadline) = (key(false, 0), bench.now + Duration::from_millis(1));
     let op = bench.begin(read(&key), deadline).unwrap();
     bench.now = deadline;
+    bench.drain();
     assert!(bench.sent().is_empty());
     bench.session.handle_tick(deadline);
+    bench.drain();
     assert_eq!(bench.result(op), Some(Err(super::super::LATE)));
     let refused = bench.begin(read(&key), deadline);
     assert_eq!(refused, Err(super::super::LATE.into()));
