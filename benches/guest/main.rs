@@ -26,6 +26,8 @@ const READS: usize = 2_000;
 const TURNS: usize = 7;
 const DEPTH: usize = 8;
 const TICKS: usize = 300;
+/// Timers are rounded up to milliseconds. This period meets every phase of that rounding.
+const PERIOD: Duration = Duration::from_micros(1_010);
 
 /// What a program does with its futures.
 #[derive(Clone, Copy, Debug)]
@@ -147,7 +149,7 @@ async fn run(pattern: Pattern, table: &Table) -> BenchResult<Duration> {
 
 async fn timer_lateness(table: &Table) -> BenchResult<Duration> {
     let timer = tokio::spawn(async {
-        let (mut ticks, mut late) = (interval(Duration::from_millis(1)), Vec::new());
+        let (mut ticks, mut late) = (interval(PERIOD), Vec::new());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for _ in 0..TICKS {
             late.push(ticks.tick().await.elapsed());

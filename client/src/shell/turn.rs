@@ -97,6 +97,11 @@ impl Lane {
                 state.give_way(&mut turn.yields, cx.waker());
             }
             TurnStage::Sending | TurnStage::Polling | TurnStage::GivingWay => {
+                // A worker that sleeps notices its timers up to a millisecond later than one that
+                // has turns, as it would if this call slept.
+                if turn.stage == TurnStage::GivingWay && !park::is_blocking(cx.waker()) {
+                    state.wake_driver();
+                }
                 state.yields_to_driver(&mut turn.yields);
                 Self::release(state);
                 cx.waker().wake_by_ref();
