@@ -53,12 +53,14 @@ pub(super) enum DriverPulse {
     Running,
     /// The watchdog has looked.
     Quiet,
-    /// Callers wait, so the watchdog has woken the driver.
-    Woken,
+    /// Callers wait, so the watchdog has woken the driver. That was so many rounds ago.
+    Woken { rounds: u32 },
     /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
     Silent,
-    /// A caller has yielded in vain, so many rounds of the watchdog ago.
-    Missed { rounds: u32 },
+    /// A caller has yielded in vain.
+    Missed,
+    /// The driver has one last round, in case its runtime has only just resumed.
+    Stranded,
     /// The runtime has dropped the driver.
     Dropped,
 }
@@ -91,7 +93,7 @@ impl LaneState {
         let is_silent = self.pulse == DriverPulse::Silent;
         *yields = if is_silent { *yields + 1 } else { 0 };
         if *yields >= WATCHDOG_YIELDS {
-            self.pulse = DriverPulse::Missed { rounds: 0 };
+            self.pulse = DriverPulse::Missed;
         }
         is_silent
     }

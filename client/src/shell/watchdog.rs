@@ -89,47 +89,44 @@ impl WatchedLane {
     /// Advances the lane's pulse by one round. Returns whether the driver must move.
     fn is_stranded(&mut self, lane: &Lane) -> bool {
         let mut state = lane.lock();
-        let mut stranded = false;
+        let is_gone = matches!(state.pulse, DriverPulse::Stranded | DriverPulse::Dropped);
+        let stranded = is_gone && state.has_callers() && state.place == DriverPlace::Runtime;
         state.pulse = match state.pulse {
-            DriverPulse::Dropped => {
-                stranded = state.has_callers();
-                DriverPulse::Dropped
-            }
+            DriverPulse::Dropped => DriverPulse::Dropped,
             _ if !state.has_callers() => DriverPulse::Quiet,
-            DriverPulse::Running => DriverPulse::Quiet,
+            DriverPulse::Running | DriverPulse::Stranded => DriverPulse::Quiet,
             DriverPulse::Quiet => {
                 state.wake_driver();
                 self.worked = self.work();
-                DriverPulse::Woken
+                DriverPulse::Woken { rounds: 0 }
             }
-            DriverPulse::Woken => {
+            // Callers that yield would only make a busy runtime busier.
+            DriverPulse::Woken { rounds } if WATCHDOG_ROUND * rounds < self.patience() => {
+                DriverPulse::Woken { rounds: rounds + 1 }
+            }
+            DriverPulse::Woken { .. } => {
                 state.wake_callers();
                 DriverPulse::Silent
             }
             DriverPulse::Silent => DriverPulse::Silent,
-            DriverPulse::Missed { rounds } => {
-                // At least one round, in case the runtime has only just resumed.
-                stranded = WATCHDOG_ROUND * rounds >= self.patience();
-                DriverPulse::Missed { rounds: rounds + 1 }
-            }
+            DriverPulse::Missed => DriverPulse::Stranded,
         };
-        if matches!(
+        if !matches!(
             state.pulse,
-            DriverPulse::Missed { .. } | DriverPulse::Dropped
+            DriverPulse::Quiet | DriverPulse::Woken { rounds: 0 }
         ) {
             state.handle_tick(clock::now());
         }
-        let stranded = stranded && state.place == DriverPlace::Runtime;
         Lane::release(state);
         stranded
     }
 
-    /// How long the driver may stay silent after a caller has yielded in vain.
+    /// How long a woken driver may stay silent before the callers are asked to yield to it.
     fn patience(&self) -> Duration {
         let has_workers = self.runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         match has_workers || self.work() != self.worked {
             true => WATCHDOG_PATIENCE,
-            false => WATCHDOG_ROUND,
+            false => Duration::ZERO,
         }
     }
 
@@ -191,9 +188,11 @@ mod tests {
     fn a_runtime_with_workers_keeps_its_driver_for_longer() {
         let runtime = Builder::new_multi_thread().build().unwrap();
         let (lane, mut watched) = watched(&runtime);
-        assert_eq!(rounds(&mut watched, &lane), None);
-        poll(&lane, &mut { WATCHDOG_YIELDS });
-        let rounds = rounds(&mut watched, &lane).unwrap();
-        assert_eq!(WATCHDOG_ROUND * rounds, WATCHDOG_PATIENCE);
+        let asks_callers = |_: &u32| {
+            poll(&lane, &mut 0);
+            !watched.is_stranded(&lane) && lane.lock().pulse == DriverPulse::Silent
+        };
+        let rounds = (0..1_000).find(asks_callers).unwrap();
+        assert_eq!(WATCHDOG_ROUND * (rounds - 2), WATCHDOG_PATIENCE);
     }
 }
