@@ -17,6 +17,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use common::{Cluster, Fault};
+use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::limits::MAX_VALUE;
@@ -48,22 +49,27 @@ async fn begun<F: Future>(future: F) -> Pin<Box<F>> {
 }
 
 #[tokio::test]
-async fn a_call_is_sent_at_once_beside_a_future_that_rests() {
+async fn a_call_needs_no_timer_to_end_beside_a_future_that_rests() {
     let cluster = Cluster::start(1);
     let table = table(&cluster, PollMode::Always).await;
+    let other = BlockingClient::connect([&cluster.coordinator]).unwrap();
+    let observer = other.table("t").unwrap();
     let _ = tokio::join!(table.read("a"), table.read("b"));
-    cluster.envelopes();
     let resting = begun(table.read("k")).await;
-    let write = begun(table.write("other", "v")).await;
+    let mut write = begun(table.write("other", "v")).await;
     yield_now().await;
-    // The runtime stands still from here on, so no timer can help.
-    let (mut items, start) = (0, Instant::now());
-    while items < 2 {
-        assert!(start.elapsed() < PATIENCE / 4, "{items} of 2 were sent");
-        std::thread::sleep(Duration::from_millis(1));
-        items += cluster.envelopes().iter().sum::<usize>();
+    // The runtime stands still until the server has answered.
+    let start = Instant::now();
+    while observer.read("other").unwrap().is_none() {
+        assert!(start.elapsed() < PATIENCE / 4, "the write was not sent");
     }
-    assert!(write.await.is_ok() && resting.await.unwrap().is_some());
+    observer.read("other").unwrap();
+    for _ in 0..4 {
+        yield_now().await;
+    }
+    let polled = poll_fn(|cx| Poll::Ready(write.as_mut().poll(cx))).await;
+    assert!(matches!(polled, Poll::Ready(Ok(_))), "{polled:?}");
+    assert!(resting.await.unwrap().is_some());
 }
 
 #[tokio::test]
