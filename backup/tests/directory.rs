@@ -35,6 +35,7 @@ fn enlisted(directory: &Path, server: ServerId) -> BackupService {
 /// The `number`th connection of the master.
 fn session(backup: &BackupService, number: u64) -> Box<dyn Session> {
     let peer = Peer {
+        version: ramkeep_wire::ProtocolVersion::NEWEST,
         party: Party::server(MASTER),
         proved: ramkeep_rpc::Proved::Trusted,
         cluster: CLUSTER,

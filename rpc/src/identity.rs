@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::hello::{Refusal, SharedKey};
-use ramkeep_wire::{ClusterId, Party, ServerId};
+use ramkeep_wire::{ClusterId, Party, ProtocolVersion, ServerId};
 
 use crate::mutants;
 use crate::proved::Proved;
@@ -31,6 +31,8 @@ struct IdentityState {
     party: AtomicU64,
     cluster: OnceLock<ClusterId>,
     key: Option<SharedKey>,
+    /// Set to play an earlier release.
+    newest: OnceLock<ProtocolVersion>,
     /// The name in its certificate.
     name: OnceLock<String>,
     /// The servers that it knows of, with the names in their certificates.
@@ -97,6 +99,19 @@ impl Identity {
     #[must_use]
     pub fn with_cluster(self, cluster: ClusterId) -> Self {
         self.join(cluster);
+        self
+    }
+
+    /// The newest version that this process speaks.
+    #[must_use]
+    pub fn newest(&self) -> ProtocolVersion {
+        (self.0.newest.get().copied()).unwrap_or(ProtocolVersion::NEWEST)
+    }
+
+    /// The same as a release that speaks nothing after `newest`, for tests of mixed versions.
+    #[must_use]
+    pub fn speaking(self, newest: ProtocolVersion) -> Self {
+        self.0.newest.get_or_init(|| newest);
         self
     }
 

@@ -36,6 +36,8 @@ pub mod private;
 mod proved;
 mod receive;
 #[cfg(feature = "sockets")]
+mod report;
+#[cfg(feature = "sockets")]
 mod same_user;
 #[cfg(feature = "sockets")]
 mod send;

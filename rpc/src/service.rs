@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{ClusterId, Micros, Party, Role};
+use ramkeep_wire::{ClusterId, Micros, Party, ProtocolVersion, Role};
 
 use crate::proved::Proved;
 use crate::receive::{Batch, KIND_CODES};
@@ -19,6 +19,8 @@ pub struct Peer {
     pub proved: Proved,
     /// The cluster that the peer named; all zero if the peer did not know it.
     pub cluster: ClusterId,
+    /// The newest version that the peer speaks.
+    pub version: ProtocolVersion,
     /// The peer's address, for messages.
     pub address: String,
     /// Grows with each connection that this process accepts.
@@ -84,7 +86,7 @@ pub struct Router {
 }
 
 /// Services of one router.
-pub(crate) const MAX_SERVICES: usize = 3;
+pub(crate) const MAX_SERVICES: usize = 4;
 /// In the table: no service handles this kind.
 pub(crate) const UNROUTED: u8 = u8::MAX;
 /// In the table: the peer's role may not send this kind.
@@ -109,7 +111,7 @@ impl Router {
     /// Routes `kinds` to `service`.
     ///
     /// # Panics
-    /// When one of them is answered by another service already, or at the fourth service.
+    /// When one of them is answered by another service already, or at the fifth service.
     #[must_use]
     pub fn route(mut self, kinds: &[Kind], service: Arc<dyn Service>) -> Self {
         assert!(self.services.len() < MAX_SERVICES, "too many services");

@@ -12,10 +12,12 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::checksum::{TailSum, crc32c_of};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
+use crate::version::ProtocolVersion;
 
 /// "RKP1", little-endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"RKP1");
-/// The protocol that this build speaks. Changed with every change of any message's layout.
+/// The version in every header. It never changes: the handshake negotiates later ones
+/// ([`crate::hello`]).
 pub const PROTOCOL_VERSION: u16 = 12;
 /// Bytes before the payload.
 pub const HEADER_LEN: usize = 40;
@@ -104,9 +106,22 @@ kinds! {
     Probe = 42 by SERVERS,
     /// Answers a probe. Empty.
     ProbeReply = 43 by SERVERS,
+    /// Asks a server or coordinator for its [`crate::report::ProcessReport`]. Empty.
+    ReportRequest = 44 by ANYBODY,
+    /// Its answer.
+    ReportResponse = 45 by CLUSTER,
 }
 
 impl Kind {
+    /// The first version that has this kind.
+    #[must_use]
+    pub fn since(self) -> ProtocolVersion {
+        match self {
+            Self::ReportRequest | Self::ReportResponse => ProtocolVersion::V13,
+            _ => ProtocolVersion::V12,
+        }
+    }
+
     /// The kind of request that this kind answers.
     #[must_use]
     pub fn answers(self) -> Option<Self> {
@@ -119,6 +134,7 @@ impl Kind {
             Self::OrderReply => Some(Self::Order),
             Self::StatusResponse => Some(Self::StatusRequest),
             Self::ProbeReply => Some(Self::Probe),
+            Self::ReportResponse => Some(Self::ReportRequest),
             _ => None,
         }
     }

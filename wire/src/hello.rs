@@ -8,13 +8,17 @@
 //!   Proof { mac = M(connecting) }   ->
 //! ```
 //! M(side) is keyed BLAKE3, under the cluster's shared key, of the side's label and all that both
-//! sides have said: see [`mac`]. Without a key both macs are zero. The protocol version is in every
-//! header.
+//! sides have said: see [`mac`]. Without a key both macs are zero.
+//!
+//! The headers of `Hello` and `Welcome` name their sender's newest version, in the correlation. The
+//! connection has the lower of the two. Version 12 sends 0 there and ignores what it gets, and it is
+//! answered with 0.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
 use crate::ids::{ClusterId, Party};
+use crate::version::ProtocolVersion;
 
 /// The shared key of a cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -150,9 +154,14 @@ pub enum Side {
 }
 
 /// The mac of one side over the whole exchange: everything in `hello` and, but for its mac, in
-/// `welcome`. Zero without a key.
+/// `welcome`. It covers the `versions` in their two headers if both are above 12. Zero without a key.
 #[must_use]
-pub fn mac(key: Option<&SharedKey>, side: Side, hello: &Hello, welcome: &Welcome) -> [u8; 32] {
+pub fn mac(
+    key: Option<&SharedKey>,
+    side: Side,
+    (hello, welcome): (&Hello, &Welcome),
+    versions: [ProtocolVersion; 2],
+) -> [u8; 32] {
     let Some(key) = key else { return [0; 32] };
     let mut hasher = blake3::Hasher::new_keyed(&key.0);
     hasher.update(match side {
@@ -166,6 +175,11 @@ pub fn mac(key: Option<&SharedKey>, side: Side, hello: &Hello, welcome: &Welcome
     hasher.update(&hello.from.0.to_le_bytes());
     hasher.update(&hello.to.0.to_le_bytes());
     hasher.update(&welcome.party.0.to_le_bytes());
+    if !versions.contains(&ProtocolVersion::V12) {
+        for version in versions {
+            hasher.update(&version.0.to_le_bytes());
+        }
+    }
     *hasher.finalize().as_bytes()
 }
 
@@ -225,14 +239,15 @@ mod tests {
             },
         ];
         exchanges.extend(others.map(|other| (hello.clone(), other)));
-        let macs: std::collections::BTreeSet<[u8; 32]> = exchanges
-            .iter()
-            .flat_map(|(hello, welcome)| {
-                [Side::Connecting, Side::Accepting]
-                    .map(|side| mac(Some(&key), side, hello, welcome))
-            })
-            .collect();
-        assert_eq!(macs.len(), 2 * exchanges.len());
-        assert_eq!(mac(None, Side::Accepting, &hello, &welcome), [0; 32]);
+        let versions = [[12, 12], [13, 13], [13, 14], [14, 13]].map(|two| two.map(ProtocolVersion));
+        let mut macs = std::collections::BTreeSet::new();
+        for (hello, welcome) in &exchanges {
+            for side in [Side::Connecting, Side::Accepting] {
+                macs.extend(versions.map(|two| mac(Some(&key), side, (hello, welcome), two)));
+            }
+        }
+        assert_eq!(macs.len(), 2 * exchanges.len() * versions.len());
+        let keyless = mac(None, Side::Accepting, (&hello, &welcome), versions[1]);
+        assert_eq!(keyless, [0; 32]);
     }
 }

@@ -27,9 +27,11 @@ mod named;
 pub mod order;
 pub mod postcards;
 pub mod replicate;
+pub mod report;
 pub mod segment;
 pub mod time;
 pub mod tries;
+mod version;
 
 pub use certificate::{Certificate, CertificateKey, SegmentKind};
 pub use clients::{EndedClients, EndedRound, KnownEnded};
@@ -38,3 +40,4 @@ pub use ids::*;
 pub use lease::{ClientLease, LeaseSeal, LeaseSecret, Secrets};
 pub use time::{Micros, WallTime};
 pub use tries::{HeldTry, TryId};
+pub use version::ProtocolVersion;

@@ -98,6 +98,7 @@ impl Stage {
             .route(&[Kind::BackupRequest, Kind::Probe], service(orders))
             .route(&[Kind::Replicate], service(data));
         let peer = Peer {
+            version: ramkeep_wire::ProtocolVersion::NEWEST,
             party: theirs(),
             proved: Proved::Trusted,
             cluster: ClusterId::default(),
@@ -340,6 +341,7 @@ fn what_a_role_may_not_send_reaches_no_session() {
             };
             let router = Router::new().route(&[*kind], Arc::new(actor));
             let peer = Peer {
+                version: ramkeep_wire::ProtocolVersion::NEWEST,
                 party,
                 proved: Proved::Trusted,
                 cluster: ClusterId::default(),

@@ -19,10 +19,10 @@ use std::time::Duration;
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
 use ramkeep_wire::hello::{Hello, Refusal, Welcome};
 use ramkeep_wire::limits::MAX_HELLO;
-use ramkeep_wire::{ClusterId, Party, Role, postcards};
+use ramkeep_wire::{ClusterId, Party, ProtocolVersion, Role, postcards};
 
 pub use self::refusing::{HelloError, refusal_envelope};
-use self::refusing::{append, refuse};
+use self::refusing::{append, append_naming, refuse};
 use self::states::{AwaitHello, AwaitWelcome, HandshakeState, HandshakeStep};
 use crate::identity::Identity;
 use crate::proved::Proved;
@@ -40,6 +40,8 @@ pub struct Opened {
     pub local: Party,
     /// The cluster that the peer named; all zero if the peer did not know it.
     pub cluster: ClusterId,
+    /// The newest version that the peer speaks. It is sent nothing that is newer.
+    pub version: ProtocolVersion,
     /// What the peer has proved to be.
     pub proved: Proved,
     /// Bytes that came after the handshake.
@@ -81,9 +83,10 @@ impl Handshake {
             to,
             nonce,
         };
-        append(out, Kind::Hello, hello.from, to, &hello);
+        let ours = identity.newest();
+        append_naming(out, Kind::Hello, (hello.from, to), ours, &hello);
         let key = identity.key().cloned();
-        let state = HandshakeState::AwaitWelcome(AwaitWelcome { key, hello });
+        let state = HandshakeState::AwaitWelcome(AwaitWelcome { key, hello, ours });
         Self::new(identity, proved, state)
     }
 
@@ -130,11 +133,13 @@ impl Handshake {
                     peer,
                     local,
                     cluster,
+                    version,
                 })) => {
                     return Ok(Some(Opened {
                         peer,
                         local,
                         cluster,
+                        version,
                         proved: self.proved.clone(),
                         rest: std::mem::take(&mut self.received),
                     }));
@@ -176,7 +181,7 @@ impl Handshake {
             HandshakeState::AwaitWelcome(state) => {
                 let welcome: Welcome = decode(payload)?;
                 self.check(welcome.party, false)?;
-                state.handle(&welcome, out)?
+                state.handle(&header, &welcome, out)?
             }
             HandshakeState::AwaitProof(state) => state.handle(&decode(payload)?)?,
             HandshakeState::Ended => unreachable!("a state that has ended expects nothing"),

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{Party, postcards};
+use ramkeep_wire::{Party, ProtocolVersion, postcards};
 use serde::Serialize;
 
 /// Why a handshake ended without a connection.
@@ -41,7 +41,18 @@ pub(super) fn append<T: Serialize>(
     to: Party,
     message: &T,
 ) {
-    let header = Header::new(kind, 0, to, from);
+    append_naming(out, kind, (from, to), ProtocolVersion::V12, message);
+}
+
+/// Appends a hello or a welcome, whose header names a version.
+pub(super) fn append_naming<T: Serialize>(
+    out: &mut Vec<u8>,
+    kind: Kind,
+    (from, to): (Party, Party),
+    version: ProtocolVersion,
+    message: &T,
+) {
+    let header = Header::new(kind, version.to_correlation(), to, from);
     envelope::append(out, header, &postcards::encode(message));
 }
 

@@ -2,10 +2,10 @@
 
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey, Side, Welcome, mac};
-use ramkeep_wire::{ClusterId, Party};
+use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
 use subtle::ConstantTimeEq;
 
-use super::refusing::{HelloError, append, refuse};
+use super::refusing::{HelloError, append, append_naming, refuse};
 use crate::identity::{Apart, Identity, PartyInCluster as One, is_for, may_meet};
 use crate::mutants;
 
@@ -26,6 +26,7 @@ pub(super) enum HandshakeStep {
         peer: Party,
         local: Party,
         cluster: ClusterId,
+        version: ProtocolVersion,
     },
 }
 
@@ -79,12 +80,19 @@ impl AwaitHello {
             nonce: self.nonce,
             mac: [0; 32],
         };
-        welcome.mac = mac(key.as_ref(), Side::Accepting, &hello, &welcome);
-        append(out, Kind::Welcome, local, hello.from, &welcome);
+        let theirs = named_by(header, self.identity.newest());
+        let ours = match theirs {
+            ProtocolVersion::V12 => theirs,
+            _ => self.identity.newest(),
+        };
+        let versions = [theirs, ours];
+        welcome.mac = mac(key.as_ref(), Side::Accepting, (&hello, &welcome), versions);
+        append_naming(out, Kind::Welcome, (local, hello.from), ours, &welcome);
         let state = AwaitProof {
             key,
             hello,
             welcome,
+            versions,
         };
         Ok(HandshakeStep::Await(HandshakeState::AwaitProof(state)))
     }
@@ -95,16 +103,20 @@ impl AwaitHello {
 pub(super) struct AwaitWelcome {
     pub(super) key: Option<SharedKey>,
     pub(super) hello: Hello,
+    /// The version that the hello named.
+    pub(super) ours: ProtocolVersion,
 }
 
 impl AwaitWelcome {
     pub(super) fn handle(
         self,
+        header: &Header,
         welcome: &Welcome,
         out: &mut Vec<u8>,
     ) -> Result<HandshakeStep, HelloError> {
-        let Self { key, hello } = self;
-        let expected = |side| mac(key.as_ref(), side, &hello, welcome);
+        let Self { key, hello, ours } = self;
+        let theirs = named_by(header, ours);
+        let expected = |side| mac(key.as_ref(), side, (&hello, welcome), [ours, theirs]);
         if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
             return refuse(Refusal::Key);
         }
@@ -126,6 +138,7 @@ impl AwaitWelcome {
             peer: welcome.party,
             local: hello.from,
             cluster: welcome.cluster,
+            version: theirs,
         })
     }
 }
@@ -136,12 +149,19 @@ pub(super) struct AwaitProof {
     key: Option<SharedKey>,
     hello: Hello,
     welcome: Welcome,
+    /// The versions that the two named.
+    versions: [ProtocolVersion; 2],
 }
 
 impl AwaitProof {
     pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
-        let (hello, welcome) = (self.hello, self.welcome);
-        let expected = mac(self.key.as_ref(), Side::Connecting, &hello, &welcome);
+        let (hello, welcome, versions) = (&self.hello, &self.welcome, self.versions);
+        let expected = mac(
+            self.key.as_ref(),
+            Side::Connecting,
+            (hello, welcome),
+            versions,
+        );
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }
@@ -149,7 +169,16 @@ impl AwaitProof {
             peer: hello.from,
             local: welcome.party,
             cluster: hello.cluster,
+            version: versions[0],
         })
+    }
+}
+
+/// The version in the header of a hello or welcome, as a side that speaks `ours` reads it.
+fn named_by(header: &Header, ours: ProtocolVersion) -> ProtocolVersion {
+    match ours {
+        ProtocolVersion::V12 => ours,
+        _ => ProtocolVersion::from_correlation(header.correlation),
     }
 }
 

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::*;
 
+const V12: ProtocolVersion = ProtocolVersion::V12;
 const OURS: ClusterId = ClusterId([1; 16]);
 const OTHER: ClusterId = ClusterId([2; 16]);
 const UNKNOWN: ClusterId = ClusterId([0; 16]);
@@ -98,6 +99,7 @@ fn both_sides_know_each_other_in_the_end() {
             peer: server(7),
             local: server(3),
             cluster: OURS,
+            version: ProtocolVersion::NEWEST,
             proved: Proved::Trusted,
             rest: Vec::new(),
         };
@@ -109,6 +111,40 @@ fn both_sides_know_each_other_in_the_end() {
         };
         assert_eq!(accepted, Ok(swapped));
     }
+}
+
+#[test]
+fn each_side_learns_the_newest_version_of_the_other_unless_one_speaks_only_12() {
+    for (ours, theirs) in [(13, 13), (13, 14), (14, 13), (12, 13), (14, 12), (12, 12)] {
+        let connecting = caller().speaking(ProtocolVersion(ours));
+        let accepting = listener().speaking(ProtocolVersion(theirs));
+        let learned = shake(&connecting, server(7), &accepting).map(|end| end.unwrap().version.0);
+        let expected = match ours.min(theirs) {
+            12 => [12, 12],
+            _ => [theirs, ours],
+        };
+        assert_eq!(learned, expected);
+    }
+}
+
+#[test]
+fn a_peer_of_version_12_is_welcomed_with_the_bytes_of_version_12() {
+    let (_, hello) = connect(&caller().speaking(V12), server(7));
+    let [old, new] = [listener().speaking(V12), listener()].map(|identity| {
+        let mut welcome = Vec::new();
+        assert_eq!(accept(&identity).handle(&hello, &mut welcome), Ok(None));
+        welcome
+    });
+    assert_eq!(old, new);
+}
+
+#[test]
+fn a_version_that_was_changed_on_the_way_fails_the_mac() {
+    let (mut connecting, _) = connect(&caller().speaking(ProtocolVersion(14)), server(7));
+    let (_, lowered) = connect(&caller().speaking(ProtocolVersion(13)), server(7));
+    let mut welcome = Vec::new();
+    assert_eq!(accept(&listener()).handle(&lowered, &mut welcome), Ok(None));
+    assert_eq!(refused(&mut connecting, &welcome), Refusal::Key);
 }
 
 #[test]
@@ -164,7 +200,7 @@ fn the_connecting_side_refuses_a_server_that_knows_no_cluster() {
     };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome);
+    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
     let bytes = enveloped(Kind::Welcome, server(7), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Cluster(OURS));
 }
@@ -209,7 +245,7 @@ fn the_connecting_side_refuses_a_welcome_of_another_process() {
     };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome);
+    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
     let bytes = enveloped(Kind::Welcome, server(8), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Party(server(8)));
 }

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::{ClusterId, Party};
+use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -65,6 +65,7 @@ pub(super) struct SharedLink {
     runtime: Handle,
     expect: Expect,
     cluster: ClusterId,
+    version: ProtocolVersion,
     send: Mutex<SendQueue>,
     /// A flushing task is sending the queue.
     flushing: AtomicBool,
@@ -96,6 +97,7 @@ impl Link {
             runtime: Handle::current(),
             expect: Expect::made(opened.local, opened.peer).proved(&opened.proved),
             cluster: opened.cluster,
+            version: opened.version,
             send: Mutex::new(SendQueue::of_link()),
             flushing: AtomicBool::new(false),
             worker: OnceLock::new(),
@@ -128,6 +130,12 @@ impl Link {
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner().cluster
+    }
+
+    /// The newest version that the peer speaks.
+    #[must_use]
+    pub fn version(&self) -> ProtocolVersion {
+        self.inner().version
     }
 
     /// What carries the link's bytes.

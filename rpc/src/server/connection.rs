@@ -120,6 +120,7 @@ impl Connection {
                 party: opened.peer,
                 proved: opened.proved,
                 cluster: opened.cluster,
+                version: opened.version,
                 address,
                 number,
             };

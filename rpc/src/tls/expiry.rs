@@ -14,6 +14,8 @@ use crate::proved::Proved;
 pub(super) const DAY: Duration = Duration::from_hours(24);
 /// How long before its expiry a certificate causes warnings.
 const WARNING_DAYS: u32 = 30;
+/// How the holder of an authority's certificate begins.
+const AUTHORITY: &str = "an authority in";
 
 /// A certificate's holder, and the last second in which the certificate is valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +36,13 @@ impl CertificateExpiry {
     }
 
     pub(super) fn of_authority(certificate: &CertificateDer<'_>, file: &str) -> Option<Self> {
-        Self::of(certificate, format!("an authority in {file}"))
+        Self::of(certificate, format!("{AUTHORITY} {file}"))
+    }
+
+    /// Whether the holder is an authority, which is named by its file.
+    #[must_use]
+    pub fn is_of_authority(&self) -> bool {
+        self.holder.starts_with(AUTHORITY)
     }
 
     fn of(certificate: &CertificateDer<'_>, holder: String) -> Option<Self> {

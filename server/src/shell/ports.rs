@@ -23,6 +23,7 @@ impl ServerShell {
     #[must_use]
     pub fn router(self: &Arc<Self>) -> Router {
         let router = Router::new()
+            .reporting(&self.identity)
             .route(DATA_KINDS, Arc::new(DataService(self.clone())))
             .route(CONTROL_KINDS, Arc::new(ControlService(self.clone())));
         match &self.backup {

@@ -59,7 +59,7 @@ pub struct ServerShell {
     /// Set at enlistment, if the server has a master.
     plane: OnceLock<Arc<DataPlane<Link>>>,
     pub(super) backup: Option<BackupService>,
-    identity: Identity,
+    pub(super) identity: Identity,
     wiring: Wiring,
     worker: WorkerHandle,
     pub(super) threads: Arc<Threads>,

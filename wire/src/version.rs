@@ -1,0 +1,47 @@
+//! Protocol versions: what a build speaks, and what a cluster may use (`docs/design/020-upgrades.md`).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of messages and stored formats. Each version has all of the one before it, unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ProtocolVersion(pub u16);
+
+impl ProtocolVersion {
+    /// The first version that later ones work with.
+    pub const V12: Self = Self(12);
+    /// Adds the cluster version, process reports, restore writes, and operations that set, keep or
+    /// renew a time to live.
+    pub const V13: Self = Self(13);
+
+    /// The oldest version that this build speaks.
+    pub const OLDEST: Self = Self::V12;
+    /// The newest version that this build speaks.
+    pub const NEWEST: Self = Self::V13;
+
+    /// The version that the header of a hello or welcome names in its correlation.
+    #[must_use]
+    pub fn from_correlation(correlation: u64) -> Self {
+        Self(u16::try_from(correlation).unwrap_or(u16::MAX)).max(Self::V12)
+    }
+
+    /// The correlation that names this version. Version 12 has 0 there.
+    #[must_use]
+    pub fn to_correlation(self) -> u64 {
+        if self > Self::V12 { self.0.into() } else { 0 }
+    }
+}
+
+/// The version of a peer or a cluster that has named none.
+impl Default for ProtocolVersion {
+    fn default() -> Self {
+        Self::V12
+    }
+}
+
+impl fmt::Display for ProtocolVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
