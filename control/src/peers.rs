@@ -15,7 +15,7 @@ use std::time::Duration;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response};
 use ramkeep_wire::limits::MAX_COORDINATORS;
-use ramkeep_wire::{Ballot, ClusterId, Micros};
+use ramkeep_wire::{Ballot, ClusterId, Micros, ProtocolVersion};
 
 use crate::mutants;
 
@@ -52,6 +52,8 @@ struct KnownPeer {
     silent: bool,
     /// The cluster that the coordinator named in its handshake.
     cluster: ClusterId,
+    /// The cluster version that it told on its connection.
+    version: ProtocolVersion,
     /// Since when a connection is being opened.
     connecting: Option<Micros>,
     avoided_until: Micros,
@@ -85,6 +87,8 @@ pub struct Peers {
     answered: bool,
     /// The highest ballot of an accepted answer.
     ballot: Ballot,
+    /// The highest version that a coordinator of this cluster told.
+    cluster_version: ProtocolVersion,
     trouble: Option<String>,
 }
 
@@ -107,6 +111,7 @@ impl Peers {
             rests: 0,
             answered: false,
             ballot: Ballot::default(),
+            cluster_version: ProtocolVersion::default(),
             trouble: None,
         };
         for address in addresses {
@@ -189,6 +194,7 @@ impl Peers {
         if let Some(peer) = self.get_mut(peer) {
             peer.connecting = None;
             peer.cluster = cluster;
+            peer.version = ProtocolVersion::default();
         }
         if self.is_new() && self.connecting_since().is_some() && self.get(peer).is_some() {
             self.current = peer;
@@ -308,6 +314,27 @@ impl Peers {
                 true
             }
         }
+    }
+
+    /// Notes a cluster version that `peer` tells. It counts once the process has joined that cluster.
+    pub fn hear_version(&mut self, peer: usize, response: &Response) {
+        let ours = self.identity.cluster();
+        let Some(peer) = self.get_mut(peer) else {
+            return;
+        };
+        if let Answer::ClusterVersion(version) = response.answer {
+            peer.version = version;
+        }
+        if peer.cluster == ours && ours != ClusterId::default() {
+            let told = peer.version;
+            self.cluster_version = self.cluster_version.max(told);
+        }
+    }
+
+    /// The highest cluster version that was told.
+    #[must_use]
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        self.cluster_version
     }
 
     /// Takes the member list from an outdated answer, because the leader sends the list only once.

@@ -8,16 +8,16 @@
 //!    requests ([`Once`]) are kept with the client's lease.
 //! 3. A command on behalf of a server decided crashed is refused (SAFETY 4).
 //! 4. A recovery command names its try. Commands for an abandoned try are refused.
-//!
-//! Variants are only ever appended: their order is in every journal.
+//! 5. A command, its limits and its effect never change, for every release replays old journals.
+//!    Variants are appended, and proposed only once the cluster version allows them (SAFETY 39).
 
 use ramkeep_wire::access::{AccessChange, Holder};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
 use ramkeep_wire::order::{LogEnd, TabletGrant};
 use ramkeep_wire::{
-    Ballot, ClientId, ClusterId, LogPosition, ReplicationEpoch, Secrets, SegmentId, ServerId,
-    TableId,
+    Ballot, ClientId, ClusterId, ListVersion, LogPosition, ProtocolVersion, ReplicationEpoch,
+    Secrets, SegmentId, ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -206,6 +206,46 @@ pub enum Command {
         /// The bytes of keys and values that the table may hold; `None` removes the quota.
         bytes: Option<u64>,
     },
+    /// [`Command::Bootstrap`] of a cluster that starts at a version above 12.
+    BootstrapAt {
+        /// The cluster version.
+        version: ProtocolVersion,
+        /// Random.
+        cluster: ClusterId,
+        /// Random.
+        secrets: Secrets,
+        /// Its constants.
+        settings: Settings,
+    },
+    /// [`Command::Enlist`] in a cluster whose version is above 12.
+    EnlistAt {
+        /// The cluster version that the server was checked against. Refused if it has risen.
+        version: ProtocolVersion,
+        /// The server's request.
+        request: Enlist,
+        /// As in `Enlist`.
+        key: CertificateKey,
+    },
+    /// Raises the cluster version.
+    RaiseVersion {
+        /// The new version.
+        version: ProtocolVersion,
+        /// The server list whose servers all speak it. Refused if the list has changed.
+        list: ListVersion,
+    },
+}
+
+impl Command {
+    /// The version that a coordinator must speak to apply this command.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::BootstrapAt { version, .. }
+            | Self::EnlistAt { version, .. }
+            | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
+            _ => ProtocolVersion::V12,
+        }
+    }
 }
 
 /// What a command did.

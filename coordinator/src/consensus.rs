@@ -9,20 +9,24 @@
 use std::collections::BTreeMap;
 
 use paxos::{Node, ProposeError, ReplaceError, RestoreError, Setup, Stored};
-use ramkeep_wire::{Ballot, Micros, PeerId, postcards};
+use ramkeep_wire::{Ballot, Micros, PeerId, ProtocolVersion, postcards};
 
 use crate::command::Command;
 use crate::limits::{MAX_COMMAND, MAX_PROPOSALS, MAX_PROPOSED_BYTES};
 
-/// A decided command that this build can't read: another build proposed it.
+/// A decision that this build can't read. Its checksums fit, so a newer build made it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a command of slot {slot} is not readable by this build: {why}")]
+#[error("a newer version of ramkeep decided slot {slot} ({why}). {UPGRADE_ADVICE}")]
 pub struct Unreadable {
     /// In which slot.
     pub slot: u64,
     /// What is wrong.
     pub why: String,
 }
+
+/// What to do about data of a newer build.
+pub(crate) const UPGRADE_ADVICE: &str =
+    "Nothing is damaged: start the newer version with this directory";
 
 /// Turns proposed commands into decided ones. `T` says where a command came from.
 #[derive(Debug)]
@@ -54,15 +58,14 @@ pub(crate) fn ballot(ballot: paxos::Ballot) -> Ballot {
     }
 }
 
-/// Decodes a command of `slot`, or the state as of `slot`.
-pub(crate) fn read<V: serde::de::DeserializeOwned>(
-    slot: u64,
-    bytes: &[u8],
-) -> Result<V, Unreadable> {
-    postcards::decode(bytes).map_err(|why| Unreadable {
-        slot,
-        why: why.to_string(),
-    })
+/// Decodes a command of `slot` as a build that speaks nothing after `newest`.
+fn read(slot: u64, bytes: &[u8], newest: ProtocolVersion) -> Result<Command, Unreadable> {
+    let why = match postcards::decode::<Command>(bytes) {
+        Ok(command) if command.since() <= newest => return Ok(command),
+        Ok(command) => format!("it is of cluster version {}", command.since()),
+        Err(_) => "its command is unknown here".to_owned(),
+    };
+    Err(Unreadable { slot, why })
 }
 
 impl<T> Consensus<T> {
@@ -149,17 +152,18 @@ impl<T> Consensus<T> {
     /// Decodes the commands of a decided slot. Commands that this peer proposed get their origins.
     ///
     /// # Errors
-    /// When another build proposed a command that this build can't read. The peer must stop.
+    /// When a newer build proposed a command that this build can't read. The peer must stop.
     pub fn decode(
         &mut self,
         slot: u64,
         commands: &[impl AsRef<[u8]>],
         tokens: Vec<u64>,
+        newest: ProtocolVersion,
     ) -> Result<Vec<(Command, Option<T>)>, Unreadable> {
         let mut tokens = tokens.into_iter();
         let mut decoded = Vec::with_capacity(commands.len());
         for bytes in commands {
-            let command = read(slot, bytes.as_ref())?;
+            let command = read(slot, bytes.as_ref(), newest)?;
             let origin = tokens.next().and_then(|token| self.take_origin(token));
             decoded.push((command, origin));
         }

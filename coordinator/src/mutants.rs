@@ -86,4 +86,24 @@ planted::mutants! {
     REFUSED_IS_TAKEN = "refused-is-taken",
     /// Coordinator: each tablet and each table is an order of its own.
     ORDERS_ONE_BY_ONE = "orders-one-by-one",
+    /// Coordinator: raises the cluster version whatever the other coordinators speak.
+    RAISE_PAST_COORDINATORS = "raise-past-coordinators",
+    /// Coordinator: raises the cluster version whatever the servers speak.
+    RAISE_PAST_SERVERS = "raise-past-servers",
+    /// Coordinator: a raise counts although the server list has changed since the check.
+    RAISE_IGNORES_LIST = "raise-ignores-list",
+    /// Coordinator: a server that was checked before a raise is enlisted after it.
+    ENLIST_ACROSS_RAISE = "enlist-across-raise",
+    /// Coordinator: enlists a server that is older than the cluster version.
+    ENLIST_OLD_SERVERS = "enlist-old-servers",
+    /// Coordinator: proposes its newest commands, whatever the cluster version.
+    COMMAND_BEFORE_RAISE = "command-before-raise",
+    /// Coordinator: writes snapshots in its newest format, whatever the cluster version.
+    SNAPSHOT_BEFORE_RAISE = "snapshot-before-raise",
+    /// Coordinator: snapshots, also that of a rescue, forget the cluster version.
+    SNAPSHOT_WITHOUT_VERSION = "snapshot-without-version",
+    /// Coordinator: the newest build applies an old command in a way of its own.
+    APPLY_BY_BUILD = "apply-by-build",
+    /// Coordinator: tells the cluster version also to peers that cannot read that.
+    ANSWER_IN_OWN_VERSION = "answer-in-own-version",
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use paxos::limits::Timing;
 use paxos::{Ballot, Entry, Group, GroupId, Member, Record, Slot, Snapshot, Stored};
 use ramkeep_wire::coordinator::ServerState;
-use ramkeep_wire::{ClusterId, Micros, PeerId, postcards};
+use ramkeep_wire::{ClusterId, Micros, PeerId, ProtocolVersion};
 
 use crate::core::{Config, Coordinator, RecoverError, default_settings};
 use crate::journal::JournalOwner;
@@ -179,7 +179,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
         snapshot: Snapshot {
             slot: last,
             group,
-            state: postcards::encode(&state).into(),
+            state: state.to_bytes().into(),
         },
         records: vec![Record::Promised(first), Record::Decided(last)],
         was,
@@ -196,6 +196,7 @@ fn load(survivor: &RescueSeat, stored: Stored) -> Result<Coordinator, RecoverErr
         settings: default_settings(),
         timing: Timing::default(),
         founds: false,
+        newest: ProtocolVersion::NEWEST,
         entropy: [0; 32],
     };
     Coordinator::new(Micros(1), config, stored)

@@ -12,7 +12,7 @@ use ramkeep_coordinator::{Config, Coordinator, Desk, DeskOutput, SessionId};
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::{ClientId, ClusterId, Micros, Party, PeerId, Role, ServerId, postcards};
+use ramkeep_wire::{ProtocolVersion, ClientId, ClusterId, Micros, Party, PeerId, Role, ServerId, postcards};
 
 const ME: PeerId = PeerId(1);
 const STEP: Duration = Duration::from_millis(20);
@@ -66,6 +66,7 @@ impl Lab {
             settings: default_settings(),
             timing: Timing::default(),
             founds: true,
+            newest: ProtocolVersion::NEWEST,
             entropy: [1; 32],
         };
         let core = Coordinator::new(now, config, Stored::default()).expect("an empty disk");
@@ -89,7 +90,7 @@ impl Lab {
         let name = "somebody".to_owned();
         let proved = Proved::Certified { role, name };
         self.desk
-            .open_session(session, party, proved, ClusterId::default());
+            .open_session(session, party, proved, ClusterId::default(), ProtocolVersion::NEWEST);
         let mut bytes = Vec::new();
         let header = Header::new(kind, 1, Party::coordinator(ME), party);
         envelope::append(&mut bytes, header, payload);

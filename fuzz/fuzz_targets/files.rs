@@ -126,6 +126,7 @@ fn journal_that_fits(bytes: &[u8]) {
         settings: default_settings(),
         timing: paxos::limits::Timing::default(),
         founds: false,
+        newest: ramkeep_wire::ProtocolVersion::NEWEST,
         entropy: [6; 32],
     };
     // Payloads are whatever the fuzzer thinks of: read or refused, never a panic.

@@ -14,10 +14,14 @@ pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     postcard::to_stdvec(message).expect("control messages have no type that postcard refuses")
 }
 
+/// The message at the front of `bytes`, and what follows it.
+pub fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Malformed> {
+    postcard::take_from_bytes(bytes).map_err(|error| Malformed(error.to_string()))
+}
+
 /// The message in `bytes`, all of them.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
-    let (message, rest) =
-        postcard::take_from_bytes(bytes).map_err(|error| Malformed(error.to_string()))?;
+    let (message, rest) = decode_front(bytes)?;
     if rest.is_empty() {
         Ok(message)
     } else {

@@ -18,6 +18,7 @@ impl<O: PartialEq> Conversation<O> {
         response: Response,
     ) {
         let Some(at) = self.find(peer, correlation) else {
+            self.peers.hear_version(peer, &response);
             self.peers.hear_facts(peer, &response);
             return self.close_the_gone();
         };
@@ -26,6 +27,7 @@ impl<O: PartialEq> Conversation<O> {
             self.closing.push_back(peer);
             return self.ask_anew();
         }
+        self.peers.hear_version(peer, &response);
         if self.peers.judge(now, peer, &response) {
             self.close_the_gone();
             self.take(now, at, response);

@@ -25,7 +25,9 @@ use std::collections::VecDeque;
 
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Once, Request};
-use ramkeep_wire::{Ballot, ClientLease, ClusterId, MapVersion, Micros, postcards};
+use ramkeep_wire::{
+    Ballot, ClientLease, ClusterId, MapVersion, Micros, ProtocolVersion, postcards,
+};
 
 use self::ask::{OpenRequest, Requester, Sent, once_of};
 pub use self::ask::{is_mutation, is_slow};
@@ -162,6 +164,12 @@ impl<O: PartialEq> Conversation<O> {
     #[must_use]
     pub fn ballot(&self) -> Ballot {
         self.peers.ballot()
+    }
+
+    /// The cluster version: at least that which the leader had when it last answered.
+    #[must_use]
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        self.peers.cluster_version()
     }
 
     /// Why the coordinators are unreachable or refuse requests, if they do.

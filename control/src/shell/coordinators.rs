@@ -15,7 +15,7 @@ use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
 use ramkeep_rpc::{Address, Identity, PollMode, WireHandler, Wiring, clock};
 use ramkeep_wire::coordinator::{Request, Response};
 use ramkeep_wire::envelope::Envelope;
-use ramkeep_wire::{ClusterId, Micros, Party};
+use ramkeep_wire::{ClusterId, Micros, Party, ProtocolVersion};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
@@ -80,6 +80,13 @@ impl Coordinators {
             has_connected: AtomicBool::new(false),
         });
         Self { shared }
+    }
+
+    /// See [`crate::Conversation::cluster_version`].
+    #[must_use]
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        let state = self.shared.state.lock();
+        state.asking.conversation().cluster_version()
     }
 
     /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more, if

@@ -75,6 +75,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
         Request::ReplaceCoordinator { lost, by } => {
             format!("put coordinator {by} in the place of {lost}")
         }
+        Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
         Request::Enlist(_)
         | Request::Heartbeat(_)
         | Request::RecordEpoch { .. }

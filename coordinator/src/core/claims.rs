@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::{Enlist, Refused, Request};
+use ramkeep_wire::coordinator::{Enlist, Refused};
 use ramkeep_wire::limits::MAX_SERVERS;
 use ramkeep_wire::order::{Order, OrderCommand};
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::{Coordinator, CoreOutput, DirectoryClaim};
 use crate::mutants;
@@ -28,12 +28,15 @@ const HEARD_LATER: Duration = Duration::from_millis(200);
 
 impl Coordinator {
     /// Enlists a server, once the previous owner of its directory is known to be gone.
-    pub(super) fn enlist(&mut self, token: u64, request: Enlist) {
-        if let Err(why) = check_enlist(&request) {
+    pub(super) fn enlist(&mut self, token: u64, request: Enlist, version: ProtocolVersion) {
+        if let Err(why) = self
+            .check_server_version(version)
+            .and(check_enlist(&request))
+        {
             return self.refuse(token, why);
         }
         let Some((original, elsewhere)) = self.claimed(&request) else {
-            return self.propose_request(token, None, Request::Enlist(request));
+            return self.admit(token, request, version);
         };
         let mut asked = self.claims.iter_mut();
         if let Some(known) = asked.find(|claim| claim.request.nonce == request.nonce) {
@@ -50,6 +53,7 @@ impl Coordinator {
         self.claims.push(DirectoryClaim {
             token,
             request,
+            version,
             original,
             elsewhere,
             since: now,
@@ -97,7 +101,7 @@ impl Coordinator {
 
     fn grant(&mut self, granted: Vec<DirectoryClaim>) {
         for claim in granted {
-            self.propose_request(claim.token, None, Request::Enlist(claim.request));
+            self.admit(claim.token, claim.request, claim.version);
         }
     }
 

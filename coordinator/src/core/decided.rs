@@ -3,7 +3,7 @@
 
 use paxos::{Action, Entry, PeerId as GroupPeer, Record, Slot, Snapshot};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
-use ramkeep_wire::{Ballot, ClusterId, HashSeed, LeaseSecret, Secrets, postcards};
+use ramkeep_wire::{Ballot, ProtocolVersion};
 
 use super::waiting::Wanted;
 use super::{Coordinator, CoreOutput, DiskJob, LeaderState, Origin, Replacing};
@@ -11,6 +11,7 @@ use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::consensus::{self, Unreadable, peer, time};
 use crate::limits::{CLIENT_LEASE, MAX_REPLACING};
 use crate::mutants;
+use crate::state::State;
 
 impl Coordinator {
     /// Handles all pending actions of the Paxos node. Stops for good at unreadable data.
@@ -46,7 +47,9 @@ impl Coordinator {
                 records,
             } => self.persist(seq, Some(snapshot), records),
             Action::Restore(snapshot) => {
-                self.state = consensus::read(snapshot.slot.0, &snapshot.state)?;
+                let (slot, newest) = (snapshot.slot.0, self.config.newest);
+                let read = State::from_bytes(&snapshot.state, newest);
+                self.state = read.map_err(|why| Unreadable { slot, why: why.0 })?;
                 self.regrouped = snapshot.slot.0;
                 self.unsaved = 0;
             }
@@ -89,7 +92,11 @@ impl Coordinator {
             Entry::Noop => {}
             Entry::Reconfigure(_) => self.regrouped = slot.0,
             Entry::Commands(commands) => {
-                for (command, origin) in self.consensus.decode(slot.0, &commands, tokens)? {
+                let newest = self.config.newest;
+                for (command, origin) in self.consensus.decode(slot.0, &commands, tokens, newest)? {
+                    if mutants::APPLY_BY_BUILD.is_planted() && newest > ProtocolVersion::V12 {
+                        self.state.place_otherwise(&command);
+                    }
                     let outcome = self.state.apply(&command);
                     self.led(&command);
                     if let Some(origin) = origin {
@@ -101,7 +108,7 @@ impl Coordinator {
         }
         if self.unsaved >= self.snapshot_after {
             self.unsaved = 0;
-            let state = postcards::encode(&self.state).into();
+            let state = self.state.to_bytes().into();
             self.consensus.node_mut().save_snapshot(slot, state);
         }
         self.dirty = true;
@@ -111,14 +118,7 @@ impl Coordinator {
     /// This peer was elected. It answers requests once its `Lead` command is applied.
     fn begin_to_lead(&mut self, ballot: Ballot) {
         if self.state.constants().is_none() {
-            let bootstrap = Command::Bootstrap {
-                cluster: ClusterId(self.entropy.draw()),
-                secrets: Secrets {
-                    hash_seed: HashSeed(self.entropy.draw()),
-                    leases: LeaseSecret(self.entropy.draw()),
-                },
-                settings: self.config.settings.clone(),
-            };
+            let bootstrap = self.bootstrap();
             self.propose(&bootstrap, Origin::Own);
         }
         self.propose(&Command::Lead { ballot }, Origin::Own);
@@ -224,6 +224,8 @@ impl Coordinator {
 
     fn answer_decided(&mut self, token: u64, command: &Command, outcome: CommandOutcome) {
         match (outcome, command) {
+            // What the leader checked has changed since. The sender asks again, and is checked again.
+            (Err(Refused::NotUpgraded(_)), _) => self.redirect(token),
             (Err(why), _) => self.reply_decided(token, Answer::Refused(why)),
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),
             (Ok(Applied::Client(client)), _) => self.answer_lease(token, client),

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{Heartbeat, SuspicionCounts};
-use ramkeep_wire::{ListVersion, Micros};
+use ramkeep_wire::{ListVersion, Micros, ProtocolVersion};
 
 use crate::limits::{
     CLOSED_CRASH_AFTER, GRACE_FADES, GRACE_PER_STALL, LEAST_GRACE, MIN_PROBES, MOST_GRACE,
@@ -53,6 +53,8 @@ pub(super) struct Liveness {
     pub(super) counts: SuspicionCounts,
     /// The last report.
     pub(super) heartbeat: Option<Heartbeat>,
+    /// The newest version that it speaks, once it has reported.
+    pub(super) version: Option<ProtocolVersion>,
     /// The newest server list that it is known to have.
     pub(super) confirmed: ListVersion,
     /// Its crash has been proposed.

@@ -24,6 +24,7 @@ mod lot;
 mod reconcile;
 mod recovery;
 mod requests;
+mod upgrade;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,12 +38,12 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{
-    Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ReplicationEpoch, SegmentId,
-    ServerId,
+    Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, ReplicationEpoch,
+    SegmentId, ServerId,
 };
 
 use crate::command::{Command, Principal};
-use crate::consensus::{Consensus, Unreadable, peer, time};
+use crate::consensus::{Consensus, UPGRADE_ADVICE, Unreadable, peer, time};
 use crate::entropy::Entropy;
 use crate::limits::{PAUSE_SEEN, STARVED};
 use crate::mutants;
@@ -53,6 +54,7 @@ use damaged::DamageReports;
 use detector::{Grace, Liveness};
 use duties::{Duties, Duty};
 use recovery::Recoveries;
+use upgrade::ShownVersion;
 use waiting::{Waiting, Wanted};
 
 /// What a coordinator is started with.
@@ -73,6 +75,8 @@ pub struct Config {
     /// Whether this start may make a cluster: if its disk is empty, and so are those of all its
     /// peers.
     pub founds: bool,
+    /// The newest version that it speaks. Only tests play an earlier release.
+    pub newest: ProtocolVersion,
     /// 32 random bytes, fresh for this start.
     pub entropy: [u8; 32],
 }
@@ -165,8 +169,8 @@ pub enum CoreOutput {
 /// Why a coordinator can't be restored from its journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
-    /// The snapshot or a record can't be read although its checksum fits: another build wrote it.
-    #[error("{what} is not readable by this build: {why}")]
+    /// The snapshot or a record can't be read although its checksum fits: a newer build wrote it.
+    #[error("a newer version of ramkeep wrote {what} ({why}). {UPGRADE_ADVICE}")]
     Unreadable {
         /// The unreadable part.
         what: String,
@@ -213,6 +217,8 @@ struct PendingReports {
 struct DirectoryClaim {
     token: u64,
     request: Enlist,
+    /// The newest version that the claimant speaks.
+    version: ProtocolVersion,
     original: ServerId,
     /// The original's addresses that the claimant does not use.
     elsewhere: Vec<String>,
@@ -281,6 +287,7 @@ pub struct Coordinator {
     waiting: Waiting,
     replacing: Vec<Replacing>,
     claims: Vec<DirectoryClaim>,
+    shown: BTreeMap<PeerId, ShownVersion>,
     audit: Audit,
     /// An input may have made work due before the next timer.
     dirty: bool,
@@ -323,6 +330,7 @@ impl Coordinator {
             waiting: Waiting::default(),
             replacing: Vec::new(),
             claims: Vec::new(),
+            shown: BTreeMap::new(),
             audit: Audit::default(),
             dirty: false,
         };

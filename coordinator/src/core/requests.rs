@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{
     ServerReport, ServerState, Symptom,
 };
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
-use ramkeep_wire::{ClientId, Micros, Party, PeerId, Secrets, ServerId};
+use ramkeep_wire::{ClientId, Micros, Party, PeerId, ProtocolVersion, Secrets, ServerId};
 
 use super::waiting::Wanted;
 use super::{Coordinator, Origin, Replacing};
@@ -16,12 +16,12 @@ use crate::mutants;
 use crate::state::{check_change, check_enlist, check_loss, check_name};
 
 impl Coordinator {
-    /// Handles a request. The sender claims to be `from`, and has authenticated as `proved`. The
-    /// answer comes as [`super::CoreOutput::Reply`] with `token`, now or later.
+    /// Handles a request. The sender claims to be `from`, has authenticated as `proved`, and speaks
+    /// `version`. The answer comes as [`super::CoreOutput::Reply`] with `token`, now or later.
     pub fn handle_request(
         &mut self,
         now: Micros,
-        (from, proved): (Party, &Proved),
+        (from, proved, version): (Party, &Proved, ProtocolVersion),
         token: u64,
         request: Request,
     ) {
@@ -41,15 +41,15 @@ impl Coordinator {
         } else if !self.has_sealed(proved, &request) {
             self.refuse(token, Refused::Unknown);
         } else {
-            self.request(token, proved, request);
+            self.request(token, proved, version, request);
         }
         self.reconcile();
     }
 
-    fn request(&mut self, token: u64, asker: &Proved, request: Request) {
+    fn request(&mut self, token: u64, asker: &Proved, version: ProtocolVersion, request: Request) {
         let user = asker.user().map(str::to_owned);
         match request {
-            Request::Heartbeat(report) => self.heartbeat(token, report),
+            Request::Heartbeat(report) => self.heartbeat(token, report, version),
             Request::Suspect {
                 server,
                 by,
@@ -81,7 +81,8 @@ impl Coordinator {
             Request::ReplaceCoordinator { lost, by } => {
                 self.replace(Replacing { token, lost, by });
             }
-            Request::Enlist(enlist) => self.enlist(token, enlist),
+            Request::Enlist(enlist) => self.enlist(token, enlist, version),
+            Request::RaiseVersion(version) => self.raise_version(token, version),
             // This ensures that an operator is left who can unblock.
             Request::Block { who, blocked: true } if asker.holder().as_ref() == Some(&who) => {
                 let why = "an operator can't block itself: use the certificate of another operator";
@@ -106,10 +107,7 @@ impl Coordinator {
             return self.refuse(token, Refused::Limit("commands under way".into()));
         }
         let command = match request {
-            Request::Enlist(request) => Command::Enlist {
-                request,
-                key: ramkeep_wire::CertificateKey(self.entropy.draw()),
-            },
+            Request::Enlist(request) => self.enlistment(request),
             Request::RecordEpoch {
                 master,
                 segment,
@@ -164,7 +162,7 @@ impl Coordinator {
         }
     }
 
-    fn heartbeat(&mut self, token: u64, report: Heartbeat) {
+    fn heartbeat(&mut self, token: u64, report: Heartbeat, version: ProtocolVersion) {
         let server = report.server;
         let found = match self.state.living(server) {
             Ok(found) => found,
@@ -199,6 +197,7 @@ impl Coordinator {
         damaged.for_each(|replica| self.leader.damaged.note(*replica));
         if let Some(watch) = self.hear(server) {
             watch.heartbeat = Some(report);
+            watch.version = Some(version);
             self.claim_is_refused(server);
         }
         if ready {
@@ -301,7 +300,7 @@ impl Coordinator {
     }
 
     /// The members of the group, then the learners.
-    fn coordinators(&self) -> Vec<CoordinatorReport> {
+    pub(super) fn coordinators(&self) -> Vec<CoordinatorReport> {
         let node = self.consensus.node();
         let micros = |silent: std::time::Duration| u64::try_from(silent.as_micros()).ok();
         let members = node.members().into_iter().map(|member| CoordinatorReport {

@@ -6,14 +6,16 @@
 //!    list changes, every session that had a list gets the new one, even an idle session (SAFETY
 //!    28).
 //! 3. At most [`MAX_UNANSWERED`] requests of one session wait for their answer.
+//! 4. A session gets nothing that is newer than its version (SAFETY 41). If it can read the cluster
+//!    version, it gets that before any answer that is given under it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::limits::{MAX_ACCESS_BYTES, MAX_PAYLOAD, MAX_UNSENT};
-use ramkeep_wire::{Ballot, ClusterId, Party, ServerId, postcards};
+use ramkeep_wire::{Ballot, ClusterId, Party, ProtocolVersion, ServerId, postcards};
 
 use crate::limits::MAX_LIST_BYTES;
 use crate::mutants;
@@ -41,11 +43,24 @@ struct CallerSession {
     proved: Proved,
     /// The cluster that the hello named.
     cluster: ClusterId,
+    /// The newest version that the hello named.
+    version: ProtocolVersion,
     /// The server at the other end, from its hello or its heartbeats.
     server: Option<ServerId>,
     unanswered: usize,
-    /// The group facts that were sent last, and their header.
-    told: Option<(GroupFacts, Header)>,
+    /// The header for unsolicited messages, once the session has made a request.
+    unasked: Option<Header>,
+    /// The group facts that were sent last.
+    told: Option<GroupFacts>,
+}
+
+impl CallerSession {
+    /// The envelope of an unsolicited message.
+    fn envelope(&self, response: &Response) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        envelope::append(&mut bytes, self.unasked?, &postcards::encode(response));
+        Some(bytes)
+    }
 }
 
 /// A request without an answer yet.
@@ -63,14 +78,27 @@ pub(super) struct Callers {
     /// By token.
     asked: BTreeMap<u64, UnansweredRequest>,
     last: u64,
+    /// The cluster version that sessions are told.
+    version: ProtocolVersion,
+    /// The sessions that have not been told it.
+    untold: BTreeSet<SessionId>,
 }
 
 impl Callers {
-    pub(super) fn open(&mut self, id: SessionId, party: Party, proved: Proved, cluster: ClusterId) {
+    pub(super) fn open(
+        &mut self,
+        id: SessionId,
+        party: Party,
+        proved: Proved,
+        cluster: ClusterId,
+        version: ProtocolVersion,
+    ) {
         let session = CallerSession {
             party,
             proved,
             cluster,
+            version,
+            unasked: None,
             server: party.as_server(),
             unanswered: 0,
             told: None,
@@ -97,6 +125,11 @@ impl Callers {
         self.sessions.get(&id).map(|session| session.cluster)
     }
 
+    pub(super) fn version(&self, id: SessionId) -> ProtocolVersion {
+        let session = self.sessions.get(&id);
+        session.map(|session| session.version).unwrap_or_default()
+    }
+
     pub(super) fn unanswered(&self, id: SessionId) -> usize {
         self.sessions
             .get(&id)
@@ -112,9 +145,17 @@ impl Callers {
 
     /// Registers a request and returns its token. `None`: the session is closed.
     pub(super) fn ask(&mut self, by: SessionId, request: &Header) -> Option<u64> {
-        self.sessions.get_mut(&by)?.unanswered += 1;
+        let session = self.sessions.get_mut(&by)?;
+        session.unanswered += 1;
         self.last += 1;
         let header = request.reply(Kind::CoordinatorResponse);
+        let unasked = Header {
+            correlation: UNASKED,
+            ..header
+        };
+        if session.unasked.replace(unasked).is_none() && self.version > ProtocolVersion::V12 {
+            self.untold.insert(by);
+        }
         self.asked
             .insert(self.last, UnansweredRequest { by, header });
         Some(self.last)
@@ -134,7 +175,7 @@ impl Callers {
         }
         let session = self.sessions.get_mut(&by)?;
         session.unanswered = session.unanswered.saturating_sub(1);
-        let told = session.told.as_ref().map(|(told, _)| told);
+        let told = session.told.as_ref();
         let untold =
             facts.filter(|facts| told != Some(facts) && !mutants::HIDE_THE_GROUP.is_planted());
         let telling = untold.map(|facts| (Response::telling(payload, &facts), facts));
@@ -142,7 +183,7 @@ impl Callers {
         if let Some((told, facts)) = &telling
             && told.len() <= MAX_PAYLOAD
         {
-            session.told = Some((facts.clone(), header));
+            session.told = Some(facts.clone());
             payload = told;
         }
         let mut bytes = Vec::with_capacity(envelope::HEADER_LEN + payload.len());
@@ -157,18 +198,33 @@ impl Callers {
         facts: &GroupFacts,
     ) -> Option<(SessionId, Vec<u8>)> {
         let mut sessions = self.sessions.iter_mut();
-        let behind =
-            |session: &CallerSession| matches!(&session.told, Some((told, _)) if told != facts);
+        let behind = |session: &CallerSession| matches!(&session.told, Some(told) if told != facts);
         let (id, session) = sessions.find(|(_, session)| behind(session))?;
-        let (told, header) = session.told.as_mut()?;
-        told.clone_from(facts);
-        let mut header = *header;
-        header.correlation = UNASKED;
+        session.told = Some(facts.clone());
         let mut response = Response::new(ballot, Answer::Noted);
         response.group = Some(facts.clone());
-        let mut bytes = Vec::new();
-        envelope::append(&mut bytes, header, &postcards::encode(&response));
-        Some((*id, bytes))
+        Some((*id, session.envelope(&response)?))
+    }
+
+    /// Returns the cluster version for the next session that lacks it, if any.
+    pub(super) fn tell_version(
+        &mut self,
+        ballot: Ballot,
+        version: ProtocolVersion,
+    ) -> Option<(SessionId, Vec<u8>)> {
+        if std::mem::replace(&mut self.version, version) < version {
+            self.untold = self.sessions.keys().copied().collect();
+        }
+        let response = Response::new(ballot, Answer::ClusterVersion(version));
+        let can_read = |session: &&CallerSession| {
+            session.version >= response.answer.since()
+                || mutants::ANSWER_IN_OWN_VERSION.is_planted()
+        };
+        let mut untold = std::iter::from_fn(|| self.untold.pop_first());
+        untold.find_map(|id| {
+            let session = self.sessions.get(&id).filter(can_read)?;
+            Some((id, session.envelope(&response)?))
+        })
     }
 }
 

@@ -37,7 +37,9 @@ use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
-use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, PeerId, ServerId, postcards};
+use ramkeep_wire::{
+    ClusterId, ListVersion, Micros, Party, PeerId, ProtocolVersion, ServerId, postcards,
+};
 
 use crate::consensus::Unreadable;
 use crate::core::{Coordinator, CoreOutput};
@@ -151,16 +153,17 @@ impl Desk {
         &self.core
     }
 
-    /// Opens a session after its hello, with the caller's party, authenticated identity and cluster
-    /// (the default id if the caller knows none).
+    /// Opens a session after its hello, with the caller's party, authenticated identity, cluster
+    /// (the default id if the caller knows none) and newest version.
     pub fn open_session(
         &mut self,
         session: SessionId,
         party: Party,
         proved: Proved,
         cluster: ClusterId,
+        version: ProtocolVersion,
     ) {
-        self.callers.open(session, party, proved, cluster);
+        self.callers.open(session, party, proved, cluster, version);
     }
 
     /// A session is over; its answers go nowhere.
@@ -228,6 +231,11 @@ impl Desk {
         let Some(proved) = self.callers.proved(session).cloned() else {
             return Ok(());
         };
+        let version = self.callers.version(session);
+        if request.since() > version {
+            let why = format!("the request is not of version {version}");
+            return Err(Refusal::Malformed(why));
+        }
         if let Request::Heartbeat(report) = &request
             && self
                 .core
@@ -238,7 +246,7 @@ impl Desk {
         }
         if let Some(token) = self.callers.ask(session, header) {
             self.core
-                .handle_request(now, (header.from, &proved), token, request);
+                .handle_request(now, (header.from, &proved, version), token, request);
         }
         Ok(())
     }
@@ -257,6 +265,8 @@ impl Desk {
             let why = format!("{party:?} speaks for coordinator {}", message.from);
             return Err(Refusal::Malformed(why));
         }
+        let (peer, version) = (PeerId(message.from.0), self.callers.version(session));
+        self.core.handle_peer_version(now, peer, version);
         self.core.handle_message(now, message);
         Ok(())
     }
@@ -347,6 +357,10 @@ impl Desk {
             }
             if let Some(known) = self.know_servers() {
                 return Some(known);
+            }
+            let version = self.core.state().cluster_version();
+            if let Some((session, bytes)) = self.callers.tell_version(self.core.ballot(), version) {
+                return Some(DeskOutput::Reply { session, bytes });
             }
             if let Some(output) = self.poll_wires() {
                 return Some(DeskOutput::Wire(output));

@@ -151,7 +151,8 @@ impl Hub {
         let mut inner = self.inner.lock();
         inner.last += 1;
         let session = SessionId(inner.last);
-        (inner.desk).open_session(session, peer.party, peer.proved.clone(), peer.cluster);
+        let (party, proved) = (peer.party, peer.proved.clone());
+        (inner.desk).open_session(session, party, proved, peer.cluster, peer.version);
         let entry = SessionEntry {
             outbox: outbox.clone(),
             wake,

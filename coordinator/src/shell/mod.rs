@@ -88,6 +88,7 @@ impl Running {
         let (hub, jobs) = Hub::new(Desk::new(core), identity.clone(), &pool.first_worker());
         let kinds = [Kind::CoordinatorRequest, Kind::Group];
         let router = Router::new().route(&kinds, Arc::new(DeskService(hub.clone())));
+        let router = router.reporting(&identity);
         let journal = journal_thread::start(files, jobs, hub.clone())?;
         // Check before listening. Otherwise this process might answer its own check.
         let serving = hub.ask_where_it_was().and_then(|()| {
@@ -177,6 +178,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
         settings: config.settings.clone(),
         timing: config.timing,
         founds: config.new_cluster,
+        newest: config.identity.newest(),
         entropy: random()?,
     };
     let core = stored(&recovered)

@@ -14,6 +14,7 @@ mod losses;
 mod recoveries;
 mod servers;
 mod tables;
+mod version;
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
 use ramkeep_wire::coordinator::{Refused, ServerList, Settings, TabletMap};
 use ramkeep_wire::limits::MAX_NAME;
 use ramkeep_wire::{
-    Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, Secrets, ServerId, TableId,
+    Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, ProtocolVersion, Secrets,
+    ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +55,8 @@ pub struct Constants {
     pub settings: Settings,
 }
 
-/// The replicated state.
+/// The replicated state. Its fields are the layout of every stored snapshot: a new one is skipped
+/// here, and written by [`State::to_bytes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     constants: Option<Constants>,
@@ -67,6 +70,8 @@ pub struct State {
     recoveries: PlannedRecoveries,
     losses: Losses,
     access: Access,
+    #[serde(skip)]
+    version: ProtocolVersion,
 }
 
 impl State {
@@ -77,12 +82,33 @@ impl State {
                 cluster,
                 secrets,
                 settings,
-            } => self.bootstrap(*cluster, *secrets, settings),
+            } => self.bootstrap(ProtocolVersion::V12, *cluster, *secrets, settings),
+            Command::BootstrapAt {
+                version,
+                cluster,
+                secrets,
+                settings,
+            } => self.bootstrap(*version, *cluster, *secrets, settings),
             Command::Lead { ballot } => self.lead(*ballot),
             _ if self.constants.is_none() => {
                 Err(Refused::Invalid("there is no cluster yet".into()))
             }
-            Command::Enlist { request, key } => self.enlist(request, *key),
+            _ => self.apply_in_cluster(command),
+        }
+    }
+
+    fn apply_in_cluster(&mut self, command: &Command) -> CommandOutcome {
+        match command {
+            Command::Bootstrap { .. } | Command::BootstrapAt { .. } | Command::Lead { .. } => {
+                unreachable!("these need no cluster")
+            }
+            Command::Enlist { request, key } => self.enlist(ProtocolVersion::V12, request, *key),
+            Command::EnlistAt {
+                version,
+                request,
+                key,
+            } => self.enlist(*version, request, *key),
+            Command::RaiseVersion { version, list } => self.raise_version(*version, *list),
             Command::DeclareCrashed { server } => self.declare_crashed(*server),
             Command::Fenced { server } => self.fenced(*server),
             Command::ServerReady { server } => self.server_ready(*server),
@@ -111,11 +137,7 @@ impl State {
                 let opened = self.clients.open(*nonce, user.as_ref());
                 opened.map(Applied::Client)
             }
-            Command::ExpireClientLease { client } => {
-                self.clients.expire(*client);
-                self.results.expire(client);
-                Ok(Applied::Done)
-            }
+            Command::ExpireClientLease { client } => self.expire_client(*client),
             Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
             Command::AssignRecovery {
                 master,
@@ -140,6 +162,12 @@ impl State {
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
         }
+    }
+
+    fn expire_client(&mut self, client: ClientId) -> CommandOutcome {
+        self.clients.expire(client);
+        self.results.expire(&client);
+        Ok(Applied::Done)
     }
 
     /// Runs a client's request, or returns its stored result. A result is stored if `kept` is set.
@@ -173,6 +201,7 @@ impl State {
 
     fn bootstrap(
         &mut self,
+        version: ProtocolVersion,
         cluster: ClusterId,
         secrets: Secrets,
         settings: &Settings,
@@ -181,6 +210,7 @@ impl State {
             return Err(Refused::Invalid("the cluster exists already".into()));
         }
         check_settings(settings)?;
+        self.version = version;
         self.constants = Some(Constants {
             cluster,
             secrets,

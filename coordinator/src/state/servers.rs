@@ -15,7 +15,7 @@ use ramkeep_wire::access::Holder;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Enlist, Refused, Roles, ServerEntry, ServerState, TabletOwner};
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_EPOCH, MAX_REPLICAS, MAX_SERVERS, is_in_reach};
-use ramkeep_wire::{BootId, ListVersion, ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::{BootId, ListVersion, ProtocolVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::{SKIPPED_IDS, State};
@@ -233,11 +233,17 @@ impl Servers {
 }
 
 impl State {
-    pub(super) fn enlist(&mut self, request: &Enlist, key: CertificateKey) -> CommandOutcome {
+    pub(super) fn enlist(
+        &mut self,
+        version: ProtocolVersion,
+        request: &Enlist,
+        key: CertificateKey,
+    ) -> CommandOutcome {
         if let Some(known) = self.servers.by_nonce(&request.nonce) {
             self.servers.living(known)?;
             return Ok(Applied::Server(known));
         }
+        self.check_admitted_at(version)?;
         check_enlist(request)?;
         let blocked = self.access.blocked();
         if let Some(name) = &request.name

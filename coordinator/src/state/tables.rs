@@ -348,6 +348,13 @@ impl State {
         Ok(Applied::Table(table))
     }
 
+    /// A planted fault: a build that numbers, and so places, new tables in a way of its own.
+    pub(crate) fn place_otherwise(&mut self, command: &crate::command::Command) {
+        if let crate::command::Command::CreateTable { .. } = command {
+            self.tables.skip_versions(1);
+        }
+    }
+
     /// The owners of a new table: the ready masters, those with the fewest tablets first. When
     /// tablets are scarce, only the first of them.
     fn least_loaded_masters(&self) -> Vec<ServerId> {

@@ -134,7 +134,13 @@ impl CoordinatorNode {
         let header = Header::new(Kind::CoordinatorRequest, 1, me, me);
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, header, &payload);
-        (self.desk).open_session(session, me, Proved::Trusted, ClusterId::default());
+        (self.desk).open_session(
+            session,
+            me,
+            Proved::Trusted,
+            ClusterId::default(),
+            ramkeep_wire::ProtocolVersion::NEWEST,
+        );
         let taken = self
             .desk
             .handle_envelope(context.now, session, &delivered(&bytes));
@@ -178,7 +184,13 @@ impl CoordinatorNode {
                     cluster,
                 } => {
                     let session = SessionId(inbound.0);
-                    (self.desk).open_session(session, peer, Proved::Trusted, cluster);
+                    (self.desk).open_session(
+                        session,
+                        peer,
+                        Proved::Trusted,
+                        cluster,
+                        ramkeep_wire::ProtocolVersion::NEWEST,
+                    );
                 }
                 Happening::Request { inbound, bytes } => {
                     let left = self.left.entry(SessionId(inbound.0)).or_default();

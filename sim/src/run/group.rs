@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::Roles;
-use ramkeep_wire::{Micros, ServerId, postcards};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::Run;
 use crate::node::CoordinatorNode;
@@ -97,7 +97,7 @@ impl Run {
                 continue;
             };
             let slot = node.core().node().decided();
-            states.push((slot, postcards::encode(node.core().state())));
+            states.push((slot, node.core().state().to_bytes()));
         }
         if self.report.findings.is_empty() && states.windows(2).any(|pair| pair[0] != pair[1]) {
             self.find("the coordinators did not end with the same state");

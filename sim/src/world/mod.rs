@@ -235,6 +235,7 @@ impl World {
                 settings: self.config.settings.clone(),
                 timing: Timing::default(),
                 founds: true,
+                newest: ramkeep_wire::ProtocolVersion::NEWEST,
                 entropy: [0; 32],
             };
             let config = CoordinatorConfig {

@@ -12,6 +12,7 @@ use crate::ids::{
 };
 use crate::lease::{ClientLease, Secrets};
 use crate::tries::HeldTry;
+use crate::version::ProtocolVersion;
 
 mod map;
 mod status;
@@ -503,9 +504,20 @@ pub enum Request {
         /// The bytes of keys and values that the table may hold; `None` removes the quota.
         bytes: Option<u64>,
     },
+    /// Raise the cluster version. Refused unless every coordinator and living server speaks it.
+    RaiseVersion(ProtocolVersion),
 }
 
 impl Request {
+    /// The first version that has this request.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::RaiseVersion(_) => ProtocolVersion::V13,
+            _ => ProtocolVersion::V12,
+        }
+    }
+
     /// Whether a peer of this role may send the request. `Unknown` is a trusted peer without an id,
     /// and may send any.
     #[must_use]
@@ -523,9 +535,10 @@ impl Request {
             | Self::DropTable { .. }
             | Self::ChangeAccess { .. } => &[Unknown, Client, Operator],
             Self::ReplaceCoordinator { .. } => &[Unknown, Coordinator, Operator],
-            Self::AcceptLoss(_) | Self::Block { .. } | Self::SetQuota { .. } => {
-                &[Unknown, Operator]
-            }
+            Self::AcceptLoss(_)
+            | Self::Block { .. }
+            | Self::SetQuota { .. }
+            | Self::RaiseVersion(_) => &[Unknown, Operator],
             Self::Map { .. } | Self::Servers { .. } | Self::Status | Self::Counters => return true,
         };
         senders.contains(&role)
@@ -605,6 +618,9 @@ pub enum Refused {
         /// Its address.
         address: String,
     },
+    /// To `RaiseVersion`: these processes are too old, or silent.
+    #[error("not every process is upgraded: {0}")]
+    NotUpgraded(String),
 }
 
 fn because(why: Option<&str>) -> String {
@@ -679,7 +695,7 @@ pub enum Answer {
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease` and, once it is decided,
-    /// `ReplaceCoordinator`, `AcceptLoss` and `Block`.
+    /// `ReplaceCoordinator`, `AcceptLoss`, `Block` and `RaiseVersion`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -704,6 +720,22 @@ pub enum Answer {
     Rights(Rights),
     /// The request is refused.
     Refused(Refused),
+    /// Unasked, from any coordinator: the cluster version, if it is above 12. It comes before the
+    /// first answer on a connection, and before any answer that is given after a raise.
+    ClusterVersion(ProtocolVersion),
+}
+
+impl Answer {
+    /// The first version that has this answer.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::ClusterVersion(_) | Self::Refused(Refused::NotUpgraded(_)) => {
+                ProtocolVersion::V13
+            }
+            _ => ProtocolVersion::V12,
+        }
+    }
 }
 
 /// The coordinators, according to their leader. Replaces any earlier list.

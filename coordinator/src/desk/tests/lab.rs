@@ -11,7 +11,9 @@ use ramkeep_wire::coordinator::{Answer, Enlist, GroupFacts, Heartbeat, Request, 
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
-use ramkeep_wire::{ClusterId, LogPosition, Micros, Party, PeerId, Role, ServerId, postcards};
+use ramkeep_wire::{
+    ClusterId, LogPosition, Micros, Party, PeerId, ProtocolVersion, Role, ServerId, postcards,
+};
 
 use super::super::{Desk, DeskOutput, SessionId};
 use crate::core::{Config, Coordinator, default_settings};
@@ -61,6 +63,7 @@ pub(super) fn core_from(
         settings: default_settings(),
         timing: Timing::default(),
         founds,
+        newest: ProtocolVersion::NEWEST,
         entropy: [seed; 32],
     };
     Coordinator::new(Micros(1_000_000), config, stored).unwrap()
@@ -213,7 +216,13 @@ impl Lab {
                 Some((_, other)) => {
                     let session = self.next_session();
                     let cluster = self.desks[at].cluster;
-                    self.desks[other].open_session(session, me, Proved::Trusted, cluster);
+                    self.desks[other].open_session(
+                        session,
+                        me,
+                        Proved::Trusted,
+                        cluster,
+                        ProtocolVersion::NEWEST,
+                    );
                     self.lines.insert((at, wire), (other, session));
                 }
                 None => up = false,
@@ -261,8 +270,13 @@ impl Lab {
     /// Opens a session with an authenticated identity.
     pub(super) fn session_of(&mut self, proved: Proved, party: Party) -> SessionId {
         let session = self.next_session();
-        self.leads()
-            .open_session(session, party, proved, ClusterId::default());
+        self.leads().open_session(
+            session,
+            party,
+            proved,
+            ClusterId::default(),
+            ProtocolVersion::NEWEST,
+        );
         session
     }
 

@@ -16,7 +16,8 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_PAYLOAD, MAX_UNSENT};
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{
-    ClusterId, ListVersion, MapVersion, Micros, Party, PeerId, Role, ServerId, postcards,
+    ClusterId, ListVersion, MapVersion, Micros, Party, PeerId, ProtocolVersion, Role, ServerId,
+    postcards,
 };
 
 use super::{Desk, DeskEnd, DeskOutput, Errand, MAX_UNANSWERED, SessionId};
@@ -156,7 +157,13 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
     let desk = lab.leads();
     let ours = desk.core().state().constants().unwrap().cluster;
     // As it said before this coordinator had a cluster.
-    desk.open_session(session, Party::NONE, Proved::Trusted, ClusterId([9; 16]));
+    desk.open_session(
+        session,
+        Party::NONE,
+        Proved::Trusted,
+        ClusterId([9; 16]),
+        ProtocolVersion::NEWEST,
+    );
     let bytes = request(1, Party::NONE, &MAP);
     let heard = desk.handle_envelope(now, session, &parsed(&bytes));
     assert_eq!(heard, Err(Refusal::Cluster(ours)));
@@ -165,7 +172,13 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
 /// What a coordinator that has no leader says why, and how the desks of two others are to be.
 fn why(desk: &mut Desk) -> String {
     let session = SessionId(u64::MAX);
-    desk.open_session(session, Party::NONE, Proved::Trusted, ClusterId::default());
+    desk.open_session(
+        session,
+        Party::NONE,
+        Proved::Trusted,
+        ClusterId::default(),
+        ProtocolVersion::NEWEST,
+    );
     let now = Micros(2_000_000);
     let bytes = request(1, Party::NONE, &MAP);
     desk.handle_envelope(now, session, &parsed(&bytes)).unwrap();
@@ -677,7 +690,13 @@ fn nothing_leaves_after_the_end() {
     let now = lab.now + Duration::from_secs(1);
     let gone = &mut lab.desks[lost];
     let session = SessionId(u64::MAX);
-    gone.open_session(session, Party::NONE, Proved::Trusted, ClusterId::default());
+    gone.open_session(
+        session,
+        Party::NONE,
+        Proved::Trusted,
+        ClusterId::default(),
+        ProtocolVersion::NEWEST,
+    );
     let bytes = request(1, Party::NONE, &MAP);
     gone.handle_envelope(now, session, &parsed(&bytes)).unwrap();
     gone.handle_tick(now);

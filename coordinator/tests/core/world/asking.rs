@@ -17,7 +17,16 @@ impl World {
         self.tokens += 1;
         let token = self.tokens;
         self.input(peer, |core, now| {
-            core.handle_request(now, (from, &Proved::Trusted), token, request);
+            core.handle_request(
+                now,
+                (
+                    from,
+                    &Proved::Trusted,
+                    ramkeep_wire::ProtocolVersion::NEWEST,
+                ),
+                token,
+                request,
+            );
         });
         token
     }

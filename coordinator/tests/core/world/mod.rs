@@ -207,6 +207,7 @@ impl World {
             settings: default_settings(),
             timing: Timing::default(),
             founds: machine.founds,
+            newest: ramkeep_wire::ProtocolVersion::NEWEST,
             entropy: [self.lives; 32],
         }
     }

@@ -1,0 +1,74 @@
+//! The cluster version, and the bytes of a snapshot, which follow it.
+//!
+//! # Invariants
+//! 1. The version never falls.
+//! 2. No living server is older than the cluster version (SAFETY 40).
+//! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
+//!    with their version, so a build can tell that it is too old before it reads on.
+
+use ramkeep_wire::coordinator::Refused;
+use ramkeep_wire::postcards::{self, Malformed};
+use ramkeep_wire::{ListVersion, ProtocolVersion};
+
+use super::State;
+use crate::command::{Applied, CommandOutcome};
+use crate::mutants;
+
+impl State {
+    /// The newest version whose commands, formats and operations the cluster may use.
+    #[must_use]
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        self.version
+    }
+
+    /// The state as a snapshot holds it.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        if mutants::SNAPSHOT_BEFORE_RAISE.is_planted() {
+            return postcards::encode(&(self.version, self));
+        }
+        if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
+            return postcards::encode(self);
+        }
+        postcards::encode(&(self.version, self))
+    }
+
+    /// Reads a snapshot's state as a build that speaks nothing after `newest`.
+    ///
+    /// # Errors
+    /// If a newer build wrote it.
+    pub fn from_bytes(bytes: &[u8], newest: ProtocolVersion) -> Result<Self, Malformed> {
+        if newest == ProtocolVersion::V12 || matches!(bytes, [0 | 1, ..]) {
+            return postcards::decode(bytes);
+        }
+        let (version, rest) = postcards::decode_front(bytes)?;
+        if version > newest {
+            return Err(Malformed(format!("it is of cluster version {version}")));
+        }
+        Ok(Self {
+            version,
+            ..postcards::decode(rest)?
+        })
+    }
+
+    pub(super) fn raise_version(
+        &mut self,
+        version: ProtocolVersion,
+        list: ListVersion,
+    ) -> CommandOutcome {
+        let has_changed = list != self.list_version && !mutants::RAISE_IGNORES_LIST.is_planted();
+        if version > self.version && has_changed {
+            return Err(Refused::NotUpgraded("the server list has changed".into()));
+        }
+        self.version = self.version.max(version);
+        Ok(Applied::Done)
+    }
+
+    /// Refuses a server that was checked against a version that is no longer the cluster's.
+    pub(super) fn check_admitted_at(&self, version: ProtocolVersion) -> Result<(), Refused> {
+        if version < self.version && !mutants::ENLIST_ACROSS_RAISE.is_planted() {
+            return Err(Refused::NotUpgraded("the cluster version has risen".into()));
+        }
+        Ok(())
+    }
+}
