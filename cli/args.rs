@@ -17,6 +17,7 @@ use crate::scan::{ExportArgs, ScanArgs};
 use crate::server::ServerArgs;
 use crate::status::StatusArgs;
 use crate::table::TableArgs;
+use crate::upgrade::UpgradeArgs;
 
 /// Keeps all data in RAM and does not lose it.
 ///
@@ -54,6 +55,9 @@ pub(crate) enum CliCommand {
     /// Show recoveries, or give up what can't be recovered
     #[command(subcommand)]
     Recovery(RecoveryArgs),
+    /// Show the versions of the processes, or finish an upgrade
+    #[command(subcommand)]
+    Upgrade(UpgradeArgs),
     /// Make, drop or list tables
     #[command(subcommand)]
     Table(TableArgs),

@@ -5,8 +5,8 @@ use std::time::Duration;
 use ramkeep_client::Error;
 use ramkeep_control::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
-use ramkeep_wire::MapVersion;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
+use ramkeep_wire::{MapVersion, ProtocolVersion};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
 use crate::failure::{Failure, FailureKind};
@@ -40,6 +40,11 @@ impl CoordinatorClient {
             deadline: args.deadline,
             ..Self::new(&args.addresses(), args.credentials.identity()?)?
         })
+    }
+
+    /// The cluster version, as of the leader's last answer.
+    pub(crate) fn cluster_version(&self) -> ProtocolVersion {
+        self.group.cluster_version()
     }
 
     /// All tables by id, from all pages of the tablet map.

@@ -85,7 +85,9 @@ impl Obstacle {
             }
             Self::UnknownName => "check the names in --coordinators, and this machine's resolver",
             Self::SlowLookup => "check this machine's resolver, or allow a longer --deadline",
-            Self::Version => "use the same build of ramkeep as the cluster",
+            Self::Version => {
+                "it is older than any that this one works with: docs/upgrading.md says how to move its data"
+            }
             Self::Credentials => {
                 "give the cluster's --key-file or a --certificate of its authority"
             }

@@ -31,6 +31,7 @@ mod load;
 mod machine;
 mod output;
 mod process;
+mod processes;
 mod quota;
 mod recovery;
 mod rescue;
@@ -46,6 +47,7 @@ mod table;
 mod trace;
 mod units;
 mod up;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -109,6 +111,7 @@ fn run(cli: Cli, layers: &Layers) -> Result<(), Failure> {
         CliCommand::Cert(args) => cert::run(&args, output),
         CliCommand::Status(args) => block_on(status::run(&args, output)),
         CliCommand::Recovery(args) => block_on(recovery::run(&args, output)),
+        CliCommand::Upgrade(args) => block_on(upgrade::run(&args, output)),
         CliCommand::Table(args) => block_on(table::run(&args, output)),
         CliCommand::Grant(args) => block_on(args.run(true, output)),
         CliCommand::Revoke(args) => block_on(args.run(false, output)),

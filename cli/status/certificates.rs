@@ -1,5 +1,5 @@
 //! The certificates that `status` can see: its own, its authorities', and those that coordinators
-//! and servers show in a TLS handshake.
+//! and servers report, or show in a TLS handshake.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -15,11 +15,15 @@ use tokio::time::timeout;
 use crate::connect::link_to_server;
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
+use crate::output::printable;
+use crate::processes::Process;
 
 /// How long `status` waits for a process to show its certificate.
 const CERTIFICATE_PATIENCE: Duration = Duration::from_secs(1);
+/// The last second of the year 9999, which ends the dates that a certificate can hold.
+const LAST_END: u64 = 253_402_300_799;
 
-/// By holder, then by time. Empty if `status` has no certificate itself.
+/// By holder, then by time.
 #[derive(Default)]
 pub(super) struct Certificates(BTreeSet<CertificateExpiry>);
 
@@ -56,6 +60,26 @@ impl Certificates {
         handshakes.join_all().await;
         let own = identity.own_expiries().into_iter();
         Ok(Self(own.chain(identity.seen_expiries()).collect()))
+    }
+
+    /// Adds those that processes report. An authority is named with the first process that has it.
+    pub(super) fn and_reported(mut self, processes: &[Process]) -> Self {
+        let mut known = self.0.clone();
+        for process in processes {
+            let reported = process.report.iter().flat_map(|one| &one.certificates);
+            for (holder, end) in reported {
+                let at = SystemTime::UNIX_EPOCH + Duration::from_secs(LAST_END.min(*end));
+                let holder = printable(holder).to_string();
+                let mut expiry = CertificateExpiry { holder, at };
+                if known.insert(expiry.clone()) {
+                    if expiry.is_of_authority() {
+                        expiry.holder += &format!(" of {process}");
+                    }
+                    self.0.insert(expiry);
+                }
+            }
+        }
+        self
     }
 
     /// A line for each certificate that expires soon or has expired.

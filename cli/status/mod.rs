@@ -2,6 +2,7 @@
 
 mod certificates;
 mod figures;
+mod health;
 mod json;
 mod prometheus;
 pub(crate) mod recoveries;
@@ -12,14 +13,17 @@ pub(crate) use figures::frames_bound;
 
 use clap::Args;
 use ramkeep_rpc::Address;
+use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::Value;
 
 use self::certificates::Certificates;
+use self::health::REPORT_PATIENCE;
 use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
+use crate::processes::{Process, survey};
 use crate::servers;
 
 /// Flags of `status`.
@@ -52,59 +56,83 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
             "--prometheus is a format of its own: leave --json out",
         ));
     }
-    // Only an insecure cluster answers an insecure client.
-    let insecure = args.connect.credentials.insecure;
-    let warning = if insecure { INSECURE } else { "" };
-    let credentials = &args.connect.credentials;
-    let line = |text: &str, mut json: Value, certificates: &Certificates| {
-        json["insecure"] = insecure.into();
-        json["certificates"] = certificates.json();
-        let expiring = certificates.warnings();
-        output.line(
-            format_args!("{warning}{expiring}{}", text.trim_end()),
-            &json,
-        )
-    };
-    if let Some(address) = &args.server {
-        let status = servers::ask(
-            address,
-            &credentials.identity()?,
-            None,
-            args.connect.deadline,
-        )
-        .await?;
-        let certificates = Certificates::collect(credentials, [address.clone()]).await?;
-        return Ok(line(
-            &server::text(&status),
-            server::json(&status),
-            &certificates,
-        )?);
+    match &args.server {
+        Some(address) => of_server(args, address, output).await,
+        None => of_cluster(args, output).await,
     }
+}
+
+async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Result<(), Failure> {
+    let (credentials, deadline) = (&args.connect.credentials, args.connect.deadline);
+    let identity = credentials.identity()?;
+    let status = servers::ask(address, &identity, None, deadline).await?;
+    let party = Party::server(status.server);
+    let processes = [Process::ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
+    let certificates = Certificates::collect(credentials, [address.clone()]).await?;
+    let shown = (server::text(&status), server::json(&status));
+    print(
+        args,
+        output,
+        shown,
+        &certificates.and_reported(&processes),
+        &processes,
+    )
+}
+
+async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
+    let credentials = &args.connect.credentials;
     let coordinators = CoordinatorClient::of(&args.connect)?;
     let mut response = coordinators.ask(&Request::Status).await?;
     let Answer::Status(status) = &mut response.answer else {
         return Err(Failure::unexpected(&response.answer));
     };
-    let certificates = Certificates::collect(credentials, certificates::listeners(status));
+    let (identity, listed) = (credentials.identity()?, status.clone());
+    let (certificates, processes, ()) = tokio::join!(
+        Certificates::collect(credentials, certificates::listeners(&listed)),
+        survey(&listed, &identity, REPORT_PATIENCE),
+        async {
+            if !args.prometheus {
+                servers::update_figures(status, &identity).await;
+            }
+        }
+    );
+    let certificates = certificates?.and_reported(&processes);
+    let (version, ballot) = (coordinators.cluster_version(), response.ballot);
     if args.prometheus {
-        let text = prometheus::status(status, response.ballot, &certificates.await?);
+        let text = prometheus::status(status, ballot, &certificates, (version, &processes));
         return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
     }
-    let identity = credentials.identity()?;
-    let (certificates, ()) = tokio::join!(certificates, servers::update_figures(status, &identity));
-    let certificates = certificates?;
-    if output.is_json() {
-        let tables = coordinators.tables().await?;
-        return Ok(line(
-            "",
-            json::status(status, &tables, response.ballot),
-            &certificates,
-        )?);
-    }
-    let tables = match args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN {
+    let lists_tables = args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
+    let tables = match lists_tables || output.is_json() {
         true => coordinators.tables().await?,
         false => Vec::new(),
     };
-    let text = text::status(status, &tables, args.all, response.ballot);
-    Ok(line(&text, Value::Null, &certificates)?)
+    let shown = if output.is_json() {
+        let mut json = json::status(status, &tables, ballot);
+        json["cluster_version"] = version.0.into();
+        (String::new(), json)
+    } else {
+        let text = text::status(status, &tables, args.all, ballot);
+        (health::upgrade(version, &processes) + &text, Value::Null)
+    };
+    print(args, output, shown, &certificates, &processes)
+}
+
+/// Prints a status, with its warnings first.
+fn print(
+    args: &StatusArgs,
+    output: Printer,
+    (text, mut json): (String, Value),
+    certificates: &Certificates,
+    processes: &[Process],
+) -> Result<(), Failure> {
+    // Only an insecure cluster answers an insecure client.
+    let insecure = args.connect.credentials.insecure;
+    json["insecure"] = insecure.into();
+    json["certificates"] = certificates.json();
+    json["processes"] = health::json(processes);
+    let insecure = if insecure { INSECURE } else { "" };
+    let (expiring, troubles) = (certificates.warnings(), health::warnings(processes));
+    let text = format!("{insecure}{expiring}{troubles}{}", text.trim_end());
+    Ok(output.line(text, &json)?)
 }

@@ -11,14 +11,16 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{
     BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
 };
+use ramkeep_wire::report::ProcessReport;
+use ramkeep_wire::{Ballot, ProtocolVersion};
 
 use super::certificates::Certificates;
 use super::figures::frames_bound;
 use super::json::{server_state, shortage_kind, tablet_state};
+use crate::processes::Process;
 
 const PREFIX: &str = "ramkeep";
 /// In the order of a server's and of a tablet's life.
@@ -39,6 +41,7 @@ pub(super) fn status(
     status: &ClusterStatus,
     ballot: Ballot,
     certificates: &Certificates,
+    (version, processes): (ProtocolVersion, &[Process]),
 ) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
@@ -49,6 +52,7 @@ pub(super) fn status(
     metrics.tablets(status);
     metrics.recoveries(status);
     metrics.certificates(certificates);
+    metrics.processes(version, processes);
     let mut text = String::new();
     encode(&mut text, &metrics.0)?;
     Ok(text)
@@ -114,6 +118,30 @@ impl Metrics {
             .set(each().filter_map(|one| Some((of(one.peer.0), one.silent_us?))));
         self.single("ballot_round", "Grows with each new leader", ballot.round);
         self.single("decided_slot", "Last slot that is decided", status.decided);
+    }
+
+    fn processes(&mut self, version: ProtocolVersion, processes: &[Process]) {
+        let of = |one: &Process| vec![("role", one.role.to_owned()), ("id", one.id.to_string())];
+        let each = |figure: fn(&ProcessReport) -> u64| {
+            let reported = processes.iter();
+            reported.filter_map(move |one| Some((of(one), figure(one.report.as_ref()?))))
+        };
+        let help = "Rises when an upgrade is finished";
+        self.single("cluster_version", help, version.0.into());
+        let versions = processes.iter();
+        self.count("process_version", "Newest version that the process speaks")
+            .set(versions.filter_map(|one| Some((of(one), one.version?.0.into()))));
+        let help = "Log lines that the process could not write, since its start";
+        self.count("process_dropped_lines", help)
+            .set(each(|one| one.dropped_lines));
+        self.count(
+            "process_dropped_audit_lines",
+            "Those of them that belong to the audit",
+        )
+        .set(each(|one| one.dropped_audit_lines));
+        let help = "1 if the data directory of the process was removed or replaced";
+        self.count("process_lost_files", help)
+            .set(each(|one| one.has_lost_files.into()));
     }
 
     fn servers(&mut self, status: &ClusterStatus) {

@@ -1,0 +1,92 @@
+//! Asks each coordinator and living server itself which version it speaks, and how it is.
+
+use std::fmt;
+use std::time::Duration;
+
+use ramkeep_rpc::{Address, Caller, Identity};
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::report::ProcessReport;
+use ramkeep_wire::{Party, ProtocolVersion, postcards};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::connect::link_to_server;
+
+/// A coordinator or a server.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    /// `coordinator` or `server`.
+    pub(crate) role: &'static str,
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    /// The newest version that it speaks. `None`: it did not answer in time.
+    pub(crate) version: Option<ProtocolVersion>,
+    /// `None`: it did not answer in time, or its version has no reports.
+    pub(crate) report: Option<ProcessReport>,
+}
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.role, self.id)
+    }
+}
+
+impl Process {
+    /// Asks the coordinator or server `party` at `address`.
+    pub(crate) async fn ask(
+        party: Party,
+        address: String,
+        identity: Identity,
+        patience: Duration,
+    ) -> Self {
+        let (role, id) = match party.as_coordinator() {
+            Some(peer) => ("coordinator", peer.0.into()),
+            None => ("server", party.as_server().unwrap_or_default().0),
+        };
+        let mut process = Self {
+            role,
+            id,
+            address,
+            version: None,
+            report: None,
+        };
+        // What was learned until a failure or the timeout stays.
+        let _ = timeout(patience, process.learn(party, &identity, patience)).await;
+        process
+    }
+
+    async fn learn(&mut self, party: Party, identity: &Identity, patience: Duration) -> Option<()> {
+        let address: Address = self.address.parse().ok()?;
+        let link = link_to_server(&address, identity, party).await.ok()?;
+        self.version = Some(link.version());
+        if link.version() >= Kind::ReportRequest.since() {
+            let caller = Caller::new(link);
+            let answer = caller.call(Kind::ReportRequest, &[], patience).await;
+            self.report = postcards::decode(&answer.ok()?).ok();
+        }
+        Some(())
+    }
+}
+
+/// Asks all at once. Returns the coordinators and then the servers, by id.
+pub(crate) async fn survey(
+    status: &ClusterStatus,
+    identity: &Identity,
+    patience: Duration,
+) -> Vec<Process> {
+    identity.join(status.cluster);
+    let coordinators = status.coordinators.iter();
+    let coordinators = coordinators.map(|one| (Party::coordinator(one.peer), one.address.clone()));
+    let servers = status.servers.iter().map(|report| &report.entry);
+    let living = servers.filter(|entry| entry.state != ServerState::Crashed);
+    let servers = living.map(|entry| {
+        let address = entry.addresses.first().cloned().unwrap_or_default();
+        (Party::server(entry.server), address)
+    });
+    let ask = |(party, address)| Process::ask(party, address, identity.clone(), patience);
+    let asked: JoinSet<Process> = coordinators.chain(servers).map(ask).collect();
+    let mut processes = asked.join_all().await;
+    processes.sort_by_key(|process| (process.role, process.id));
+    processes
+}

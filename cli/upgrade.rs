@@ -1,0 +1,164 @@
+//! `ramkeep upgrade`: shows the versions of a cluster and its processes, and raises the cluster's.
+
+use std::time::{Duration, Instant};
+
+use clap::Subcommand;
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use serde_json::{Value, json};
+
+use crate::columns::Columns;
+use crate::connect::{CONNECT_PATIENCE, ConnectArgs};
+use crate::coordinators::{CoordinatorClient, refusal};
+use crate::failure::{Failure, FailureKind};
+use crate::output::{Printer, printable};
+use crate::processes::{Process, survey};
+
+/// How long a process may take to show its version.
+const SURVEY_PATIENCE: Duration = Duration::from_secs(2);
+/// The pause before a new leader is asked again, which has not heard from every process yet.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// The version that this program upgrades a cluster to.
+const TARGET: ProtocolVersion = ProtocolVersion::NEWEST;
+
+/// The steps of an upgrade.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum UpgradeArgs {
+    /// Show the version of the cluster and of each process, and what to do next
+    Status(ConnectArgs),
+    /// Raise the cluster's version to that of this program; there is no way back
+    ///
+    /// Every coordinator and server must run this version or a newer one. Afterwards the new
+    /// operations work, and an older coordinator or server cannot start. Older clients keep working.
+    Finish(ConnectArgs),
+}
+
+/// Runs the subcommand.
+pub(crate) async fn run(args: &UpgradeArgs, output: Printer) -> Result<(), Failure> {
+    let (UpgradeArgs::Status(connect) | UpgradeArgs::Finish(connect)) = args;
+    let coordinators = CoordinatorClient::of(connect)?;
+    let status = match coordinators.ask(&Request::Status).await?.answer {
+        Answer::Status(status) => status,
+        other => return Err(Failure::unexpected(&other)),
+    };
+    let versions = Versions {
+        cluster: coordinators.cluster_version(),
+        processes: survey(&status, &connect.credentials.identity()?, SURVEY_PATIENCE).await,
+    };
+    match args {
+        UpgradeArgs::Status(_) => Ok(output.line(versions.text(), &versions.json())?),
+        UpgradeArgs::Finish(_) => finish(&coordinators, &versions, output).await,
+    }
+}
+
+async fn finish(
+    coordinators: &CoordinatorClient,
+    versions: &Versions,
+    output: Printer,
+) -> Result<(), Failure> {
+    if versions.cluster < TARGET {
+        // An older leader could not read the request.
+        if let Some(old) = versions.old() {
+            return Err(not_upgraded(&Refused::NotUpgraded(old)));
+        }
+        raise(coordinators).await?;
+    }
+    let version = versions.cluster.max(TARGET);
+    let text = format!("the cluster is at version {version}");
+    Ok(output.line(text, &json!({ "cluster_version": version.0 }))?)
+}
+
+async fn raise(coordinators: &CoordinatorClient) -> Result<(), Failure> {
+    let begin = Instant::now();
+    loop {
+        let answered = coordinators.answer(&Request::RaiseVersion(TARGET)).await;
+        let unsure = "the version may rise all the same: do not go back, and run this again";
+        match answered.map_err(|failure| failure.because(unsure))?.answer {
+            Answer::Noted => return Ok(()),
+            Answer::Refused(Refused::NotUpgraded(_)) if begin.elapsed() < CONNECT_PATIENCE => {
+                tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            }
+            Answer::Refused(why @ Refused::NotUpgraded(_)) => return Err(not_upgraded(&why)),
+            Answer::Refused(why) => return Err(refusal(&why)),
+            other => return Err(Failure::unexpected(&other)),
+        }
+    }
+}
+
+fn not_upgraded(why: &Refused) -> Failure {
+    FailureKind::Other.saying(format_args!(
+        "{why}; start each with version {TARGET}, or replace a coordinator that is lost"
+    ))
+}
+
+/// The versions of a cluster.
+struct Versions {
+    cluster: ProtocolVersion,
+    processes: Vec<Process>,
+}
+
+impl Versions {
+    /// Names the processes that are known to be too old, if there are any.
+    fn old(&self) -> Option<String> {
+        let old = self.processes.iter().filter_map(|process| {
+            let version = process.version.filter(|version| *version < TARGET)?;
+            Some(format!("{process} speaks version {version}"))
+        });
+        Some(old.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    }
+
+    fn can_finish(&self) -> bool {
+        self.processes.iter().all(|one| one.version >= Some(TARGET))
+    }
+
+    fn next_step(&self) -> String {
+        let newest = self.processes.iter().filter_map(|one| one.version).max();
+        match newest {
+            Some(newest) if newest > TARGET.max(self.cluster) => format!(
+                "some processes speak version {newest}: finish the upgrade with their ramkeep"
+            ),
+            _ if self.cluster >= TARGET => "the upgrade is finished".to_owned(),
+            _ if self.can_finish() => format!(
+                "every process speaks version {TARGET}: `ramkeep upgrade finish` raises the \
+                 cluster to it, and ends the way back"
+            ),
+            _ if self.old().is_some() => format!(
+                "start the older processes with version {TARGET}, one at a time; going back works \
+                 until `ramkeep upgrade finish`"
+            ),
+            _ => "some processes do not answer: `ramkeep status` shows more".to_owned(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut table = Columns::new(["process", "address", "version"]);
+        for process in &self.processes {
+            let version = process.version.map(|version| version.to_string());
+            table.row([
+                process.to_string(),
+                printable(&process.address).to_string(),
+                version.unwrap_or_else(|| "no answer".to_owned()),
+            ]);
+        }
+        let (cluster, next) = (self.cluster, self.next_step());
+        format!("cluster version {cluster}; this program speaks version {TARGET}\n{table}{next}")
+    }
+
+    fn json(&self) -> Value {
+        let processes = self.processes.iter().map(|process| {
+            json!({
+                "role": process.role,
+                "id": process.id,
+                "address": process.address,
+                "version": process.version.map(|version| version.0),
+            })
+        });
+        json!({
+            "cluster_version": self.cluster.0,
+            "newest_version": TARGET.0,
+            "finished": self.cluster >= TARGET,
+            "can_finish": self.can_finish(),
+            "processes": processes.collect::<Value>(),
+        })
+    }
+}
