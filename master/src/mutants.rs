@@ -1,6 +1,8 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Master: restores an absent key at a version that a tombstone in the log kills.
+    RESTORE_BELOW_REMOVAL = "restore-below-removal",
     /// Master: writes are answered at once, not when they are durable.
     ACK_EARLY = "ack-early",
     /// Master: reads answer what is not durable yet.

@@ -60,6 +60,10 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
         master::RELOCATE_OVER_TAKEOVER,
         "master/tests/store/cleaning.rs",
     ),
+    (
+        master::RESTORE_BELOW_REMOVAL,
+        "master/tests/store/restore.rs: no simulated client removes a key that is restored",
+    ),
     (master::RELOCATE_THE_DEAD, "master/tests/store/cleaning.rs"),
     (
         master::DROP_LIVE_TOMBSTONES,

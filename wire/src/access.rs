@@ -37,13 +37,15 @@ impl Rights {
     ];
 
     /// The rights that an operation needs. An increment returns the counter, so it needs `READ`.
+    /// A restore also needs an operator.
     #[must_use]
     #[inline]
     pub fn of(op: Op) -> Self {
         match op {
             Op::Read | Op::Scan => Self::READ,
-            Op::Write | Op::Remove | Op::Expire => Self::WRITE,
-            Op::Increment => Self::READ.with(Self::WRITE),
+            Op::Write | Op::Remove | Op::Expire | Op::WriteKeepingTtl => Self::WRITE,
+            Op::Increment | Op::Touch => Self::READ.with(Self::WRITE),
+            Op::Restore => Self::ALL,
         }
     }
 

@@ -15,6 +15,10 @@ pub const MAX_KEY: usize = (64 << 10) - 1;
 pub const MIN_KEY: usize = 1;
 /// Longest value.
 pub const MAX_VALUE: usize = 1 << 20;
+/// Highest version that a restore may set. Masters never use up the versions above it.
+pub const MAX_RESTORED_VERSION: u64 = 1 << 62;
+/// Removed keys of restored tables that a master remembers one by one.
+pub const MAX_REMOVED_KEYS: usize = 1 << 16;
 /// Longest entry group: an object with optional fields, the tombstone of the one it replaces and a
 /// completion.
 pub const MAX_GROUP: usize = MAX_VALUE + 2 * MAX_KEY + 1024;

@@ -153,6 +153,9 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
         Op::Increment,
         Op::Scan,
         Op::Expire,
+        Op::WriteKeepingTtl,
+        Op::Touch,
+        Op::Restore,
     ];
     let (exists, absent) = (true, true);
     let rules = [
@@ -183,7 +186,7 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
         assert_eq!(read_back(plain), Ok(Some(op)));
         for rules in rules {
             let read = read_back(Item { rules, ..plain });
-            if op.mutates() {
+            if op.mutates() && (op != Op::Restore || rules.unless_version.is_some()) {
                 assert_eq!(read, Ok(Some(op)));
             } else {
                 assert!(matches!(read, Err(DataError::Flags(_))), "{op:?} {rules:?}");
@@ -198,8 +201,10 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
             .is_ok()
         };
         let ttl = Some(std::time::Duration::MAX);
-        assert_eq!(takes(ttl, false), matches!(op, Op::Write | Op::Expire));
-        assert_eq!(takes(None, true), op == Op::Write);
+        let sets_no_deadline = !op.mutates() || matches!(op, Op::Remove | Op::WriteKeepingTtl);
+        assert_eq!(takes(ttl, false), !sets_no_deadline);
+        let writes = matches!(op, Op::Write | Op::WriteKeepingTtl | Op::Restore);
+        assert_eq!(takes(None, true), writes);
         let key = if op == Op::Scan { &b"key"[..] } else { b"" };
         assert_eq!(read_back(Item { key, ..plain }), Err(DataError::Length));
     }

@@ -394,7 +394,9 @@ impl World {
                 self.objects.insert(at, (next, sum.to_vec()));
                 answer(item, Status::Ok, next, &sum, out);
             }
-            Op::Expire => answer(item, Status::Invalid, 0, b"", out),
+            Op::Expire | Op::WriteKeepingTtl | Op::Touch | Op::Restore => {
+                answer(item, Status::Invalid, 0, b"", out)
+            }
             Op::Scan => {
                 let page = self.page(item);
                 answer(item, Status::Ok, 0, &page, out);

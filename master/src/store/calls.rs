@@ -87,19 +87,24 @@ impl Writer {
         };
         let (value, rules) = (item.value, item.rules);
         let expiry = item.attributes.ttl.map(|ttl| wall.now() + ttl);
+        let content = |expiry| ObjectContent {
+            value,
+            counter: item.attributes.counter,
+            expiry,
+            version: None,
+        };
         match item.op {
-            Op::Write if item.attributes.fit(value) => {
-                let content = ObjectContent {
-                    value,
-                    counter: item.attributes.counter,
-                    expiry,
-                };
-                self.write_as(call, guard, owned, current, content, rules)
-            }
+            _ if !item.attributes.fit(value) => MutationAnswer::refused(Status::Invalid),
+            Op::Write => self.write_as(call, guard, owned, current, content(expiry), rules),
+            Op::WriteKeepingTtl => match self.kept_deadline(guard, current) {
+                Ok(kept) => self.write_as(call, guard, owned, current, content(kept), rules),
+                Err(RefusedOp(status)) => MutationAnswer::refused(status),
+            },
             Op::Remove => self.remove_as(call, owned, current, rules),
-            Op::Increment => self.increment_as(call, guard, owned, current, value, rules),
-            Op::Expire => self.expire_as(call, guard, owned, current, expiry, rules),
-            Op::Write | Op::Read | Op::Scan => MutationAnswer::refused(Status::Invalid),
+            Op::Increment => self.increment_as(call, guard, owned, current, (value, expiry), rules),
+            Op::Expire | Op::Touch => self.expire_as(call, guard, owned, current, expiry, rules),
+            Op::Restore => self.restore_as(call, guard, owned, current, item),
+            Op::Read | Op::Scan => MutationAnswer::refused(Status::Invalid),
         }
     }
 }

@@ -149,8 +149,21 @@ impl Writer {
             value: object.value,
             counter: object.counter,
             expiry,
+            version: None,
         };
         self.write_as(call, guard, owned, current, content, rules)
+    }
+
+    /// The deadline of an object, to be copied into its next version.
+    pub(super) fn kept_deadline(
+        &mut self,
+        guard: &Guard,
+        current: Option<CurrentObject>,
+    ) -> Result<Option<WallTime>, RefusedOp> {
+        let Some(old) = current.filter(|old| old.expiry.is_some()) else {
+            return Ok(None);
+        };
+        self.verify(guard, old.reference).map(|()| old.expiry)
     }
 
     /// Removes an object that a round has reached, or notes its deadline for the next round.

@@ -17,8 +17,10 @@ mod need;
 mod peer;
 mod quotas;
 mod read;
+mod removals;
 pub mod replay;
 mod replies;
+mod restore;
 mod scan;
 mod session;
 #[allow(clippy::module_inception, reason = "a private module, re-exported")]

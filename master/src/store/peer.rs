@@ -49,6 +49,8 @@ impl DataPeer {
     pub(super) fn may(&self, op: Op, table: TableId) -> bool {
         match &self.0 {
             None => true,
+            // A restore raises the versions of new keys in all tables of this master.
+            Some(_) if op == Op::Restore => false,
             Some(limited) => limited.permissions.on(Some(table)).has(Rights::of(op)),
         }
     }

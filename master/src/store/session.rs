@@ -312,10 +312,16 @@ impl<'s> OperationBatch<'s> {
                 self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
-            Op::Write | Op::Remove | Op::Increment | Op::Expire => {
+            Op::Write
+            | Op::Remove
+            | Op::Increment
+            | Op::Expire
+            | Op::WriteKeepingTtl
+            | Op::Restore => {
                 let answer = self.mutate(item, hash);
                 self.answer(reply, item.id, &answer);
             }
+            Op::Touch => self.touch(reply, item, hash),
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
                     self.output.refuse(reply, item.id, status);
@@ -332,6 +338,37 @@ impl<'s> OperationBatch<'s> {
         if !self.show(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
         }
+    }
+
+    /// Renews an object and answers with it. A completion holds no value, so a repeated touch is
+    /// answered by a read. It renews nothing: a late duplicate must not change the object.
+    #[inline(never)]
+    fn touch(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        let answer = self.mutate(item, hash);
+        if answer.status != Status::Ok {
+            return self.answer(reply, item.id, &answer);
+        }
+        // The saved result may be that of any call, so it proves no right.
+        if !self.peer.may(Op::Read, item.table) {
+            return self.output.refuse(reply, item.id, Status::Denied);
+        }
+        if !answer.appended {
+            return self.read(reply, item, hash);
+        }
+        let owned = self.tablets.owned_at(item.table, item.key, hash);
+        let object = owned.and_then(|owned| self.store.read(&self.guard, owned).object);
+        let object = object.expect("it was written under this hold of the lock");
+        let touched = ResponseItem {
+            id: item.id,
+            status: Status::Ok,
+            version: object.version,
+            value: object.value,
+            attributes: Attributes {
+                ttl: item.attributes.ttl,
+                counter: object.counter,
+            },
+        };
+        self.output.put(answer.shown, true, reply, &touched);
     }
 
     /// Answers a read. Returns false instead if the object is overdue.

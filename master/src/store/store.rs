@@ -27,6 +27,7 @@ use super::durability::Durability;
 use super::entries::Entries;
 use super::log::{Log, LogConfig, LogError, most_segments};
 use super::quotas::Quotas;
+use super::removals::Removals;
 use super::replay::Replays;
 use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
@@ -163,6 +164,7 @@ impl Store {
                 index: index_writer,
                 hasher,
                 sweep: Sweep::default(),
+                removals: Removals::default(),
                 deadlines: Deadlines::NONE,
                 rewritten: 0,
                 replays: Replays::default(),
@@ -349,6 +351,7 @@ impl Store {
         let mut writer = self.writer();
         for table in tables {
             writer.drop_replays(*table);
+            writer.removals.drop_table(*table);
         }
         let mut served = Tablets::clone(&self.tablets.load());
         let dropped = served.drop_tables(tables);

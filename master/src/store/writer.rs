@@ -3,7 +3,8 @@
 //! # Invariants
 //! 1. An object is in the log before the index shows it; a tombstone before the index forgets.
 //! 2. A version of a key is never used twice: an overwrite takes the next, a new key takes the safe
-//!    version, and a removal raises the safe version above what it removed.
+//!    version, and a removal raises the safe version above what it removed. A restore brings its
+//!    own version, which `restore.rs` checks.
 //! 3. A mutation that is refused has changed nothing, but it may have removed an overdue object.
 //! 4. What a call changes stands in one entry group with its completion.
 //! 5. Clients cannot add a key to an index chain that is crowded with collisions. Overwrites,
@@ -26,6 +27,7 @@ use super::entries::{Entries, LocatedObject};
 use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
 use super::need::Need;
 use super::quotas::Quotas;
+use super::removals::Removals;
 use super::replay::{ReplayId, Replays};
 use super::sweep_state::Sweep;
 use super::tablets::Owned;
@@ -41,6 +43,7 @@ pub struct Writer {
     pub(super) account: Account,
     pub(super) quotas: Quotas,
     pub(super) sweep: Sweep,
+    pub(super) removals: Removals,
     pub(super) deadlines: Deadlines,
     /// Bytes that the current batch has copied to change deadlines.
     pub(super) rewritten: usize,
@@ -54,6 +57,8 @@ pub(super) struct ObjectContent<'v> {
     pub(super) value: &'v [u8],
     pub(super) counter: bool,
     pub(super) expiry: Option<WallTime>,
+    /// `None`: the key's next version.
+    pub(super) version: Option<Version>,
 }
 
 /// The existing object of a key that is being mutated.
@@ -174,13 +179,14 @@ impl Writer {
     /// Adds `operand` (8 bytes, little-endian, two's complement) to a counter, unless `rules`
     /// refuse; an absent one counts as 0. A sum that does not fit in 64 bits changes
     /// nothing ([`Status::Overflow`]), nor does an operand of another length ([`Status::Invalid`]).
+    /// A counter without a deadline gets `expiry`.
     pub(super) fn increment_as(
         &mut self,
         call: Option<Fresh>,
         guard: &Guard,
         owned: Owned<'_>,
         current: Option<CurrentObject>,
-        operand: &[u8],
+        (operand, expiry): (&[u8], Option<WallTime>),
         rules: RejectRules,
     ) -> MutationAnswer {
         let Ok(operand) = operand.try_into().map(i64::from_le_bytes) else {
@@ -204,7 +210,8 @@ impl Writer {
         let content = ObjectContent {
             value: &sum.to_le_bytes(),
             counter: true,
-            expiry: current.and_then(|old| old.expiry),
+            expiry: current.and_then(|old| old.expiry).or(expiry),
+            version: None,
         };
         match self.put(guard, owned, content, current, (call, Some(sum))) {
             Ok((version, shown)) => MutationAnswer::appended(version, shown).with_counter(sum),
@@ -264,7 +271,7 @@ impl Writer {
     }
 
     /// When a client may see an answer that reveals `current` or its absence.
-    fn seen(&self, current: Option<&CurrentObject>) -> Shown {
+    pub(super) fn seen(&self, current: Option<&CurrentObject>) -> Shown {
         let durability = self.log.durability();
         match current {
             Some(current) => durability.entry(current.reference.slot(), current.end),
@@ -304,7 +311,8 @@ impl Writer {
         if current.is_none() && self.index.is_crowded(owned.hash()) {
             return Err(RefusedOp(Status::Crowded));
         }
-        let version = current.map_or_else(|| self.first_version(), |old| old.version.next());
+        let next = current.map_or_else(|| self.first_version(), |old| old.version.next());
+        let version = content.version.unwrap_or(next);
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
         }
@@ -401,6 +409,7 @@ impl Writer {
         }
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
+        self.removals.note(owned, old.version);
         self.log.durability().removed(appended.end);
         self.take_out(owned, old, appended.last);
         Ok(self.appended(appended.end))

@@ -145,7 +145,7 @@ impl Model {
                 let removed = self.objects.remove(key).is_some();
                 (Reply::new(Status::Ok, number, b""), removed)
             }
-            Op::Read | Op::Scan | Op::Expire => unreachable!("handled above, or not asked"),
+            _ => unreachable!("handled above, or not asked"),
         }
     }
 

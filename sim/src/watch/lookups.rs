@@ -43,9 +43,15 @@ fn was_looked_up(op: Op, item: &ResponseItem<'_>) -> bool {
         Status::Ok => match op {
             Op::Read | Op::Scan => true,
             Op::Remove => item.version == Version(0),
-            Op::Write | Op::Increment | Op::Expire => false,
+            Op::Write
+            | Op::Increment
+            | Op::Expire
+            | Op::WriteKeepingTtl
+            | Op::Touch
+            | Op::Restore => false,
         },
         Status::Absent | Status::Rejected | Status::NotACounter | Status::Overflow => true,
+        Status::BelowRemoval => true,
         _ => false,
     }
 }

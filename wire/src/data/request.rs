@@ -15,6 +15,7 @@
 //!  | u8 |  u8   |  u16    | u32|  u32  |   u32     | [version u64, if flag VERSION]
 //!                                                  | [ttl u64, if flag TTL] | key | value
 //! ```
+//! A restore has other numbers in the last two fields: see [`Item::restored`].
 
 use super::attributes::Attributes;
 use super::error::DataError;
@@ -22,6 +23,7 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
+use crate::{ProtocolVersion, WallTime};
 
 /// Bytes before a request's items.
 pub const REQUEST_HEADER_LEN: usize = 28;
@@ -42,12 +44,19 @@ pub enum Op {
     Write = 2,
     /// Remove a key's object.
     Remove = 3,
-    /// Add the value (8 bytes, two's complement) to a counter; absent counts as 0.
+    /// Add the value (8 bytes, two's complement) to a counter; absent counts as 0. A time to
+    /// live is set only if the counter has none.
     Increment = 4,
     /// A page of a table: the key is empty, the value a [`ScanCursor`](super::ScanCursor).
     Scan = 5,
     /// Set the time to live of a key's object. An item without one makes the object stay.
     Expire = 6,
+    /// Set a key's value. The deadline of the object that it replaces stays.
+    WriteKeepingTtl = 7,
+    /// An `Expire` that answers with the object, as a read does.
+    Touch = 8,
+    /// Set a key's value, version and deadline. Only for operators.
+    Restore = 9,
 }
 
 impl Op {
@@ -62,6 +71,9 @@ impl Op {
             4 => Some(Self::Increment),
             5 => Some(Self::Scan),
             6 => Some(Self::Expire),
+            7 => Some(Self::WriteKeepingTtl),
+            8 => Some(Self::Touch),
+            9 => Some(Self::Restore),
             _ => None,
         }
     }
@@ -70,10 +82,7 @@ impl Op {
     #[must_use]
     #[inline]
     pub fn mutates(self) -> bool {
-        matches!(
-            self,
-            Self::Write | Self::Remove | Self::Increment | Self::Expire
-        )
+        !matches!(self, Self::Read | Self::Scan)
     }
 }
 
@@ -136,7 +145,7 @@ pub struct Item<'a> {
     pub key: &'a [u8],
     /// With which value.
     pub value: &'a [u8],
-    /// What a write gives the object. `Expire` has only the time to live.
+    /// What a write gives the object. `Increment`, `Expire` and `Touch` have only the time to live.
     pub attributes: Attributes,
 }
 
@@ -243,6 +252,27 @@ pub fn item_len(item: &Item<'_>) -> usize {
 }
 
 impl<'a> Item<'a> {
+    /// The first version whose servers read this item. Older servers close the connection.
+    #[must_use]
+    #[inline]
+    pub fn since(&self) -> ProtocolVersion {
+        match self.op {
+            Op::Increment if self.attributes.ttl.is_some() => ProtocolVersion::V13,
+            Op::Read | Op::Write | Op::Remove | Op::Increment | Op::Scan | Op::Expire => {
+                ProtocolVersion::V12
+            }
+            Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
+        }
+    }
+
+    /// The version and the deadline that a restore gives its object. The version travels in the
+    /// field of `rules.unless_version`, and the deadline as a time to live that counts from 1970.
+    #[must_use]
+    pub fn restored(&self) -> (Version, Option<WallTime>) {
+        let deadline = self.attributes.ttl.map(|since| WallTime(0) + since);
+        (self.rules.unless_version.unwrap_or_default(), deadline)
+    }
+
     /// Reads one, as [`Item::write`] wrote it.
     ///
     /// # Errors
@@ -262,8 +292,10 @@ impl<'a> Item<'a> {
         let flags = header[1];
         let known = match op {
             Op::Read | Op::Scan => flags::LOOK,
-            Op::Remove | Op::Increment => flags::MUTATION,
-            Op::Expire => flags::MUTATION | flags::TTL,
+            Op::Remove => flags::MUTATION,
+            Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,
+            Op::WriteKeepingTtl => flags::MUTATION | flags::COUNTER,
+            Op::Restore => flags::RPC | flags::VERSION | flags::TTL | flags::COUNTER,
             Op::Write => flags::MUTATION | flags::TTL | flags::COUNTER,
         };
         if flags & !known != 0 {

@@ -23,7 +23,7 @@ pub const RESPONSE_ITEM_LEN: usize = 20;
 pub enum Status {
     /// Done. Read: value and version. Write: the new version. Remove: the removed object's
     /// version, 0 if there was none. Increment: new value (8 bytes) and version. Scan: a page.
-    /// Expire: the new version.
+    /// Expire and restore: the new version. Touch: as a read.
     Ok = 0,
     /// There is no such object. `version` is 0.
     Absent = 1,
@@ -58,6 +58,9 @@ pub enum Status {
     Crowded = 14,
     /// The table would exceed this master's share of its quota; nothing was written.
     QuotaExceeded = 15,
+    /// A restore is not above all removals in its table, and the master cannot tell whether one of
+    /// them was of this key. `version` is the highest removed version. Nothing was written.
+    BelowRemoval = 16,
 }
 
 impl Status {
@@ -82,6 +85,7 @@ impl Status {
             13 => Self::Overflow,
             14 => Self::Crowded,
             15 => Self::QuotaExceeded,
+            16 => Self::BelowRemoval,
             _ => return None,
         })
     }
@@ -98,7 +102,7 @@ pub struct ResponseItem<'a> {
     pub version: Version,
     /// See [`Status`].
     pub value: &'a [u8],
-    /// Those of the object that a read found.
+    /// Those of the object that a read or touch found.
     pub attributes: Attributes,
 }
 

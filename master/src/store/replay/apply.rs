@@ -63,6 +63,7 @@ impl Replay {
             };
             if let Some(version) = removed {
                 self.safe = self.safe.max(version.next());
+                self.removals.note_table(table, version);
             }
             let before = LogPosition::new(id, segment.origin(at)) < tablet.takeover;
             if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {

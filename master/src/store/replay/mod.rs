@@ -36,6 +36,7 @@ use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use super::Store;
 use super::completions::Completions;
+use super::removals::Removals;
 use super::tablets::Tablets;
 use crate::mutants;
 pub use error::ReplayError;
@@ -83,6 +84,8 @@ pub struct Replay {
     safe: Version,
     /// Added to `safe` to skip the versions in lost segments.
     skipped: u64,
+    /// The highest tombstone of each table.
+    removals: Removals,
     batch: Vec<WantedEntry>,
     /// Results of calls that clients may still retry.
     calls: Completions,
@@ -127,6 +130,7 @@ impl Store {
             tombstones: Tombstones::default(),
             safe: Version(1),
             skipped: 0,
+            removals: Removals::default(),
             batch: Vec::new(),
             calls,
             winners: None,
@@ -231,6 +235,7 @@ impl Replay {
             Err(refused) => return waits(refused).map(|()| None),
         };
         writer.set_kept(self.id, 0);
+        writer.removals.add(&self.removals);
         writer.finish_replaying(self.id);
         Ok(Some(Finished { takeover, end }))
     }
