@@ -25,10 +25,11 @@ use ramkeep_wire::{TableId, Version};
 
 use crate::client::{Builder, Client, TableInfo};
 use crate::error::Error;
+use crate::operations::RestoredObject;
 use crate::scan::Scan;
 use crate::shell::block_on;
 use crate::table::Table;
-use crate::types::{NewObject, Object, Reject};
+use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
 macro_rules! blocking {
@@ -105,6 +106,7 @@ impl BlockingTable {
 
     blocking! { Table:
         fn read(key: impl AsRef<[u8]>) -> Result<Option<Object>, Error>;
+        fn touch(key: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Object>, Error>;
         fn write(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Version, Error>;
         fn write_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, reject: Reject)
             -> Result<Version, Error>;
@@ -113,15 +115,33 @@ impl BlockingTable {
         fn put(key: impl AsRef<[u8]>, object: NewObject<'_>, reject: Reject)
             -> Result<Version, Error>;
         fn expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Version>, Error>;
+        fn expire_with(key: impl AsRef<[u8]>, ttl: Duration, reject: Reject)
+            -> Result<Option<Version>, Error>;
+        fn write_keeping_ttl(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>)
+            -> Result<Version, Error>;
+        fn put_keeping_ttl(key: impl AsRef<[u8]>, value: NewValue<'_>, reject: Reject)
+            -> Result<Version, Error>;
         fn persist(key: impl AsRef<[u8]>) -> Result<Option<Version>, Error>;
         fn remove(key: impl AsRef<[u8]>) -> Result<Option<Version>, Error>;
         fn remove_with(key: impl AsRef<[u8]>, reject: Reject) -> Result<Option<Version>, Error>;
         fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
+        fn increment_for(key: impl AsRef<[u8]>, delta: i64, ttl: Duration) -> Result<i64, Error>;
         fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
         fn multi_write(items: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)])
             -> Vec<Result<Version, Error>>;
         fn multi_put(items: &[(impl AsRef<[u8]>, NewObject<'_>)]) -> Vec<Result<Version, Error>>;
+        fn multi_restore(items: &[(impl AsRef<[u8]>, RestoredObject<'_>)])
+            -> Vec<Result<Version, Error>>;
         fn multi_remove(keys: &[impl AsRef<[u8]>]) -> Vec<Result<Option<Version>, Error>>;
+    }
+
+    /// Waits for [`Table::update`].
+    pub fn update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&Object>) -> Option<V>,
+    ) -> Result<Option<Version>, Error> {
+        block_on(self.0.update(key, change))
     }
 
     /// [`Table::scan`] as an iterator.
@@ -157,7 +177,8 @@ mod tests {
             if let Some(("    pub" | "    pub async", rest)) = line.split_once(" fn ") {
                 let name = rest.split(['(', '<']).next().unwrap();
                 assert!(
-                    include_str!("blocking.rs").contains(&format!("fn {name}(")),
+                    include_str!("blocking.rs").contains(&format!("fn {name}("))
+                        || include_str!("blocking.rs").contains(&format!("fn {name}<")),
                     "{name}"
                 );
             }

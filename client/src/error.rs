@@ -1,7 +1,7 @@
 //! The errors of the client.
 
 use ramkeep_wire::Version;
-use ramkeep_wire::limits::{MAX_KEY, MAX_TABLE_NAME, MAX_VALUE};
+use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_VALUE};
 
 /// Why an operation has no result.
 ///
@@ -110,6 +110,31 @@ pub enum Error {
          to use it"
     )]
     ClusterReplaced,
+    /// The cluster's version is too low for this operation; nothing was sent. The same client can
+    /// use the operation as soon as the upgrade is finished.
+    #[error(
+        "{feature} needs a newer cluster: upgrade all its servers and coordinators, then run \
+         `ramkeep upgrade finish`; nothing was changed"
+    )]
+    NeedsUpgrade {
+        /// What the cluster cannot do yet, in words for people.
+        feature: &'static str,
+    },
+    /// An update would turn a counter into bytes; nothing was changed.
+    #[error("the object is a counter, and an update writes bytes; use increment or put")]
+    IsACounter,
+    /// The version to restore is 0, or so high that versions could run out; nothing was sent.
+    #[error("a restored version must be 1 to {MAX_RESTORED_VERSION}")]
+    InvalidVersion,
+    /// The key to restore may have had this version already; nothing was written.
+    #[error(
+        "objects up to version {removed} were removed from this table, so the key may have had \
+         the restored version already; restore into a new table"
+    )]
+    BelowRemoval {
+        /// The highest version that the key's master has seen removed from the table.
+        removed: Version,
+    },
 }
 
 fn describe(version: &Option<Version>) -> String {

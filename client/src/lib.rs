@@ -64,6 +64,7 @@ mod error;
 pub mod limits;
 #[doc(hidden)]
 pub mod mutants;
+mod operations;
 mod position;
 pub mod session;
 mod types;
@@ -82,6 +83,7 @@ mod table;
 #[cfg(feature = "shell")]
 pub use client::{Builder, Client, TableInfo};
 pub use error::Error;
+pub use operations::{AnyOperation, RestoredObject};
 pub use position::ScanPosition;
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::{PollMode, Transport};

@@ -33,6 +33,12 @@ pub(crate) const NOT_SERVED_LAST: Duration = Duration::from_millis(32);
 /// The longest wait after `RetryLater`. The server usually waits for its cleaner, which frees a
 /// segment every few milliseconds.
 pub(crate) const BUSY_LAST: Duration = Duration::from_millis(8);
+/// The longest pause of an update after a conflict.
+#[cfg(feature = "shell")]
+pub(crate) const CONFLICT_LAST: Duration = Duration::from_millis(100);
+/// That pause begins at the length of a try, and doubles this many times at most.
+#[cfg(feature = "shell")]
+pub(crate) const CONFLICT_DOUBLINGS: u32 = 5;
 /// When answers have been owed by a server for this long, the map is asked for anew.
 pub(crate) const SILENCE: Duration = Duration::from_millis(500);
 /// An operation sent to the wrong server waits this long for a newer map before it tries the old.

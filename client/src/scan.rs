@@ -61,7 +61,13 @@ impl Scan {
     fn fetch(&self, from: ScanPosition) -> NextPage {
         let (lane, table, deadline) = (self.client.next_lane(), self.table, self.deadline);
         Box::pin(async move {
-            match one(&lane, Operation::Scan { table, from: &from }, deadline).await? {
+            match one(
+                &lane,
+                Operation::Scan { table, from: &from }.into(),
+                deadline,
+            )
+            .await?
+            {
                 Outcome::Page(page) => Ok(*page),
                 other => Err(unexpected(&other)),
             }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use ramkeep_wire::{TableId, Version};
 
 use crate::error::Error;
+use crate::operations::{AnyOperation, RestoredObject};
 use crate::position::ScanPosition;
 use crate::scan::Scan;
-use crate::shell::{ClientState, Lane, many, one, unexpected};
+use crate::shell::{ClientState, Lane, many, one, unexpected, update};
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
@@ -93,6 +94,27 @@ impl Table {
         read_outcome(self.one(Operation::Read { table, key }).await)
     }
 
+    /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
+    /// It needs the rights to read and to write, costs a write of the object, and makes a new
+    /// version.
+    ///
+    /// The renewal happens exactly once. If its answer is lost, the client returns the object as it
+    /// is when the client asks again: a change by another client after the renewal may show in it.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the renewal may still be applied, at most once.
+    pub async fn touch(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Object>, Error> {
+        let (table, key) = (self.id, key.as_ref());
+        read_outcome(self.one(AnyOperation::Touch { table, key, ttl }).await)
+    }
+
     /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
     /// durable on all backups. The new object is plain bytes and does not expire.
     ///
@@ -174,6 +196,77 @@ impl Table {
         written_outcome(self.one(operation).await)
     }
 
+    /// Like [`Table::write`], but the object expires when the old one would have. It does not expire
+    /// if the key had no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write_keeping_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Version, Error> {
+        let value = NewValue::Bytes(value.as_ref());
+        self.put_keeping_ttl(key, value, Reject::never()).await
+    }
+
+    /// Sets a key's value and kind unless `reject` applies, and keeps its time to live. With
+    /// [`Reject::absent`], an object that has just expired does not come back for good.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn put_keeping_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: NewValue<'_>,
+        reject: Reject,
+    ) -> Result<Version, Error> {
+        let (table, key) = (self.id, key.as_ref());
+        let operation = AnyOperation::PutKeepingTtl {
+            table,
+            key,
+            value,
+            reject,
+        };
+        written_outcome(self.one(operation).await)
+    }
+
+    /// Replaces a key's value by what `change` makes of its object, atomically, and returns the new
+    /// version. The time to live stays. `change` gets `None` if there is no object. If it returns
+    /// `None`, nothing is written or removed, and the call returns `None`.
+    ///
+    /// If another client changes the object first, `change` runs again after a short random pause,
+    /// so it should have no side effects. The deadline covers all tries.
+    ///
+    /// ```
+    /// # async fn append(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let version = table.update("stops", |old| {
+    ///     let stops = old.map_or(&[][..], |old| &old.value);
+    ///     Some([stops, b"FRA,"].concat())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Table::write`]. [`Error::IsACounter`] if `change` returns a value for a counter.
+    /// [`Error::NeedsUpgrade`] only if the object has a time to live.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&Object>) -> Option<V>,
+    ) -> Result<Option<Version>, Error> {
+        update(&self.lane, (self.id, key.as_ref()), change, self.deadline).await
+    }
+
     /// Lets an object expire after `ttl`. Returns its new version; `None` if there is no object.
     ///
     /// # Errors
@@ -186,7 +279,24 @@ impl Table {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<Version>, Error> {
-        self.set_ttl(key.as_ref(), Some(ttl)).await
+        self.expire_with(key, ttl, Reject::never()).await
+    }
+
+    /// Lets an object expire after `ttl`, unless `reject` applies. The holder of a lock renews it
+    /// with [`Reject::unless_version`], and uses the returned version for the next renewal.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+        reject: Reject,
+    ) -> Result<Option<Version>, Error> {
+        self.set_ttl(key.as_ref(), Some(ttl), reject).await
     }
 
     /// Keeps an object from expiring. Returns its new version; `None` if there is no object.
@@ -197,7 +307,7 @@ impl Table {
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<Option<Version>, Error> {
-        self.set_ttl(key.as_ref(), None).await
+        self.set_ttl(key.as_ref(), None, Reject::never()).await
     }
 
     /// Removes a key's object and returns the version of what was removed, if anything was.
@@ -239,10 +349,31 @@ impl Table {
     /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
         let (table, key) = (self.id, key.as_ref());
-        match self.one(Operation::Increment { table, key, delta }).await? {
-            Outcome::Incremented { value, .. } => Ok(value),
-            other => Err(unexpected(&other)),
-        }
+        sum_outcome(self.one(Operation::Increment { table, key, delta }).await)
+    }
+
+    /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
+    /// So the window of a rate limit begins with its first increment, and always ends.
+    ///
+    /// # Errors
+    /// As [`Table::increment`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
+    pub async fn increment_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        ttl: Duration,
+    ) -> Result<i64, Error> {
+        let (table, key) = (self.id, key.as_ref());
+        let operation = AnyOperation::IncrementFor {
+            table,
+            key,
+            delta,
+            ttl,
+        };
+        sum_outcome(self.one(operation).await)
     }
 
     /// Reads many keys, batched per server. The results are in the order of the keys. They are not
@@ -326,6 +457,42 @@ impl Table {
         .await
     }
 
+    /// Like [`Table::multi_put`], but each object keeps the version and deadline that it brings.
+    /// Only operators may restore. Keys that a master creates later get higher versions.
+    ///
+    /// An item is written only if its key has not reached its version, so a restore that was
+    /// interrupted can be repeated.
+    ///
+    /// # Errors
+    /// For each item, those of [`Table::write`] and [`Error::NeedsUpgrade`], and:
+    /// - [`Error::Rejected`]: the key has reached the version already. It has the version in the
+    ///   error, or its object was removed.
+    /// - [`Error::BelowRemoval`]: the key is absent, and it is not known whether it has reached the
+    ///   version. This does not happen in a table from which nothing was removed or overwritten.
+    /// - [`Error::InvalidVersion`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_restore<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, RestoredObject<'_>)],
+    ) -> Vec<Result<Version, Error>> {
+        let table = self.id;
+        let operation = |index: usize| AnyOperation::Restore {
+            table,
+            key: items[index].0.as_ref(),
+            object: items[index].1,
+        };
+        many(
+            &self.lane,
+            items.len(),
+            operation,
+            written_outcome,
+            self.deadline,
+        )
+        .await
+    }
+
     /// Removes many objects, batched per server: one result for each, in order.
     ///
     /// # Cancel safety
@@ -365,16 +532,30 @@ impl Table {
         Scan::new(self.shared.clone(), self.id, self.deadline, from)
     }
 
-    async fn set_ttl(&self, key: &[u8], ttl: Option<Duration>) -> Result<Option<Version>, Error> {
+    async fn set_ttl(
+        &self,
+        key: &[u8],
+        ttl: Option<Duration>,
+        reject: Reject,
+    ) -> Result<Option<Version>, Error> {
         let table = self.id;
-        match self.one(Operation::Expire { table, key, ttl }).await? {
+        let operation = AnyOperation::ExpireWith {
+            table,
+            key,
+            ttl,
+            reject,
+        };
+        match self.one(operation).await? {
             Outcome::TtlSet(version) => Ok(version),
             other => Err(unexpected(&other)),
         }
     }
 
-    fn one<'a>(&'a self, operation: Operation<'a>) -> impl Future<Output = Result<Outcome, Error>> {
-        one(&self.lane, operation, self.deadline)
+    fn one<'a>(
+        &'a self,
+        operation: impl Into<AnyOperation<'a>>,
+    ) -> impl Future<Output = Result<Outcome, Error>> {
+        one(&self.lane, operation.into(), self.deadline)
     }
 }
 
@@ -388,6 +569,13 @@ fn read_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Object>, Error
 fn written_outcome(outcome: Result<Outcome, Error>) -> Result<Version, Error> {
     match outcome? {
         Outcome::Written(version) => Ok(version),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn sum_outcome(outcome: Result<Outcome, Error>) -> Result<i64, Error> {
+    match outcome? {
+        Outcome::Incremented { value, .. } => Ok(value),
         other => Err(unexpected(&other)),
     }
 }

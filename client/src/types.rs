@@ -58,7 +58,7 @@ impl<'a> From<&'a Object> for NewObject<'a> {
     }
 }
 
-/// Conditions under which a write or remove is refused with [`Error::Rejected`].
+/// Conditions under which a write, remove or expire is refused with [`Error::Rejected`].
 ///
 /// [`Error::Rejected`]: crate::Error::Rejected
 ///

@@ -35,6 +35,9 @@ pub(crate) fn outcome(
         Status::Overflow => Ok(Err(Error::Overflow)),
         Status::Crowded => Ok(Err(Error::Crowded)),
         Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
+        Status::BelowRemoval => Ok(Err(Error::BelowRemoval {
+            removed: item.version,
+        })),
         Status::Invalid => Ok(Err(Error::Protocol(
             "the server rejects the operation as invalid".to_owned(),
         ))),
@@ -63,10 +66,12 @@ fn found(value: Bytes, version: Version, attributes: Attributes) -> Result<Objec
 
 fn absent(op: Op) -> Result<Outcome, &'static str> {
     match op {
-        Op::Read => Ok(Outcome::Read(None)),
+        Op::Read | Op::Touch => Ok(Outcome::Read(None)),
         Op::Remove => Ok(Outcome::Removed(None)),
         Op::Expire => Ok(Outcome::TtlSet(None)),
-        Op::Write | Op::Increment | Op::Scan => Err("status Absent for a write, increment or scan"),
+        Op::Write | Op::WriteKeepingTtl | Op::Restore | Op::Increment | Op::Scan => {
+            Err("status Absent for a write, increment or scan")
+        }
     }
 }
 
@@ -77,13 +82,15 @@ fn done(
     item: &ResponseItem<'_>,
 ) -> Result<Outcome, &'static str> {
     match slot.op {
-        Op::Read if item.value.len() > MAX_VALUE => Err("a value over its limit"),
-        Op::Read => {
+        Op::Read | Op::Touch if item.value.len() > MAX_VALUE => Err("a value over its limit"),
+        Op::Read | Op::Touch => {
             let version = some(item.version).ok_or("an object without a version")?;
             let value = Bytes::copy_from_slice(item.value);
             Ok(Outcome::Read(Some(found(value, version, item.attributes)?)))
         }
-        Op::Write => (some(item.version).map(Outcome::Written)).ok_or("a write without a version"),
+        Op::Write | Op::WriteKeepingTtl | Op::Restore => {
+            (some(item.version).map(Outcome::Written)).ok_or("a write without a version")
+        }
         Op::Remove => Ok(Outcome::Removed(some(item.version))),
         Op::Expire => {
             let version = some(item.version).ok_or("an object without a version")?;

@@ -18,6 +18,8 @@
 mod answers;
 mod control;
 mod events;
+mod gate;
+mod items;
 mod lease;
 mod links;
 mod map;
@@ -33,22 +35,24 @@ use std::collections::{BTreeMap, VecDeque};
 use ramkeep_control::{RpcIds, is_mutation};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Request};
-use ramkeep_wire::data::{self, Attributes, Item, Op};
-use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
+use ramkeep_wire::data;
+use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{ClientId, KeyHasher, Micros, RpcId, ServerId, TableId};
 
 use self::control::ClientControl;
+use self::items::item;
 use self::lease::Lease;
 use self::links::ServerLink;
 use self::map::Routes;
 #[cfg(feature = "shell")]
 pub(crate) use self::room::Room;
 pub use self::slots::OpId;
-use self::slots::{OperationPhase, Slots};
+use self::slots::{Awaited, OperationPhase, Slots};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
+use crate::operations::AnyOperation;
 use crate::session::LATE;
-use crate::types::{NewValue, Operation, Outcome, Reject};
+use crate::types::{Operation, Outcome};
 
 /// The receiver of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -127,13 +131,18 @@ impl Core {
     pub(crate) fn start(
         &mut self,
         now: Micros,
-        operation: Operation<'_>,
+        operation: AnyOperation<'_>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         let mut buffer = [0; 8];
         let mut item = item(operation, &mut buffer);
         let (hash, scan) = match operation {
-            Operation::Scan { from, .. } => (from.hash(), Some(from)),
+            AnyOperation::Basic(Operation::Scan { from, .. }) => (from.hash(), Some(from)),
+            AnyOperation::Restore { object, .. }
+                if !(1..=MAX_RESTORED_VERSION).contains(&object.version.0) =>
+            {
+                return Err(Error::InvalidVersion.into());
+            }
             _ if item.key.len() < MIN_KEY => return Err(Error::EmptyKey.into()),
             _ if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE => {
                 return Err(Error::TooLarge.into());
@@ -156,7 +165,13 @@ impl Core {
         }
         let op = self.slots.begin(&item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
-        self.dispatch(now, op);
+        match operation {
+            _ if !self.allows(&item) => self.ask_version(op),
+            AnyOperation::ReadLater { pause, .. } if !pause.is_zero() => {
+                self.wait(op, Awaited::Time, now + pause);
+            }
+            _ => self.dispatch(now, op),
+        }
         if self.cut_off.is_some() {
             self.sweep_soon();
         }
@@ -336,58 +351,5 @@ impl Core {
     fn complete_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
         self.results.insert(op, result);
         self.completed.push_back(op);
-    }
-}
-
-/// The wire item of an operation, still without ids. `buffer` holds the bytes of a number.
-#[inline]
-fn item<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
-    let never = Reject::never();
-    let mut attributes = Attributes::NONE;
-    let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
-        Operation::Read { table, key } => (Op::Read, table, key, &[], never),
-        Operation::Write {
-            table,
-            key,
-            value,
-            reject,
-        } => (Op::Write, table, key, value, reject),
-        Operation::Remove { table, key, reject } => (Op::Remove, table, key, &[], reject),
-        Operation::Increment { table, key, delta } => {
-            *buffer = delta.to_le_bytes();
-            (Op::Increment, table, key, &buffer[..], never)
-        }
-        // The cursor is encoded later, when the server is known.
-        Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
-        Operation::Put {
-            table,
-            key,
-            object,
-            reject,
-        } => {
-            attributes.ttl = object.ttl;
-            let value = match object.value {
-                NewValue::Bytes(bytes) => bytes,
-                NewValue::Counter(number) => {
-                    (*buffer, attributes.counter) = (number.to_le_bytes(), true);
-                    &buffer[..]
-                }
-            };
-            (Op::Write, table, key, value, reject)
-        }
-        Operation::Expire { table, key, ttl } => {
-            attributes.ttl = ttl;
-            (Op::Expire, table, key, &[], never)
-        }
-    };
-    Item {
-        op,
-        id: 0,
-        table,
-        rpc: RpcId(0),
-        rules: reject.0,
-        key,
-        value,
-        attributes,
     }
 }

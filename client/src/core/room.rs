@@ -6,7 +6,7 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 use super::slots::OperationPhase;
 use super::{Core, item};
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
-use crate::types::Operation;
+use crate::operations::AnyOperation;
 
 /// An amount of each of the things that run out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Room {
     /// What an operation takes. One that is too large counts as the largest, and is refused when it
     /// begins.
     #[inline]
-    pub(crate) fn of(operation: Operation<'_>) -> Self {
+    pub(crate) fn of(operation: AnyOperation<'_>) -> Self {
         let mut buffer = [0; 8];
         let item = item(operation, &mut buffer);
         let rpc_ids = usize::from(item.op.mutates());

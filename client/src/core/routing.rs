@@ -79,9 +79,11 @@ impl Core {
                         self.dispatch(now, op);
                     }
                 }
-                OperationPhase::Waiting { awaited, .. } if awaited.has_map(number) => {
-                    self.dispatch_anew(now, op);
-                }
+                OperationPhase::Waiting { awaited, .. } if awaited.has_map(number) => match awaited
+                {
+                    Awaited::ClusterVersion(_) => self.pass_gate(now, op),
+                    _ => self.dispatch_anew(now, op),
+                },
                 _ => {}
             }
         }

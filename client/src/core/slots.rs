@@ -58,6 +58,8 @@ pub(crate) enum Awaited {
     AnyMap,
     /// The refresh of the map of this number.
     Map(u64),
+    /// The cluster's version, which comes with the refresh of this number.
+    ClusterVersion(u64),
     /// The client lease.
     Lease,
 }
@@ -330,7 +332,7 @@ impl Awaited {
     pub(crate) fn has_map(self, number: u64) -> bool {
         match self {
             Self::AnyMap => true,
-            Self::Map(awaited) => awaited <= number,
+            Self::Map(awaited) | Self::ClusterVersion(awaited) => awaited <= number,
             Self::Time | Self::Lease => false,
         }
     }

@@ -36,6 +36,7 @@ pub use self::connections::{Connect, OpenConnection};
 use crate::core::Core;
 pub use crate::core::{NotStarted, OpId, Target};
 use crate::error::Error;
+use crate::operations::AnyOperation;
 use crate::types::{Operation, Outcome};
 
 /// The error of an operation that reached its deadline before it could begin.
@@ -97,6 +98,21 @@ impl<L: Clone> ClientSession<L> {
         operation: Operation<'_>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
+        self.begin_any(now, call, operation.into(), deadline)
+    }
+
+    /// [`ClientSession::begin`] for any operation.
+    ///
+    /// # Errors
+    /// When there is no room for it now, or it can't succeed.
+    #[inline]
+    pub fn begin_any(
+        &mut self,
+        now: Micros,
+        call: CallId,
+        operation: AnyOperation<'_>,
+        deadline: Micros,
+    ) -> Result<OpId, NotStarted> {
         let op = self.core.start(now, operation, deadline)?;
         let slot = op.slot().expect("an operation on data has a slot");
         if self.call_of.len() <= slot {
@@ -117,8 +133,20 @@ impl<L: Clone> ClientSession<L> {
         deadline: Micros,
         begun: &mut Vec<Result<OpId, Error>>,
     ) {
+        self.begin_many_any(now, call, operations.map(Into::into), deadline, begun);
+    }
+
+    /// [`ClientSession::begin_many`] for any operations.
+    pub fn begin_many_any<'o>(
+        &mut self,
+        now: Micros,
+        call: CallId,
+        operations: impl Iterator<Item = AnyOperation<'o>>,
+        deadline: Micros,
+        begun: &mut Vec<Result<OpId, Error>>,
+    ) {
         for operation in operations {
-            begun.push(match self.begin(now, call, operation, deadline) {
+            begun.push(match self.begin_any(now, call, operation, deadline) {
                 Ok(op) => Ok(op),
                 Err(NotStarted::Refused(error)) => Err(error),
                 Err(NotStarted::Full) => return,

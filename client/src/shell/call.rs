@@ -14,8 +14,9 @@ use super::queue::Ticket;
 use super::turn::Turn;
 use crate::core::Room;
 use crate::error::Error;
+use crate::operations::AnyOperation;
 use crate::session::{CallId, LATE, NotStarted, OpId};
-use crate::types::{Operation, Outcome};
+use crate::types::Outcome;
 
 /// Operations of one call that are under way at once.
 const WINDOW: usize = 4_096;
@@ -81,7 +82,7 @@ impl Admission {
 /// What a call with one operation does.
 #[derive(Clone, Copy)]
 enum Work<'a> {
-    Data(Operation<'a>),
+    Data(AnyOperation<'a>),
     Control(&'a Request),
 }
 
@@ -103,14 +104,14 @@ impl Work<'_> {
     ) -> Option<Result<(OpId, Turn), Error>> {
         let session = &mut state.session;
         let call = session.open(false);
-        let begun =
-            match self {
-                _ if now >= deadline => Err(LATE.into()),
-                Self::Data(operation) => (session.begin(now, call, operation, deadline))
-                    .map(|op| (op, Turn::sending(call))),
-                Self::Control(request) => (session.ask(call, request.clone(), deadline))
-                    .map(|op| (op, Turn::asleep(call))),
-            };
+        let begun = match self {
+            _ if now >= deadline => Err(LATE.into()),
+            Self::Data(operation) => (session.begin_any(now, call, operation, deadline))
+                .map(|op| (op, Turn::sending(call))),
+            Self::Control(request) => {
+                (session.ask(call, request.clone(), deadline)).map(|op| (op, Turn::asleep(call)))
+            }
+        };
         match begun.inspect_err(|_| session.close(call)) {
             Ok(running) => Some(Ok(running)),
             Err(NotStarted::Refused(error)) => Some(Err(error)),
@@ -196,7 +197,7 @@ impl Future for One<'_> {
 /// One operation.
 pub(crate) fn one<'a>(
     lane: &'a Lane,
-    operation: Operation<'a>,
+    operation: AnyOperation<'a>,
     time: Duration,
 ) -> impl Future<Output = OpResult> {
     One::new(lane, Work::Data(operation), time)
@@ -230,7 +231,9 @@ impl Drop for Many<'_> {
 }
 
 /// The first operations of `rest`.
-fn window<'o>(rest: impl Iterator<Item = Operation<'o>>) -> impl Iterator<Item = Operation<'o>> {
+fn window<'o>(
+    rest: impl Iterator<Item = AnyOperation<'o>>,
+) -> impl Iterator<Item = AnyOperation<'o>> {
     let mut bytes = 0;
     rest.take(WINDOW).take_while(move |operation| {
         let before = bytes;
@@ -243,7 +246,7 @@ impl Many<'_> {
     /// Begins the next window of `rest`, waits for it, and hands its results to `take`.
     fn poll_window<'o>(
         &mut self,
-        rest: &(impl Iterator<Item = Operation<'o>> + Clone),
+        rest: &(impl Iterator<Item = AnyOperation<'o>> + Clone),
         mut take: impl FnMut(OpResult),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
@@ -254,7 +257,7 @@ impl Many<'_> {
             let need = || (window(rest.clone()).map(Room::of)).fold(Room::NONE, Room::plus);
             let begin = |state: &mut LaneState| {
                 let call = state.session.open(false);
-                (state.session).begin_many(now, call, window(rest.clone()), deadline, begun);
+                (state.session).begin_many_any(now, call, window(rest.clone()), deadline, begun);
                 if begun.is_empty() {
                     state.session.close(call);
                     return None;
@@ -280,10 +283,10 @@ impl Many<'_> {
 }
 
 /// Many operations. The results are in the order of the operations, each as `convert` gives it.
-pub(crate) async fn many<'o, T>(
+pub(crate) async fn many<'o, O: Into<AnyOperation<'o>>, T>(
     lane: &Lane,
     count: usize,
-    operation: impl Fn(usize) -> Operation<'o>,
+    operation: impl Fn(usize) -> O,
     convert: impl Fn(OpResult) -> Result<T, Error>,
     time: Duration,
 ) -> Vec<Result<T, Error>> {
@@ -294,6 +297,7 @@ pub(crate) async fn many<'o, T>(
         running: None,
         begun: Vec::with_capacity(count.min(WINDOW)),
     };
+    let operation = |index| operation(index).into();
     let mut results = Vec::with_capacity(count);
     while results.len() < count && clock::now() < many.deadline {
         let rest = results.len()..count;

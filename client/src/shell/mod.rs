@@ -18,12 +18,15 @@ mod lane;
 mod lanes;
 mod park;
 mod queue;
+mod restored;
 mod spin;
 mod turn;
+mod update;
 mod watchdog;
 
 pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
 pub(crate) use lane::Lane;
 pub(crate) use lanes::ClientState;
 pub(crate) use park::block_on;
+pub(crate) use update::update;
 pub(crate) use watchdog::drive;

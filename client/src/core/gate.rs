@@ -1,0 +1,52 @@
+//! Holds back the operations that servers of the cluster's version cannot read.
+//!
+//! # Invariants
+//! 1. No item is sent before the cluster's version is known to allow it. That version never falls.
+//! 2. An operation fails for the version only after a refresh of the map that was sent after the
+//!    operation began. The leader tells the version before it answers.
+
+use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::data::{Item, Op};
+use ramkeep_wire::{Micros, ProtocolVersion};
+
+use super::Core;
+use super::slots::{Awaited, OpId};
+use crate::error::Error;
+use crate::mutants;
+
+impl Core {
+    /// Whether all servers read the item.
+    #[inline]
+    pub(super) fn allows(&self, item: &Item<'_>) -> bool {
+        let since = item.since();
+        since == ProtocolVersion::OLDEST
+            || since <= self.control.conversation.cluster_version()
+            || mutants::IGNORE_CLUSTER_VERSION.is_planted()
+    }
+
+    /// Makes an operation wait until the leader has told the cluster's version.
+    #[cold]
+    pub(super) fn ask_version(&mut self, op: OpId) {
+        let map = self.control.refresh();
+        self.wait(op, Awaited::ClusterVersion(map), Micros::NEVER);
+    }
+
+    /// Sends or fails an operation that has waited for the cluster's version.
+    pub(super) fn pass_gate(&mut self, now: Micros, op: OpId) {
+        let Some(slot) = self.slots.get(op) else {
+            return;
+        };
+        let item = Item::read(&mut Reader(&slot.item)).expect("this client wrote it");
+        if self.allows(&item) {
+            return self.dispatch_anew(now, op);
+        }
+        let feature = match item.op {
+            Op::Increment => "an increment with a time to live",
+            Op::WriteKeepingTtl => "a write that keeps the time to live",
+            Op::Touch => "a read that renews the time to live",
+            Op::Restore => "a write that keeps its version",
+            Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
+        };
+        self.complete(op, Err(Error::NeedsUpgrade { feature }));
+    }
+}
