@@ -84,6 +84,9 @@ pub(crate) struct PutArgs {
     /// Let the object expire after this time, such as 30s; without it the object stays
     #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
     ttl: Option<Duration>,
+    /// Let the object expire when the old one would have
+    #[arg(long, conflicts_with = "ttl")]
+    keep_ttl: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -93,8 +96,32 @@ pub(crate) struct PutArgs {
 pub(crate) struct GetArgs {
     #[command(flatten)]
     place: ObjectArgs,
+    /// Also let the object expire after this time from now on, such as 30s
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
+    touch: Option<Duration>,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+/// The condition of a command that needs an object.
+#[derive(Clone, Debug, Args)]
+struct ConditionArgs {
+    /// Only if the object has exactly this version
+    #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
+    if_version: Option<u64>,
+    /// Only if there is such an object; a missing one is a failure in any case
+    #[arg(long)]
+    if_exists: bool,
+}
+
+impl ConditionArgs {
+    fn reject(&self) -> Reject {
+        match (self.if_version, self.if_exists) {
+            (Some(version), _) => Reject::unless_version(Version(version)),
+            (None, true) => Reject::absent(),
+            (None, false) => Reject::never(),
+        }
+    }
 }
 
 /// Arguments of `rm`.
@@ -102,12 +129,8 @@ pub(crate) struct GetArgs {
 pub(crate) struct RmArgs {
     #[command(flatten)]
     place: ObjectArgs,
-    /// Only if the object has exactly this version
-    #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
-    if_version: Option<u64>,
-    /// Only if there is such an object; a missing one is a failure in any case
-    #[arg(long)]
-    if_exists: bool,
+    #[command(flatten)]
+    condition: ConditionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -120,6 +143,9 @@ pub(crate) struct IncrArgs {
     /// What to add
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     n: i64,
+    /// Let the counter expire after this time, such as 60s, unless it has a time to live already
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
+    ttl: Option<Duration>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -142,6 +168,8 @@ pub(crate) struct ExpireArgs {
     #[arg(value_parser = time_to_live)]
     ttl: Duration,
     #[command(flatten)]
+    condition: ConditionArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -156,11 +184,12 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
     };
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.place.open(&args.connect).await?;
-    let object = NewObject {
-        value: NewValue::Bytes(&value),
-        ttl: args.ttl,
+    let (key, value, ttl) = (args.place.key(), NewValue::Bytes(&value), args.ttl);
+    let written = match args.keep_ttl {
+        true => opened.put_keeping_ttl(key, value, reject).await,
+        false => opened.put(key, NewObject { value, ttl }, reject).await,
     };
-    let version = match opened.put(args.place.key(), object, reject).await {
+    let version = match written {
         Ok(version) => version,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
     };
@@ -172,8 +201,16 @@ pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> 
 pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.place.open(&args.connect).await?;
-    let read = opened.read(args.place.key()).await;
-    let found = read.map_err(|error| operation_failed(table, &error))?;
+    let found = match args.touch {
+        Some(ttl) => match opened.touch(args.place.key(), ttl).await {
+            Ok(found) => found,
+            Err(error) => return Err(write_failed(&args.connect, table, &error).await),
+        },
+        None => {
+            let read = opened.read(args.place.key()).await;
+            read.map_err(|error| operation_failed(table, &error))?
+        }
+    };
     let object = found.ok_or_else(|| args.place.absent())?;
     if output.is_json() {
         let json = object_json(args.place.key(), &object);
@@ -185,11 +222,7 @@ pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> 
 
 /// Removes an object and shows the version that it had.
 pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
-    let reject = match (args.if_version, args.if_exists) {
-        (Some(version), _) => Reject::unless_version(Version(version)),
-        (None, true) => Reject::absent(),
-        (None, false) => Reject::never(),
-    };
+    let reject = args.condition.reject();
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.place.open(&args.connect).await?;
     let removed = opened.remove_with(args.place.key(), reject).await;
@@ -203,7 +236,11 @@ pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
 pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.place.open(&args.connect).await?;
-    let value = match opened.increment(args.place.key(), args.n).await {
+    let sum = match args.ttl {
+        Some(ttl) => opened.increment_for(args.place.key(), args.n, ttl).await,
+        None => opened.increment(args.place.key(), args.n).await,
+    };
+    let value = match sum {
         Ok(value) => value,
         Err(error) => return Err(write_failed(&args.connect, table, &error).await),
     };
@@ -213,7 +250,8 @@ pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure
 
 /// Lets an object expire and shows its new version.
 pub(crate) async fn expire(args: &ExpireArgs, output: Printer) -> Result<(), Failure> {
-    set_ttl(&args.place, &args.connect, Some(args.ttl), output).await
+    let term = (args.ttl, args.condition.reject());
+    set_ttl(&args.place, &args.connect, Some(term), output).await
 }
 
 /// Keeps an object from expiring and shows its new version.
@@ -238,12 +276,12 @@ pub(crate) async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> 
 async fn set_ttl(
     place: &ObjectArgs,
     connect: &ConnectArgs,
-    ttl: Option<Duration>,
+    term: Option<(Duration, Reject)>,
     output: Printer,
 ) -> Result<(), Failure> {
     let opened = place.open(connect).await?;
-    let changed = match ttl {
-        Some(ttl) => opened.expire(place.key(), ttl).await,
+    let changed = match term {
+        Some((ttl, reject)) => opened.expire_with(place.key(), ttl, reject).await,
         None => opened.persist(place.key()).await,
     };
     let version = match changed {

@@ -39,6 +39,7 @@ pub(crate) enum FailureKind {
     Overflow,
     OutOfMemory,
     NotEnoughBackups,
+    NeedsUpgrade,
     Other,
 }
 
@@ -70,6 +71,7 @@ impl FailureKind {
             Self::Overflow => (5, "overflow"),
             Self::OutOfMemory => (5, "out_of_memory"),
             Self::NotEnoughBackups => (5, "not_enough_backups"),
+            Self::NeedsUpgrade => (5, "needs_upgrade"),
             Self::Other => (5, "failed"),
         }
     }
@@ -184,7 +186,7 @@ impl From<Error> for Failure {
         let kind = match error {
             Error::Config(_) | Error::EmptyKey | Error::InvalidTableName => FailureKind::Usage,
             Error::KeyFile(_) => FailureKind::Credentials,
-            Error::Rejected { .. } => FailureKind::Rejected,
+            Error::Rejected { .. } | Error::BelowRemoval { .. } => FailureKind::Rejected,
             Error::Unavailable { .. } | Error::ClusterReplaced => FailureKind::Unavailable,
             Error::Timeout { .. } => FailureKind::Timeout,
             Error::TableNotFound => FailureKind::NoTable,
@@ -192,6 +194,8 @@ impl From<Error> for Failure {
             Error::TooLarge | Error::Crowded | Error::QuotaExceeded | Error::LimitReached(_) => {
                 FailureKind::Limit
             }
+            Error::InvalidVersion => FailureKind::Limit,
+            Error::NeedsUpgrade { .. } => FailureKind::NeedsUpgrade,
             Error::NotACounter => FailureKind::NotACounter,
             Error::Overflow => FailureKind::Overflow,
             Error::OutOfMemory => FailureKind::OutOfMemory,
