@@ -1,6 +1,7 @@
 //! The thread that cleans the master's log and removes overdue objects, so that clients need not.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
 use ramkeep_wire::Micros;
 
-use super::threads::{CALM_WAIT, Threads};
+use super::threads::{Background, CALM_WAIT, Threads};
 use crate::core::DataPlane;
 
 /// The pause of an idle cleaner. Clients write less in this time than is kept free.
@@ -20,11 +21,18 @@ const MIN_STINT: Duration = Duration::from_micros(3);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
 /// is durable, and `calm` when the master gets work.
-pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: Arc<Threads>) {
+pub(super) fn clean(
+    background: &Background,
+    plane: &Arc<DataPlane<Link>>,
+    threads: Arc<Threads>,
+    calm: Arc<Threads>,
+) {
     let weak = Arc::downgrade(plane);
-    let work = move || {
+    let work = move |is_stopped: &AtomicBool| {
         let (mut expires_at, mut yields_at) = (clock::now(), clock::now());
-        while let Some(plane) = weak.upgrade() {
+        while !is_stopped.load(Ordering::Relaxed)
+            && let Some(plane) = weak.upgrade()
+        {
             let now = clock::now();
             if now >= expires_at {
                 expires_at = plane.remove_overdue(now, clock::wall());
@@ -54,8 +62,7 @@ pub(super) fn clean(plane: &Arc<DataPlane<Link>>, threads: Arc<Threads>, calm: A
             }
         }
     };
-    let spawned = thread::Builder::new().name("clean".into()).spawn(work);
-    if let Err(error) = spawned {
+    if let Err(error) = background.spawn("clean", work) {
         tracing::error!(%error, "cannot start the cleaner thread: dead entries will fill memory");
     }
 }

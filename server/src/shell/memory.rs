@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ramkeep_rpc::Link;
 
-use super::threads::{CALM_WAIT, Threads};
+use super::threads::{Background, CALM_WAIT, Threads};
 use crate::core::DataPlane;
 
 /// The pause between two checks for memory that will be needed next.
@@ -16,17 +17,20 @@ const POPULATE: Duration = Duration::from_millis(25);
 /// milliseconds to page faults. The thread ends with the server. `calm` wakes it when the master
 /// gets work, and `replays` when a replay has used up a segment.
 pub(super) fn populate_ahead(
+    background: &Background,
     plane: &Arc<DataPlane<Link>>,
     all: bool,
     calm: Arc<Threads>,
     replays: Arc<Threads>,
 ) {
     let weak = Arc::downgrade(plane);
-    let work = move || {
+    let work = move |is_stopped: &AtomicBool| {
         if let Some(plane) = weak.upgrade().filter(|_| all) {
             plane.master().store().populate();
         }
-        while let Some(plane) = weak.upgrade() {
+        while !is_stopped.load(Ordering::Relaxed)
+            && let Some(plane) = weak.upgrade()
+        {
             let has_more = plane.master().store().populate_ahead();
             let is_calm = plane.master().is_calm();
             drop(plane);
@@ -37,10 +41,7 @@ pub(super) fn populate_ahead(
             }
         }
     };
-    let spawned = std::thread::Builder::new()
-        .name("populate".into())
-        .spawn(work);
-    if let Err(error) = spawned {
+    if let Err(error) = background.spawn("populate", work) {
         tracing::warn!(%error, "no thread to prepare memory; growing will cost page faults");
     }
 }

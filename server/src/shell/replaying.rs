@@ -2,9 +2,11 @@
 //! Worker 0 sends to the backups meanwhile. It handles their answers under the same lock.
 //!
 //! # Invariants
-//! 1. A thread ends when its recovery has failed, is finished, or was given up.
+//! 1. A thread ends when its recovery has failed, is finished, or was given up, or when the server
+//!    is stopped.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer, ReplayerOutcome};
@@ -30,27 +32,30 @@ impl ServerShell {
         };
         let work = {
             let (shell, plane) = (self.clone(), plane.clone());
-            move || {
+            move |is_stopped: &AtomicBool| {
                 shell.threads.enter();
-                replay(&shell, &plane, id, replayer);
+                replay(&shell, &plane, id, replayer, is_stopped);
                 shell.threads.leave();
             }
         };
-        let spawned = std::thread::Builder::new()
-            .name("replay".into())
-            .spawn(work);
-        if let Err(error) = spawned {
+        if let Err(error) = self.background.spawn("replay", work) {
             let failed = ReplayerOutcome::Failed(format!("no thread to replay on: {error}"));
             plane.master().recoveries().handle_outcome(id, failed);
         }
     }
 }
 
-fn replay(shell: &ServerShell, plane: &DataPlane<Link>, id: RecoveryId, mut replayer: Replayer) {
+fn replay(
+    shell: &ServerShell,
+    plane: &DataPlane<Link>,
+    id: RecoveryId,
+    mut replayer: Replayer,
+    is_stopped: &AtomicBool,
+) {
     let (master, store) = (plane.master(), plane.master().store());
     let mut sent = LogPosition::ZERO;
     let mut spent = ReplayTimes::new();
-    while !master.is_fenced() {
+    while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
         send_if_enough(plane, &mut sent);
         let driven = replayer.drive(id, store, || master.recoveries());
         spent.add(|spent| &mut spent.working);

@@ -18,7 +18,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::sync::{SetOnce, mpsc};
 
-use super::threads::Threads;
+use super::threads::{Background, Threads};
 use super::{cleaning, memory};
 use crate::core::{
     DataLine, DataPlane, LinkCarrier, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
@@ -62,6 +62,7 @@ pub struct ServerShell {
     pub(super) identity: Identity,
     wiring: Wiring,
     worker: WorkerHandle,
+    pub(super) background: Background,
     pub(super) threads: Arc<Threads>,
     /// The threads that sleep while the master is calm.
     calm: Arc<Threads>,
@@ -132,6 +133,7 @@ impl ServerShell {
             wiring: Wiring::on_worker(identity.clone(), &worker),
             worker,
             identity,
+            background: Background::default(),
             threads: Arc::default(),
             calm: Arc::default(),
             populating: Arc::default(),
@@ -163,6 +165,12 @@ impl ServerShell {
             // The workers were shut down.
             None => std::future::pending().await,
         }
+    }
+
+    /// Ends the server's own threads and waits for them, for a process that outlives its server.
+    /// Shut the workers down first.
+    pub fn stop_threads(&self) {
+        self.background.stop();
     }
 
     /// Ticks the core, and returns when the next tick is due.
@@ -266,12 +274,18 @@ impl ServerShell {
             Some(Micros::NEVER)
         });
         memory::populate_ahead(
+            &self.background,
             plane,
             self.prefault,
             self.calm.clone(),
             self.populating.clone(),
         );
-        cleaning::clean(plane, self.threads.clone(), self.calm.clone());
+        cleaning::clean(
+            &self.background,
+            plane,
+            self.threads.clone(),
+            self.calm.clone(),
+        );
         // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));
     }

@@ -1,15 +1,53 @@
-//! Wakes the threads that wait: for backups, or for a calm master to get work.
+//! A server's threads beside its workers: starts and stops them, and wakes those that wait for
+//! backups, or for a calm master to get work.
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Wake;
-use std::thread::Thread;
+use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 /// The longest sleep of a background thread while the master is calm.
 pub(super) const CALM_WAIT: Duration = Duration::from_millis(500);
+
+/// The threads that clean, replay and prepare memory.
+#[derive(Debug, Default)]
+pub(super) struct Background {
+    is_stopped: Arc<AtomicBool>,
+    running: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Background {
+    /// Runs `work` on a new thread. It must return soon after the flag that it gets is set.
+    pub(super) fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce(&AtomicBool) + Send + 'static,
+    ) -> io::Result<()> {
+        let is_stopped = self.is_stopped.clone();
+        let thread = std::thread::Builder::new().name(name.to_owned());
+        let thread = thread.spawn(move || work(&is_stopped))?;
+        let mut running = self.running.lock();
+        running.retain(|thread| !thread.is_finished());
+        running.push(thread);
+        Ok(())
+    }
+
+    /// Ends all threads, and waits for them.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        let running = std::mem::take(&mut *self.running.lock());
+        for thread in running {
+            thread.thread().unpark();
+            if thread.join().is_err() {
+                tracing::error!("a thread of the server had panicked");
+            }
+        }
+    }
+}
 
 /// Threads that wait.
 #[derive(Debug, Default)]
