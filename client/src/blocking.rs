@@ -51,6 +51,11 @@ impl BlockingClient {
         Self::connect_with(Client::builder().coordinators(coordinators))
     }
 
+    /// Waits for [`Client::from_env`].
+    pub fn from_env() -> Result<Self, Error> {
+        Self::connect_with(Builder::from_env()?)
+    }
+
     /// Waits for [`Builder::connect`].
     pub fn connect_with(builder: Builder) -> Result<Self, Error> {
         block_on(builder.connect()).map(Self)
@@ -78,6 +83,13 @@ impl BlockingClient {
         fn tablet_map() -> Result<Vec<MappedTable>, Error>;
         fn change_access(change: AccessChange) -> Result<Rights, Error>;
         fn status() -> Result<ClusterStatus, Error>;
+    }
+}
+
+/// Shares the client's connections.
+impl From<Client> for BlockingClient {
+    fn from(client: Client) -> Self {
+        Self(client)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The client: connecting, and tables.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use ramkeep_wire::{KeyHasher, TableId};
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
 use crate::session::ClientSession;
-use crate::shell::{ClientState, Lane, ask, drive, wait_for_map};
+use crate::shell::{ClientState, Lane, ask, drive, environment, wait_for_map};
 use crate::table::Table;
 
 /// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
@@ -58,6 +58,8 @@ pub struct Builder {
     coordinators: Vec<String>,
     key_file: Option<PathBuf>,
     certificate: Option<PathBuf>,
+    /// The environment variable that asked for the key, the certificate or encryption.
+    pub(crate) credentials_from: Option<&'static str>,
     encrypt_everywhere: bool,
     insecure: bool,
     deadline: Duration,
@@ -72,6 +74,7 @@ impl Default for Builder {
             coordinators: Vec::new(),
             key_file: None,
             certificate: None,
+            credentials_from: None,
             encrypt_everywhere: false,
             insecure: false,
             deadline: DEFAULT_DEADLINE,
@@ -83,8 +86,32 @@ impl Default for Builder {
 }
 
 impl Builder {
+    /// The settings that these environment variables give the command line:
+    ///
+    /// | variable | method | if it is not set |
+    /// |---|---|---|
+    /// | `RAMKEEP_COORDINATORS`, as `a:7100,b:7100` | [`coordinators`](Self::coordinators) | `127.0.0.1:7100` to `7102` |
+    /// | `RAMKEEP_KEY_FILE` | [`key_file`](Self::key_file) | none |
+    /// | `RAMKEEP_CERTIFICATE` | [`certificate`](Self::certificate) | none |
+    /// | `RAMKEEP_ENCRYPT`, `true` or `false` | [`encrypt_everywhere`](Self::encrypt_everywhere) | `false` |
+    /// | `RAMKEEP_INSECURE`, `true` or `false` | [`insecure`](Self::insecure) | `false` |
+    /// | `RAMKEEP_DEADLINE`, as `200ms` | [`deadline`](Self::deadline) | `10s` |
+    /// | `RAMKEEP_TRANSPORT`: `tcp`, `unix` or `shm` | [`transport`](Self::transport) | `shm` |
+    ///
+    /// The file of `RAMKEEP_CONFIG` is not read. If that variable is set, `RAMKEEP_COORDINATORS`
+    /// must be set too, so that a program does not miss the cluster that the file names.
+    ///
+    /// # Errors
+    /// [`Error::Config`] names a variable with a wrong value, or two that exclude each other.
+    pub fn from_env() -> Result<Self, Error> {
+        environment::builder(&|name| std::env::var_os(name))
+    }
+
     /// The coordinators' addresses, as `host:port` or `unix:/path`. One running coordinator is
     /// enough to find the others.
+    ///
+    /// An element may list several with commas: `["a:7100,b:7100"]`. A socket's path may have commas
+    /// too. It stays whole if the socket exists, or if one of the parts is no address.
     pub fn coordinators<I>(mut self, addresses: I) -> Self
     where
         I: IntoIterator,
@@ -97,13 +124,13 @@ impl Builder {
     /// The file with the cluster's shared key. Without it, and without a certificate, only
     /// processes of the same user on this machine can be talked to.
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.key_file = Some(path.into());
+        (self.key_file, self.credentials_from) = (Some(path.into()), None);
         self
     }
 
     /// The directory with a client's certificate, as `ramkeep cert client` makes it.
     pub fn certificate(mut self, directory: impl Into<PathBuf>) -> Self {
-        self.certificate = Some(directory.into());
+        (self.certificate, self.credentials_from) = (Some(directory.into()), None);
         self
     }
 
@@ -157,20 +184,25 @@ impl Builder {
     /// Cancel safe: dropping the future closes the connections opened so far.
     pub async fn connect(self) -> Result<Client, Error> {
         let unavailable = |reason: String| Error::Unavailable { reason };
-        check_coordinators(&self.coordinators)?;
+        let listed = self.coordinators.iter().flat_map(|list| addresses_in(list));
+        let coordinators: Vec<String> = listed.map(str::to_owned).collect();
+        check_coordinators(&coordinators)?;
         let identity = Identity::from_files(
             self.key_file.as_deref(),
             self.certificate.as_deref(),
             self.encrypt_everywhere,
             self.insecure,
         )
-        .map_err(|error| Error::KeyFile(error.to_string()))?
+        .map_err(|error| match self.credentials_from {
+            Some(variable) => Error::KeyFile(format!("{error}; see the variable {variable}")),
+            None => Error::KeyFile(error.to_string()),
+        })?
         .with_transport(self.transport);
         let mut lanes = Vec::with_capacity(self.connections);
         for _ in 0..self.connections {
             let mut nonce = [0; 16];
             getrandom::fill(&mut nonce).map_err(|error| unavailable(error.to_string()))?;
-            let session = ClientSession::new(identity.clone(), self.coordinators.clone(), nonce);
+            let session = ClientSession::new(identity.clone(), coordinators.clone(), nonce);
             let lane = Lane::new(session, identity.clone(), self.poll_mode);
             lanes.push(Arc::new(lane));
         }
@@ -199,6 +231,7 @@ pub struct TableInfo {
 
 impl Client {
     /// Connects to the cluster of these coordinators: the short form of [`Client::builder`].
+    /// `["a:7100", "b:7100"]` and `["a:7100,b:7100"]` mean the same.
     ///
     /// # Errors
     /// As [`Builder::connect`].
@@ -211,6 +244,18 @@ impl Client {
         I::Item: Into<String>,
     {
         Self::builder().coordinators(coordinators).connect().await
+    }
+
+    /// Connects to the cluster that `RAMKEEP_COORDINATORS` and the other variables of
+    /// [`Builder::from_env`] describe.
+    ///
+    /// # Errors
+    /// As [`Builder::from_env`] and [`Builder::connect`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: dropping the future closes the connections opened so far.
+    pub async fn from_env() -> Result<Self, Error> {
+        Builder::from_env()?.connect().await
     }
 
     /// How to connect, in detail.
@@ -359,6 +404,20 @@ impl Client {
     }
 }
 
+/// The addresses in a text that may list several with commas.
+fn addresses_in(list: &str) -> Vec<&str> {
+    let parts = list.split(',').map(str::trim);
+    let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
+    let is_one_path = |path: &str| {
+        let is_no_address = |part: &&str| part.parse::<Address>().is_err();
+        parts.len() == 1 || parts.iter().any(is_no_address) || Path::new(path).exists()
+    };
+    match parts.is_empty() || list.strip_prefix("unix:").is_some_and(is_one_path) {
+        true => vec![list],
+        false => parts,
+    }
+}
+
 /// Refuses a list through which no cluster can ever be reached.
 fn check_coordinators(addresses: &[String]) -> Result<(), Error> {
     let count = addresses.len();
@@ -382,4 +441,38 @@ fn check_name(name: &str) -> Result<(), Error> {
 
 fn unexpected(answer: &Answer) -> Error {
     Error::Protocol(format!("the coordinator answered with {answer:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_split_at_its_commas_and_a_path_is_not() {
+        for (list, addresses) in [
+            ("a:1,b:2", &["a:1", "b:2"][..]),
+            ("a:1, [::1]:2,\n", &["a:1", "[::1]:2"]),
+            ("a:1,unix:/b", &["a:1", "unix:/b"]),
+            (
+                "unix:/none/a,unix:/b,c:3",
+                &["unix:/none/a", "unix:/b", "c:3"],
+            ),
+        ] {
+            assert_eq!(addresses_in(list), addresses);
+        }
+        for whole in ["a:1", "", ",", "unix:/a,b/c", "unix:/a,", "unix:/a "] {
+            assert_eq!(addresses_in(whole), [whole]);
+        }
+    }
+
+    #[test]
+    fn a_path_that_looks_like_a_list_stays_whole_if_it_exists() {
+        let path = std::env::temp_dir().join(format!("socket-{},b:2", std::process::id()));
+        let list = format!("unix:{}", path.display());
+        assert_eq!(addresses_in(&list).len(), 2);
+        std::fs::write(&path, "").unwrap();
+        let addresses = addresses_in(&list);
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(addresses, [&list]);
+    }
 }

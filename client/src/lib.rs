@@ -3,9 +3,9 @@
 //! ```
 //! use ramkeep_client::{Client, Error, Reject};
 //!
-//! # // Runs for real when a cluster is named, as CI does: RAMKEEP_COORDINATORS=127.0.0.1:7100
-//! # async fn session(coordinators: Vec<String>) -> Result<(), Error> {
-//! # let client = Client::connect(coordinators).await?;
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Error> {
+//! # let cluster = ramkeep_testkit::Cluster::start().await?;
+//! # let client = Client::connect(cluster.coordinators()).await?;
 //! # /*
 //! let client = Client::connect(["127.0.0.1:7100", "127.0.0.1:7101"]).await?;
 //! # */
@@ -31,20 +31,19 @@
 //!     println!("{key:?} {:?}", object.value);
 //! }
 //! # let _ = seats;
-//! # client.drop_table("flights").await?;
 //! # Ok(()) }
-//! # if let Ok(coordinators) = std::env::var("RAMKEEP_COORDINATORS") {
-//! #     let coordinators = coordinators.split(',').map(str::to_owned).collect();
-//! #     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-//! #     runtime.expect("a runtime").block_on(session(coordinators)).expect("the session works");
-//! # }
 //! ```
 //!
 //! The library handles retries, redirects and failover until a deadline. An operation that is sent
 //! again takes effect exactly once (RIFL, Lee et al., SOSP 2015). An [`Error`] says whether the
 //! operation may have been applied.
 //!
-//! Programs without an async runtime use the module `blocking`.
+//! `Client::from_env` connects with the `RAMKEEP_*` variables that the command line reads. Programs
+//! without an async runtime use the module `blocking`. For a program's own tests, the crate
+//! `ramkeep-testkit` starts a cluster in one line.
+//!
+//! A program that uses this crate keeps compiling with every later release. The other crates of
+//! Ramkeep, except the testkit, are internal.
 //!
 //! # Latency
 //! A call that is alone polls the socket itself, so one read at a time costs little more than a bare
@@ -87,6 +86,7 @@ pub use operations::{AnyOperation, RestoredObject};
 pub use position::ScanPosition;
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::{PollMode, Transport};
+pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
 pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]

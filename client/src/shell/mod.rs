@@ -14,6 +14,7 @@
 
 mod call;
 mod driver;
+pub(crate) mod environment;
 mod lane;
 mod lanes;
 mod park;

@@ -1,0 +1,244 @@
+//! The coordinator and the servers of a cluster, on threads of this process.
+//!
+//! # Invariants
+//! 1. A server is declared crashed only when its port refuses connections, not for being slow.
+//! 2. A server crashes only while every segment has all its replicas.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use paxos::limits::Timing;
+use ramkeep_backup::layout::Geometry;
+use ramkeep_backup::shell::BackupService;
+use ramkeep_client::{Client, Error};
+use ramkeep_cluster::ClusterDirectory;
+use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
+use ramkeep_rpc::{Address, Identity, PollMode, Transport, WorkerPool, clock};
+use ramkeep_server::shell::{ServerOptions, ServerShell};
+use ramkeep_wire::coordinator::{ClusterStatus, Roles, ServerReport, ServerState, Settings};
+use ramkeep_wire::{PeerId, ServerId};
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+const REPLICAS: u8 = 2;
+const SERVERS: u64 = REPLICAS as u64 + 1;
+const SETTINGS: Settings = Settings {
+    replicas: REPLICAS,
+    lease_us: 200_000,
+    backup_wait_us: 10_000_000,
+    heartbeat_us: 50_000,
+    // An hour: a debugger or a busy machine may stop a thread for long.
+    suspect_us: 3_600_000_000,
+    segment_size: 2 << 20,
+};
+/// As `ramkeep server` has them.
+const FRAMES_PER_SEGMENT: u64 = 4;
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// The coordinator chooses its port before it listens there, so another test may take it.
+const PORT_TRIES: u32 = 5;
+/// The longest wait for a start or a repair.
+const PATIENCE: Duration = Duration::from_secs(60);
+const ASK_EVERY: Duration = Duration::from_millis(10);
+
+/// Makes the error for a part of the cluster.
+pub(crate) fn failed<E: Display>(part: &str) -> impl Fn(E) -> Error {
+    move |why| Error::Unavailable {
+        reason: format!("the test cluster failed in {part}: {why}"),
+    }
+}
+
+/// A cluster's members, and their files.
+pub(crate) struct Members {
+    /// The oldest is first.
+    servers: VecDeque<EmbeddedServer>,
+    /// How many servers have been started.
+    started: u64,
+    crashed: Option<ServerId>,
+    coordinator: Running,
+    directory: ClusterDirectory,
+    memory: u64,
+    geometry: Geometry,
+}
+
+impl Members {
+    /// Starts the coordinator. Each master will have `memory` bytes.
+    pub(crate) fn begin(memory: u64) -> Result<Self, Error> {
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        // The old limit may be enough.
+        let _ = setrlimit(Resource::Nofile, files);
+        let frames = memory.div_ceil(SETTINGS.segment_size.into()) * FRAMES_PER_SEGMENT;
+        let geometry = Geometry::new(frames.try_into().unwrap_or(u32::MAX), SETTINGS.segment_size);
+        let geometry = geometry.map_err(failed(&format!("its memory of {memory} bytes")))?;
+        let directory = ClusterDirectory::open(None, SERVERS * geometry.file_len() as u64);
+        let directory = directory.map_err(failed("its directory"))?;
+        Ok(Self {
+            servers: VecDeque::new(),
+            started: 0,
+            crashed: None,
+            coordinator: start_coordinator(&directory)?,
+            directory,
+            memory,
+            geometry,
+        })
+    }
+
+    /// The coordinator's address.
+    pub(crate) fn coordinator(&self) -> String {
+        self.coordinator.address().to_string()
+    }
+
+    /// Starts the servers, and returns a client when they serve.
+    pub(crate) async fn start_servers(&mut self) -> Result<Client, Error> {
+        // Polling would take cores from the tests that run beside this one.
+        let builder = Client::builder().poll_mode(PollMode::Never);
+        let builder = builder.coordinators([self.coordinator()]);
+        let client = builder.deadline(PATIENCE).connect().await?;
+        for _ in 0..SERVERS {
+            self.add_server().await?;
+        }
+        self.until_whole(&client).await?;
+        Ok(client.with_deadline(ramkeep_client::limits::DEFAULT_DEADLINE))
+    }
+
+    /// Replaces the oldest server, without a word to the cluster.
+    pub(crate) async fn crash_server(&mut self, client: &Client) -> Result<(), Error> {
+        self.add_server().await?;
+        self.until_whole(&client.with_deadline(PATIENCE)).await?;
+        let oldest = self.servers.pop_front().expect("one was just added");
+        self.crashed = Some(oldest.id);
+        Ok(())
+    }
+
+    pub(crate) async fn stop(self) {
+        drop(self.servers);
+        // Its journal is removed anyway.
+        drop(self.coordinator.run_until(async {}).await);
+    }
+
+    async fn add_server(&mut self) -> Result<(), Error> {
+        self.started += 1;
+        let directory = self
+            .directory
+            .directory(&format!("server-{}", self.started));
+        let directory = directory.map_err(failed("its directory"))?;
+        let options = ServerOptions {
+            roles: Roles::BOTH,
+            coordinators: vec![self.coordinator()],
+            memory: self.memory,
+            prefault: false,
+        };
+        let server = EmbeddedServer::start(options, &directory, self.geometry).await?;
+        self.servers.push_back(server);
+        Ok(())
+    }
+
+    async fn until_whole(&self, client: &Client) -> Result<(), Error> {
+        let begin = Instant::now();
+        loop {
+            let status = client.status().await?;
+            if self.is_whole(&status) {
+                return Ok(());
+            }
+            if begin.elapsed() > PATIENCE {
+                let why = format!("not all serve after {PATIENCE:?}: {status:?}");
+                return Err(failed("its servers")(why));
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// Whether the last crash is recovered, and all servers serve with all their replicas.
+    fn is_whole(&self, status: &ClusterStatus) -> bool {
+        let report = |id| status.servers.iter().find(|one| one.entry.server == id);
+        let list = |one: &ServerReport| Some(one.heartbeat.as_ref()?.list);
+        let newest = status.servers.iter().filter_map(list).max();
+        let serves = |one: &ServerReport| {
+            let master = one.heartbeat.as_ref().and_then(|beat| beat.master);
+            // A master counts a replica as lost only when its list shows the crash.
+            let is_replicated = master.is_some_and(|master| master.under_replicated == 0);
+            one.entry.state == ServerState::Up && list(one) == newest && is_replicated
+        };
+        let crashed = self.crashed.and_then(report);
+        crashed.is_none_or(|one| one.entry.recovered)
+            && (self.servers.iter()).all(|server| report(server.id).is_some_and(serves))
+    }
+}
+
+fn any_port() -> Address {
+    let host = "127.0.0.1".to_owned();
+    Address::Tcp { host, port: 0 }
+}
+
+fn start_coordinator(files: &ClusterDirectory) -> Result<Running, Error> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let directory = files.directory(&format!("coordinator-{tries}"));
+        let config = ShellConfig {
+            listen: any_port(),
+            advertise: any_port(),
+            directory: directory.map_err(failed("its directory"))?,
+            peer: PeerId(1),
+            peers: Vec::new(),
+            timing: Timing::of_election(ELECTION_TIMEOUT),
+            identity: Identity::new(None),
+            settings: SETTINGS,
+            new_cluster: true,
+            partition_bytes: 1 << 30,
+        };
+        match Running::start(&config) {
+            Err(ShellError::Bind(_)) if tries < PORT_TRIES => {}
+            started => return started.map_err(failed("its coordinator")),
+        }
+    }
+}
+
+/// A server. Dropping it is a crash: its connections close without a farewell.
+struct EmbeddedServer {
+    id: ServerId,
+    shell: Arc<ServerShell>,
+    pool: Option<WorkerPool>,
+}
+
+impl EmbeddedServer {
+    /// Returns when the server has enlisted.
+    async fn start(
+        options: ServerOptions,
+        directory: &Path,
+        geometry: Geometry,
+    ) -> Result<Self, Error> {
+        let identity = Identity::new(None).with_transport(Transport::Unix);
+        let backup = BackupService::open(directory, geometry, clock::now());
+        let backup = Some(backup.map_err(failed("a server's frames"))?);
+        let pool = WorkerPool::start(1, PollMode::Never).map_err(failed("a server's threads"))?;
+        let shell = ServerShell::new(options, backup, identity.clone(), pool.first_worker());
+        let shell = shell.map_err(failed("a server"))?;
+        let serving = pool.serve(&any_port(), &identity, shell.router());
+        let serving = pool.offer_transports(serving.map_err(failed("a server's port"))?);
+        let running = shell.clone().run(vec![serving.address().to_string()]);
+        let mut server = Self {
+            id: ServerId::default(),
+            shell,
+            pool: Some(pool),
+        };
+        // The workers keep the server running when this future is dropped.
+        server.id = tokio::select! {
+            id = server.shell.joined() => id,
+            end = running => return Err(failed("a server")(end)),
+            () = tokio::time::sleep(PATIENCE) => return Err(failed("a server")("it did not enlist")),
+        };
+        Ok(server)
+    }
+}
+
+impl Drop for EmbeddedServer {
+    fn drop(&mut self) {
+        if let Some(pool) = self.pool.take() {
+            pool.shutdown();
+        }
+        self.shell.stop_threads();
+    }
+}
