@@ -39,6 +39,8 @@ const IMPURE: [&str; 12] = [
 const SHELL_FILES: [&str; 1] = ["client/src/client.rs"];
 /// The one crate with `unsafe` in it.
 const UNSAFE_CRATE: &str = "memory";
+/// The crates that programs may use. `tests/interface/` holds their public items.
+const PROMISED_CRATES: [&str; 2] = ["client", "testkit"];
 /// Files longer than this usually hold two ideas.
 const MAX_LINES: usize = 800;
 /// A longer function does not fit on a screen.
@@ -134,6 +136,30 @@ fn every_crate_but_one_forbids_unsafe() {
         }
     }
     assert_none("a crate root opens with #![forbid(unsafe_code)]", &findings);
+}
+
+#[test]
+fn every_crate_is_promised_or_says_that_it_is_internal() {
+    let mut findings = Vec::new();
+    for source in sources() {
+        let Some(folder) = source.path.strip_suffix("/src/lib.rs") else {
+            continue;
+        };
+        let manifest = fs::read_to_string(format!("{folder}/Cargo.toml")).unwrap();
+        let says_so = [
+            manifest.contains(" (internal to Ramkeep)\"\n"),
+            source
+                .text
+                .contains("//! This crate is internal to Ramkeep"),
+        ];
+        if says_so != [!PROMISED_CRATES.contains(&folder); 2] {
+            findings.push(folder.to_owned());
+        }
+    }
+    assert_none(
+        "an internal crate says so in its description and its docs",
+        &findings,
+    );
 }
 
 #[test]

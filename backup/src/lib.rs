@@ -1,5 +1,7 @@
 //! The Ramkeep backup: frames that hold replicas.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! [`Backup`] is the pure core: replication messages and requests in, acknowledgements and answers
 //! out, time as an argument. It keeps replicas in a [`FrameStore`]: [`MappedStore`] in servers,
 //! [`MemoryStore`] in the simulator. [`layout`] draws the frame file.

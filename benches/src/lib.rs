@@ -1,6 +1,8 @@
 //! Benchmarks of Ramkeep, alone and beside other systems. This library holds what they share:
 //! processes, clusters of them, systems that are measured in turns, goals, and a store in the same
 //! process.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
 
 pub mod cluster;

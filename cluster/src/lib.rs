@@ -1,5 +1,7 @@
 //! Starts, kills, restarts and watches the real processes of a cluster on one machine.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! [`Cluster`] is the parent of the processes. `ramkeep up`, `ramkeep bench` and the drills use it.
 //! Benchmarks and tests are separate programs: they run `ramkeep up` through [`blocking`].
 #![forbid(unsafe_code)]

@@ -1,6 +1,8 @@
 //! Requests to the coordinators: finds the leader, retries, and reports whether a request may have
 //! been applied. Clients, servers, the command line and the simulator use this crate.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! [`Conversation`] is a pure state machine, [`Asking`] adds the connections that it needs. Nothing
 //! else in the workspace decides whom to ask.
 #![forbid(unsafe_code)]

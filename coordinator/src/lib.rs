@@ -1,6 +1,8 @@
 //! The Ramkeep coordinator: one deterministic state machine that knows who is in the cluster and
 //! who owns what.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! ```text
 //!  sessions, wires, disk, time ──> desk::Desk ──> DeskOutput: persist, wires, reply
 //!                                   │    ▲

@@ -1,4 +1,6 @@
 //! The Ramkeep master: log, index, tablets, replication, recovery.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
 
 pub mod core;

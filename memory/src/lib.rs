@@ -1,5 +1,7 @@
 //! The mapped memory under Ramkeep's segments, index and frames: the only crate with unsafe code.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! Four kinds of memory, each behind an API that safe code cannot misuse:
 //! - [`SegmentMemory`]: equal slots that are appended to by one owner and read by anyone who holds
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.

@@ -1,6 +1,8 @@
 //! Multi-Paxos as a pure state machine: classic per-slot acceptors, a stable leader, leases for
 //! local reads, snapshots, paged catch-up, and members that can be replaced.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! ```text
 //!   handle_message, handle_persisted, handle_timeout, propose ──> Node ──> poll_action
 //!                                                                          Send, Persist,

@@ -1,5 +1,7 @@
 //! Planted faults: mistakes that a test switches on to show that a check catches them.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. A hook is one line:
 //! `if mutants::ACK_EARLY.is_planted() { .. }`. Without the feature `enabled` the condition is
 //! constant `false`, and the compiler removes the hook.

@@ -1,5 +1,7 @@
 //! Authenticated envelopes over TCP, Unix sockets and shared memory, polled.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! The rules are pure: [`hello`] opens a connection, [`Expect`] and [`Batch`] check received
 //! envelopes, [`Service`] and [`Session`] answer. They need no socket, and the simulator runs them.
 //!

@@ -1,6 +1,8 @@
 //! The deterministic simulator. A seed generates a cluster, a workload and faults. The production
 //! cores run in virtual time and exchange real wire bytes. Checkers then judge the result. The same
 //! seed gives the same run, byte by byte.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
 
 pub mod check;

@@ -1,5 +1,7 @@
 //! Ramkeep's bytes and their meaning: ids, log entries, segments, certificates and messages.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! Pure: no IO, no clock, no randomness, no unsafe. Every role depends on this crate and on no
 //! other role; they meet here. The layouts are drawn in `docs/format.md` and pinned by golden
 //! files.

@@ -1,6 +1,8 @@
 //! Tests `paxos` in two ways: seeded runs with faults in virtual time, and an exhaustive search of
 //! small groups.
 //!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
 //! ```text
 //! cargo run --release -p paxos-fuzz -- --seeds 0..20000 --jobs 2
 //! cargo run --release -p paxos-fuzz -- --seed 7 --trace
