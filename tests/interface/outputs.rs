@@ -26,6 +26,9 @@ const HEALTHY: &str = "
     get: t brief
     get: t n
     get: t huge
+    get: t brief --touch 1h
+    put: t brief w --keep-ttl
+    incr: t window --ttl 1h
     ttl: t brief
     ttl: t k
     expire: t k 1h
@@ -44,6 +47,8 @@ const HEALTHY: &str = "
     user unblock: bob
     user unblock: far --server
     config show:
+    upgrade status:
+    upgrade finish:
     bench: --keys 10 --warm-up 0s --seconds 1 --depth 1 --client-poll never
     bench: --keys 10 --warm-up 0s --seconds 1 --rate 0
     table drop: bench
