@@ -34,6 +34,19 @@ pub enum Invocation {
         /// The amount to add.
         by: i64,
     },
+    /// Write the value again under the next version, with a deadline beyond the run. A touch is
+    /// this and a read.
+    Expire {
+        /// Conditions that reject it.
+        rules: RejectRules,
+    },
+    /// Set the value and the version, if the key has not reached that version.
+    Restore {
+        /// The new value.
+        value: Vec<u8>,
+        /// The new version.
+        version: Version,
+    },
 }
 
 impl Invocation {
@@ -47,6 +60,28 @@ impl Invocation {
     pub(crate) fn remove() -> Self {
         let rules = RejectRules::default();
         Self::Remove { rules }
+    }
+
+    /// The value that it writes.
+    #[must_use]
+    pub fn value(&self) -> Option<&Vec<u8>> {
+        match self {
+            Self::Write { value, .. } | Self::Restore { value, .. } => Some(value),
+            Self::Read | Self::Remove { .. } | Self::Increment { .. } | Self::Expire { .. } => None,
+        }
+    }
+
+    /// Whether it may be rejected when the object is at `current`. For an absent key, a restore
+    /// depends on the versions that were removed.
+    #[must_use]
+    pub fn rejects(&self, current: Option<Version>) -> bool {
+        match self {
+            Self::Write { rules, .. } | Self::Remove { rules } | Self::Expire { rules } => {
+                rules.reject(current)
+            }
+            Self::Restore { version, .. } => current.is_none_or(|current| current >= *version),
+            Self::Read | Self::Increment { .. } => false,
+        }
     }
 
     /// Whether it may change the object.
@@ -70,9 +105,9 @@ pub enum Observed {
         /// Its value.
         value: Vec<u8>,
     },
-    /// Read: the object does not exist.
+    /// Read or expire: the object does not exist.
     Absent,
-    /// Write: the new version.
+    /// Write, expire or restore: the new version.
     Written {
         /// The new version.
         version: Version,

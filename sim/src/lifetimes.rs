@@ -1,8 +1,8 @@
 //! The history of objects that expire, and its checker (SAFETY 35). Times are true times.
 //!
 //! # Invariants
-//! 1. Each of these keys is written once, with the key as its value, and no client removes it. So
-//!    only expiry explains its absence, and nothing explains its return.
+//! 1. Each of these keys is created once, with the key or the counter 1 as its value, and no client
+//!    removes it. So only expiry explains its absence, and nothing explains its return.
 
 use std::time::Duration;
 
@@ -63,6 +63,8 @@ pub struct Lifetime {
     pub terms: Vec<Term>,
     /// What reads, scans and changes found.
     pub sightings: Vec<Sighting>,
+    /// Whether writes that keep the deadline may have made versions between those of the terms.
+    pub is_rewritten: bool,
 }
 
 impl Lifetime {
@@ -74,6 +76,7 @@ impl Lifetime {
             key: format!("{PREFIX}{number}").into_bytes(),
             terms: Vec::new(),
             sightings: Vec::new(),
+            is_rewritten: false,
         }
     }
 
@@ -87,8 +90,12 @@ impl Lifetime {
         for seen in &self.sightings {
             let mut terms = self.terms_at(seen);
             let wrong = match &seen.found {
-                Some(object) if object.value != self.key => "has a value that nobody wrote",
-                Some(object) if !terms.any(|term| term.explains(seen, object)) => {
+                Some(object) if object.value != self.key && object.counter() != Some(1) => {
+                    "has a value that nobody wrote"
+                }
+                Some(object)
+                    if !terms.any(|term| term.explains(seen, object, self.is_rewritten)) =>
+                {
                     "is seen after its deadline, or with another one"
                 }
                 Some(_) => continue,
@@ -137,9 +144,10 @@ impl Term {
     }
 
     /// Whether the object has this term's version and deadline.
-    fn explains(&self, seen: &Sighting, object: &Object) -> bool {
+    fn explains(&self, seen: &Sighting, object: &Object, is_rewritten: bool) -> bool {
         let set_by = match self.fate {
-            TermFate::Set(version, _) if version != object.version => return false,
+            TermFate::Set(version, _) if version > object.version => return false,
+            TermFate::Set(version, _) if version < object.version && !is_rewritten => return false,
             TermFate::Set(_, answered) => answered,
             _ => seen.answered,
         };

@@ -431,6 +431,78 @@ fn counter_step(
     (action, outcome)
 }
 
+/// As [`random_step`], of a key that is renewed and restored and never removed.
+fn renewed_step(
+    rng: &mut Rng,
+    index: usize,
+    object: &mut Option<(u64, Vec<u8>)>,
+    highest: &mut u64,
+) -> (Invocation, Observed) {
+    let rules = RejectRules {
+        unless_version: rng.percent(30).then(|| Version(*highest + rng.below(0..2))),
+        ..RejectRules::default()
+    };
+    let (value, version) = (vec![index as u8], Version(rng.below(1..*highest + 3)));
+    let action = match rng.below(0..8) {
+        0..=2 => Invocation::Read,
+        3 | 4 => Invocation::Write { value, rules },
+        5 | 6 => Invocation::Expire { rules },
+        _ => Invocation::Restore { value, version },
+    };
+    let asked = op(0, 0, action.clone(), Observed::Failed);
+    let (after, outcome) = carried_out(&asked, object, *highest + 1);
+    *object = after;
+    *highest = object.as_ref().map_or(0, |(version, _)| *version);
+    (action, outcome)
+}
+
+#[test]
+fn the_checkers_agree_with_trying_all_orders_of_expires_and_restores() {
+    agree_with_all_orders(2_000, renewed_step);
+    for seed in 0..2_000 {
+        let mut rng = Rng::new(seed);
+        let mut operations = history_of(&mut rng, 8, renewed_step);
+        let mut opened = operations.clone();
+        for operation in opened
+            .iter_mut()
+            .filter(|one| one.action.mutates())
+            .step_by(2)
+        {
+            (operation.outcome, operation.returned) = (Observed::Unknown, u64::MAX);
+        }
+        assert_eq!(check_key(&opened), Ok(()), "seed {seed}: {opened:#?}");
+        damage(&mut rng, &mut operations);
+        let slow = search(&operations, 1_000_000) == SearchResult::Linearizable;
+        assert_eq!(
+            zones::check(&operations).is_ok(),
+            slow,
+            "seed {seed}: {operations:#?}"
+        );
+    }
+}
+
+#[test]
+fn many_open_expires_writes_and_restores_are_decided() {
+    for seed in 0..40 {
+        let mut rng = Rng::new(seed);
+        let mut operations = history_of(&mut rng, 200, renewed_step);
+        let outage = rng.below(0..400);
+        for index in 0..operations.len() {
+            let one = &mut operations[index];
+            let is_lost = (outage..outage + 120).contains(&one.invoked) || rng.percent(3);
+            if is_lost {
+                (one.outcome, one.returned) = (Observed::Unknown, u64::MAX);
+            }
+            // Some never take effect.
+            if is_lost && one.action.value().is_none() && rng.percent(50) {
+                let never = one.clone();
+                operations.push(never);
+            }
+        }
+        assert_eq!(check_key(&operations), Ok(()), "seed {seed}");
+    }
+}
+
 /// Changes one answer or one time.
 fn damage(rng: &mut Rng, operations: &mut [RecordedOp]) {
     let (one, two) = (rng.index(operations.len()), rng.index(operations.len()));
@@ -536,9 +608,29 @@ fn carried_out(
         None => Observed::Absent,
     };
     match &one.action {
-        Invocation::Write { rules, .. } | Invocation::Remove { rules } if rules.reject(current) => {
+        Invocation::Write { rules, .. }
+        | Invocation::Remove { rules }
+        | Invocation::Expire { rules }
+            if rules.reject(current) =>
+        {
             let outcome = Observed::Rejected { version: current };
             (object.clone(), outcome)
+        }
+        Invocation::Expire { .. } => match object.clone() {
+            Some((_, value)) => (
+                Some((version, value)),
+                Observed::Written {
+                    version: Version(version),
+                },
+            ),
+            None => (None, Observed::Absent),
+        },
+        Invocation::Restore { version, .. } if current >= Some(*version) => {
+            (object.clone(), Observed::Rejected { version: current })
+        }
+        Invocation::Restore { value, version } => {
+            let outcome = Observed::Written { version: *version };
+            (Some((version.0, value.clone())), outcome)
         }
         Invocation::Write { value, .. } => {
             let outcome = Observed::Written {

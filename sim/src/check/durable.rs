@@ -201,12 +201,22 @@ pub fn check_key(
         return Ok(());
     };
     let value = &replayed.keys[place].1;
+    let is_written = || {
+        operations
+            .iter()
+            .any(|one| one.action.value() == Some(value))
+    };
     let mut explained = false;
     for operation in operations {
         let known = match (&operation.action, &operation.outcome) {
-            (Invocation::Write { value, .. }, Observed::Written { version: made }) => {
-                (*made == version).then_some(value == &replayed.keys[place].1)
+            (
+                Invocation::Write { value, .. } | Invocation::Restore { value, .. },
+                Observed::Written { version: made },
+            ) => (*made == version).then_some(value == &replayed.keys[place].1),
+            (Invocation::Expire { .. }, Observed::Written { version: made }) => {
+                (*made == version).then(is_written)
             }
+            (Invocation::Expire { .. }, Observed::Unknown) => is_written().then_some(true),
             (
                 _,
                 Observed::Found {
@@ -252,9 +262,8 @@ fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed
 fn may_have_made(operation: &RecordedOp, value: &[u8]) -> bool {
     operation.is_open()
         && match &operation.action {
-            Invocation::Write { value: written, .. } => written == value,
             Invocation::Increment { .. } => value.len() == 8,
-            _ => false,
+            other => other.value().is_some_and(|written| written == value),
         }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct SearchOp<'a> {
     pub(super) found: Option<Fingerprint>,
     /// The version that an open write created, if its value is unique and was seen.
     pub(super) made: Option<Version>,
+    /// An open write comes after this version.
+    pub(super) after: Version,
     /// The previous equivalent open operation.
     pub(super) twin: Option<usize>,
 }

@@ -10,7 +10,8 @@
 //!    saw are equivalent.
 //! 5. Open increments must explain the gap between two versions of a counter. If the remaining ones
 //!    cannot, the branch is dropped (`gaps.rs`).
-//! 6. The only write of a value created the version at which that value was seen.
+//! 6. The only write of a value created the version at which that value was seen. If expires copy
+//!    values, the write at least follows the earlier versions that were seen with other values.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -51,10 +52,12 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
     let seen: BTreeMap<&Vec<u8>, Version> = seen.collect();
     let mut writers: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
     for operation in &sorted {
-        if let Invocation::Write { value, .. } = &operation.action {
+        if let Some(value) = operation.action.value() {
             *writers.entry(value).or_default() += 1;
         }
     }
+    let copies = |one: &&RecordedOp| matches!(one.action, Invocation::Expire { .. });
+    let is_copied = sorted.iter().any(copies);
     let mut places = BTreeMap::new();
     let mut held = |value: &Vec<u8>| match counter(value) {
         Some(number) => Fingerprint::Counter(number),
@@ -66,26 +69,25 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
     };
     let mut all: Vec<SearchOp<'_>> = Vec::with_capacity(sorted.len());
     for operation in sorted {
+        let written = operation.action.value();
+        let is_alone = |value: &&Vec<u8>| {
+            operation.is_open() && counter(value).is_none() && writers[value] == 1
+        };
+        let unique = written.filter(is_alone);
+        let seen_at = unique.and_then(|value| seen.get(value).copied());
+        let others = seen
+            .values()
+            .filter(|other| is_copied && Some(**other) < seen_at);
         all.push(SearchOp {
             twin: None,
             operation,
-            writes: match &operation.action {
-                Invocation::Write { value, .. } => Some(held(value)),
-                _ => None,
-            },
+            writes: written.map(&mut held),
             found: match &operation.outcome {
                 Observed::Found { value, .. } => Some(held(value)),
                 _ => None,
             },
-            made: match &operation.action {
-                Invocation::Write { value, .. }
-                    if operation.is_open() && counter(value).is_none() =>
-                {
-                    let is_alone = writers[value] == 1;
-                    seen.get(value).copied().filter(|_| is_alone)
-                }
-                _ => None,
-            },
+            made: seen_at.filter(|_| !is_copied),
+            after: others.max().copied().unwrap_or_default(),
         });
     }
     for index in 0..all.len() {
@@ -250,16 +252,22 @@ fn apply(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
             _ => at_version(model, *version)
                 .filter(|m| m.object.map(|(_, held)| held) == known.found),
         },
+        Observed::Absent if operation.action.rejects(None) => None,
         Observed::Absent | Observed::Removed { version: None } => {
             model.object.is_none().then_some(*model)
         }
-        Observed::Written { version } => {
-            let Invocation::Write { rules, .. } = &operation.action else {
-                return None;
-            };
-            let model = allowed(model, rules)?;
-            write(&model, *version, known.writes?)
-        }
+        Observed::Written { version } => match &operation.action {
+            Invocation::Write { rules, .. } => {
+                write(&allowed(model, rules)?, *version, known.writes?)
+            }
+            Invocation::Expire { rules } => {
+                write(&allowed(model, rules)?, *version, model.object?.1)
+            }
+            Invocation::Restore { version: asked, .. } if asked == version => {
+                restore(model, *version, known.writes?)
+            }
+            _ => None,
+        },
         Observed::Removed {
             version: Some(version),
         } => {
@@ -288,11 +296,7 @@ fn apply(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
 }
 
 fn rejected(action: &Invocation, model: &KeyModel, version: Option<Version>) -> Option<KeyModel> {
-    let rules = match action {
-        Invocation::Write { rules, .. } | Invocation::Remove { rules } => rules,
-        _ => return None,
-    };
-    if !rules.reject(version) {
+    if !action.rejects(version) {
         return None;
     }
     match version {
@@ -337,6 +341,14 @@ fn write(model: &KeyModel, version: Version, held: Fingerprint) -> Option<KeyMod
     })
 }
 
+/// A restore takes any version that the key has not reached.
+fn restore(model: &KeyModel, version: Version, held: Fingerprint) -> Option<KeyModel> {
+    (version.0 > model.low).then_some(KeyModel {
+        low: version.0,
+        object: Some((Some(version.0), held)),
+    })
+}
+
 /// The number that an increment adds to.
 fn number(model: &KeyModel) -> Option<i64> {
     match model.object {
@@ -366,9 +378,11 @@ fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
             let (model, held) = (allowed(model, rules)?, known.writes?);
             match known.made {
                 Some(version) => write(&model, version, held),
-                None => Some(written(held, model)),
+                None => (model.low >= known.after.0).then(|| written(held, model)),
             }
         }
+        Invocation::Expire { rules } => Some(written(model.object?.1, allowed(model, rules)?)),
+        Invocation::Restore { version, .. } => restore(model, *version, known.writes?),
         Invocation::Remove { rules } => {
             let model = allowed(model, rules)?;
             model.object.is_some().then_some(KeyModel {

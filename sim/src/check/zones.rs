@@ -143,6 +143,7 @@ pub fn check(operations: &[RecordedOp]) -> Result<(), Violation> {
     for operation in operations {
         states.add(operation)?;
     }
+    states.copy_values();
     for operation in operations {
         states.check_value(operation, operations)?;
     }
@@ -161,7 +162,11 @@ impl<'a> States<'a> {
                 Ok(())
             }
             Observed::Written { version } => {
-                if let Invocation::Write { value, .. } = &operation.action {
+                if matches!(&operation.action, Invocation::Restore { version: asked, .. } if asked != version)
+                {
+                    return Err(Violation::Rules(*version));
+                }
+                if let Some(value) = operation.action.value() {
                     self.values.insert(*version, value.clone());
                 }
                 self.change(KeyState::present(*version), operation)
@@ -178,6 +183,7 @@ impl<'a> States<'a> {
                 version: Some(version),
             } => self.change(KeyState::removed(*version), operation),
             Observed::Rejected { version } => self.add_rejected(operation, *version),
+            Observed::Absent if operation.action.rejects(None) => Err(Violation::Rules(Version(0))),
             Observed::Absent | Observed::Removed { version: None } => {
                 self.absent.push(operation);
                 Ok(())
@@ -190,16 +196,24 @@ impl<'a> States<'a> {
         operation: &'a RecordedOp,
         version: Option<Version>,
     ) -> Result<(), Violation> {
-        let rejects = match &operation.action {
-            Invocation::Write { rules, .. } | Invocation::Remove { rules } => rules.reject(version),
-            Invocation::Read | Invocation::Increment { .. } => false,
-        };
+        let rejects = operation.action.rejects(version);
         match version {
             _ if !rejects => return Err(Violation::Rules(version.unwrap_or_default())),
             Some(version) => self.see(KeyState::present(version), operation),
             None => self.absent.push(operation),
         }
         Ok(())
+    }
+
+    /// An expire gives its version the value of the version before.
+    fn copy_values(&mut self) {
+        for (state, change) in &self.changes {
+            if let (Invocation::Expire { .. }, Some(version)) = (&change.action, state.version())
+                && let Some(value) = self.values.get(&Version(version.0 - 1)).cloned()
+            {
+                self.values.insert(version, value);
+            }
+        }
     }
 
     fn see(&mut self, state: KeyState, operation: &RecordedOp) {
@@ -283,15 +297,23 @@ impl<'a> States<'a> {
             let version = Version(state.0 / 2);
             if let (Some(old), Some(new)) = (before.version(), state.version())
                 && old.next() != new
+                && !matches!(change.action, Invocation::Restore { .. })
             {
                 return Err(Violation::Twice { old, new });
             }
             match &change.action {
                 Invocation::Read => {}
-                Invocation::Write { rules, .. } if rules.reject(before.version()) => {
+                Invocation::Expire { .. } if before.version().is_none() => {
+                    return Err(Violation::NeverWritten(version));
+                }
+                Invocation::Write { rules, .. } | Invocation::Expire { rules }
+                    if rules.reject(before.version()) =>
+                {
                     return Err(Violation::Rules(version));
                 }
-                Invocation::Write { .. } => {}
+                Invocation::Write { .. }
+                | Invocation::Expire { .. }
+                | Invocation::Restore { .. } => {}
                 Invocation::Remove { rules } => {
                     if before.version() != Some(version) {
                         return Err(Violation::NeverWritten(version));
@@ -403,10 +425,12 @@ fn could_have_made(operation: &RecordedOp, value: Option<&Vec<u8>>, before: u64)
     if !operation.is_open() || operation.invoked > before {
         return false;
     }
-    match (&operation.action, value) {
-        (Invocation::Write { value: written, .. }, Some(value)) => written == value,
-        (Invocation::Write { .. }, None) | (Invocation::Increment { .. }, _) => true,
-        _ => false,
+    match operation.action.value() {
+        Some(written) => value.is_none_or(|value| written == value),
+        None => matches!(
+            operation.action,
+            Invocation::Increment { .. } | Invocation::Expire { .. }
+        ),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
+use ramkeep_wire::{ProtocolVersion, TableId};
 
 use crate::history::Invocation;
 use crate::rng::Rng;
@@ -48,6 +48,9 @@ impl RunClients {
             cancels_per_mille: *rng.choose(&[1, 3, 10]),
             held_per_mille: *rng.choose(&[5, 30]),
             expiring_per_mille: *rng.fork(10).choose(&[50, 150, 300]),
+            operations: *rng
+                .fork(11)
+                .choose(&[ProtocolVersion::V12, ProtocolVersion::NEWEST]),
         };
         Self {
             mix,

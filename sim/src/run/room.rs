@@ -51,9 +51,11 @@ impl Run {
                 .rev()
                 .map(|one| &one.action);
             let value = changes.find_map(|change| match change {
-                Invocation::Write { value, .. } => Some(value.len()),
+                Invocation::Write { value, .. } | Invocation::Restore { value, .. } => {
+                    Some(value.len())
+                }
                 Invocation::Increment { .. } => Some(size_of::<i64>()),
-                Invocation::Remove { .. } | Invocation::Read => None,
+                Invocation::Remove { .. } | Invocation::Expire { .. } | Invocation::Read => None,
             });
             value.map_or(0, |value| object_len(key.len(), value) as u64 + OF_INDEX)
         };
@@ -61,7 +63,10 @@ impl Run {
         let expiring = (self.world.history.lifetimes.iter())
             .map(|life| (life.table, life.key.clone()))
             .filter(|place| inspect::tablet_of(&hasher, &tablets, place).is_some())
-            .map(|(_, key)| (object_len(key.len(), key.len()) + OPTIONAL_LEN) as u64 + OF_INDEX);
+            .map(|(_, key)| {
+                (object_len(key.len(), key.len().max(size_of::<i64>())) + OPTIONAL_LEN) as u64
+                    + OF_INDEX
+            });
         its.map(object).chain(expiring).sum()
     }
 

@@ -12,12 +12,13 @@ use ramkeep_client::{Error, Operation, Outcome as Told, Page, ScanPosition};
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
 
-use super::convert::{describe, describe_result, operation};
+use super::asked::{AskedOp, following};
+use super::convert::{describe, describe_result};
 use super::expiring::ExpiringCall;
 use super::scan::WorkloadScan;
 use super::{ClientStep, PlannedCall, Workload};
 use crate::context::Context;
-use crate::history::{Observed, TableKey, Ticket};
+use crate::history::{Observed, TableKey};
 
 /// The name of a table that all clients use, by its number.
 fn table_name(number: usize) -> String {
@@ -50,7 +51,7 @@ enum Purpose {
     Scan(Box<WorkloadScan>),
     Expiring(ExpiringCall),
     Keys {
-        tickets: Vec<Ticket>,
+        asked: Vec<AskedOp>,
         /// An admin may drop the table.
         doomed: bool,
     },
@@ -219,7 +220,7 @@ impl ClientBooks {
                 self.begin_page(context, &mut sessions[session], session, &from, scan)
             }
             ClientStep::Expiring => self.begin_expiring(context, &mut sessions[session], session),
-            ClientStep::Key(..) | ClientStep::Doomed(..) => {
+            ClientStep::Key(..) | ClientStep::Following(..) | ClientStep::Doomed(..) => {
                 self.begin_keys(context, &mut sessions[session], session, &plan)
             }
         };
@@ -236,39 +237,38 @@ impl ClientBooks {
         number: usize,
         plan: &PlannedCall,
     ) -> &mut WorkloadCall {
-        let mut doomed = false;
-        let mut places = Vec::new();
+        let (mut doomed, mut asked) = (false, Vec::new());
         for step in &plan.steps {
-            match step {
-                ClientStep::Key(key, action) => {
-                    let place = self.place(key).expect("all tables are known");
-                    places.push((place, action));
-                }
+            let place = |key: &[u8]| self.place(key).expect("all tables are known");
+            let what = match step.clone() {
+                ClientStep::Key(key, action) => (place(&key), action),
+                ClientStep::Following(key, action) => (
+                    place(&key),
+                    following(context.history, &place(&key), action),
+                ),
                 ClientStep::Doomed(place, action) => {
                     doomed = true;
-                    places.push((place.clone(), action));
+                    (place, action)
                 }
-                ClientStep::Scan | ClientStep::Expiring => {}
-            }
-        }
-        let mut tickets = Vec::new();
-        for (place, action) in &places {
-            let client = self.config.number;
-            tickets.push((context.history).invoke(client, place, (*action).clone()));
+                ClientStep::Scan | ClientStep::Expiring => continue,
+            };
+            let is_newer = !plan.is_scripted && self.workload.draws_newer();
+            let op = AskedOp::begin(context.history, self.config.number, what, is_newer);
             if context.trace.wants_lines() {
-                let key = String::from_utf8_lossy(&place.1);
-                context.say(format_args!("asks {key} {}", describe(action)));
+                let key = String::from_utf8_lossy(&op.place.1);
+                let form = if is_newer { " (newer form)" } else { "" };
+                context.say(format_args!("asks {key} {}{form}", describe(&op.action)));
             }
+            asked.push(op);
         }
         let (id, mut begun) = (session.open(true), Vec::new());
         let deadline = context.now + self.config.deadline;
-        let operations = places.iter();
-        let operations = operations.map(|((table, key), action)| operation(*table, key, action));
-        session.begin_many(context.now, id, operations, deadline, &mut begun);
-        for ticket in tickets.split_off(begun.len()) {
-            context.history.complete(ticket, Observed::Failed);
+        let operations = asked.iter().map(AskedOp::operation);
+        session.begin_many_any(context.now, id, operations, deadline, &mut begun);
+        for op in asked.split_off(begun.len()) {
+            op.end(context.history, Observed::Failed, None);
         }
-        self.keep(number, id, begun, Purpose::Keys { tickets, doomed })
+        self.keep(number, id, begun, Purpose::Keys { asked, doomed })
     }
 
     fn begin_page<L: Clone>(
@@ -294,10 +294,10 @@ impl ClientBooks {
         number: usize,
     ) -> &mut WorkloadCall {
         let (id, deadline) = (session.open(true), context.now + self.config.deadline);
-        let call = ExpiringCall::begin(context, &self.tables);
+        let call = ExpiringCall::begin(context, &self.tables, self.workload.draws_newer());
         context.say(format_args!("asks {call:?}"));
         let operation = call.operation(&context.history.lifetimes);
-        let begun = session.begin(context.now, id, operation, deadline);
+        let begun = session.begin_any(context.now, id, operation, deadline);
         let begun = begun.map_err(not_started);
         self.keep(number, id, vec![begun], Purpose::Expiring(call))
     }
@@ -351,15 +351,19 @@ impl ClientBooks {
             self.count(context, result, gone || (creates && result.is_err()));
         }
         match purpose {
-            Purpose::Keys { tickets, doomed } => {
-                for (ticket, result) in tickets.into_iter().zip(results) {
+            Purpose::Keys { asked, doomed } => {
+                for (op, result) in asked.into_iter().zip(results) {
+                    let ttl = match &result {
+                        Ok(Told::Read(Some(object))) => object.ttl,
+                        _ => None,
+                    };
                     let outcome = match result {
                         // It may have run before the table was dropped, and others may have seen
                         // that.
                         Err(Error::TableNotFound) if doomed => Observed::Unknown,
                         result => self.outcome(result),
                     };
-                    context.history.complete(ticket, outcome);
+                    op.end(context.history, outcome, ttl);
                 }
             }
             Purpose::Expiring(call) => {
@@ -390,7 +394,12 @@ impl ClientBooks {
         self.ended.1 += u64::from(result.is_ok());
         let rejected = matches!(
             result,
-            Err(Error::Rejected { .. } | Error::NotACounter | Error::Overflow | Error::OutOfMemory)
+            Err(Error::Rejected { .. }
+                | Error::NotACounter
+                | Error::Overflow
+                | Error::OutOfMemory
+                | Error::NeedsUpgrade { .. }
+                | Error::BelowRemoval { .. })
         );
         self.rejected += u64::from(rejected || excused);
         if context.trace.wants_lines() {
@@ -422,14 +431,16 @@ impl ClientBooks {
                 version: object.version,
                 value: object.value.to_vec(),
             },
-            Ok(Told::Read(None)) => Observed::Absent,
-            Ok(Told::Written(version)) => Observed::Written { version },
+            Ok(Told::Read(None) | Told::TtlSet(None)) => Observed::Absent,
+            Ok(Told::Written(version) | Told::TtlSet(Some(version))) => {
+                Observed::Written { version }
+            }
             Ok(Told::Removed(version)) => Observed::Removed { version },
             Ok(Told::Incremented { value, version }) => Observed::Found {
                 version,
                 value: value.to_le_bytes().to_vec(),
             },
-            Ok(Told::Page(_) | Told::Answer(_) | Told::TtlSet(_)) => Observed::Unknown,
+            Ok(Told::Page(_) | Told::Answer(_)) => Observed::Unknown,
             Err(Error::Rejected { version }) => Observed::Rejected { version },
             Err(Error::NotACounter) => Observed::NotACounter,
             Err(Error::Overflow) => Observed::Overflow,
@@ -451,6 +462,9 @@ impl ClientBooks {
                 | Error::Unavailable { .. }
                 | Error::NotEnoughBackups
                 | Error::OutOfMemory
+                | Error::Rejected { .. }
+                | Error::NeedsUpgrade { .. }
+                | Error::BelowRemoval { .. }
         );
         if !expected {
             self.complaints.push(error.to_string());

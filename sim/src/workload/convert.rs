@@ -1,34 +1,62 @@
 //! Converts invocations to client operations, and formats requests and results for the trace.
 
-use ramkeep_client::{Error, Operation, Outcome as Told, Reject};
+use std::time::Duration;
+
+use ramkeep_client::{
+    AnyOperation, Error, NewValue, Operation, Outcome as Told, Reject, RestoredObject,
+};
 use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
 
 use crate::history::Invocation;
 
-/// The client operation for an invocation.
+/// The client operation for an invocation. With `is_newer` a write keeps the deadline, an increment
+/// sets `ttl`, and an expire without a condition is a touch.
 pub(super) fn operation<'a>(
     table: TableId,
     key: &'a [u8],
     action: &'a Invocation,
-) -> Operation<'a> {
+    (is_newer, ttl): (bool, Duration),
+) -> AnyOperation<'a> {
     match action {
-        Invocation::Read => Operation::Read { table, key },
-        Invocation::Write { value, rules } => Operation::Write {
+        Invocation::Read => Operation::Read { table, key }.into(),
+        Invocation::Write { value, rules } if is_newer => AnyOperation::PutKeepingTtl {
+            table,
+            key,
+            value: NewValue::Bytes(value),
+            reject: reject(rules),
+        },
+        Invocation::Write { value, rules } => AnyOperation::Basic(Operation::Write {
             table,
             key,
             value,
             reject: reject(rules),
-        },
-        Invocation::Remove { rules } => Operation::Remove {
+        }),
+        Invocation::Remove { rules } => AnyOperation::Basic(Operation::Remove {
             table,
             key,
             reject: reject(rules),
-        },
-        Invocation::Increment { by } => Operation::Increment {
+        }),
+        &Invocation::Increment { by: delta } if is_newer => AnyOperation::IncrementFor {
             table,
             key,
-            delta: *by,
+            delta,
+            ttl,
+        },
+        &Invocation::Increment { by: delta } => Operation::Increment { table, key, delta }.into(),
+        Invocation::Expire { rules } if is_newer && *rules == RejectRules::default() => {
+            AnyOperation::Touch { table, key, ttl }
+        }
+        Invocation::Expire { rules } => AnyOperation::ExpireWith {
+            table,
+            key,
+            ttl: Some(ttl),
+            reject: reject(rules),
+        },
+        Invocation::Restore { value, version } => AnyOperation::Restore {
+            table,
+            key,
+            object: RestoredObject::new(NewValue::Bytes(value), *version),
         },
     }
 }
@@ -49,6 +77,9 @@ pub(super) fn describe(action: &Invocation) -> String {
         Invocation::Write { value, rules } => {
             let shown = String::from_utf8_lossy(&value[..value.len().min(16)]).into_owned();
             format!("write {shown} ({} bytes) {rules:?}", value.len())
+        }
+        Invocation::Restore { value, version } => {
+            format!("restore {} bytes at {version}", value.len())
         }
         other => format!("{other:?}"),
     }

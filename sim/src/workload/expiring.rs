@@ -1,6 +1,8 @@
 //! Calls on objects that expire: writes, changes of the time to live, and reads.
 
-use ramkeep_client::{Error, NewObject, NewValue, Operation, Outcome as Told, Reject};
+use ramkeep_client::{
+    AnyOperation, Error, NewObject, NewValue, Operation, Outcome as Told, Reject,
+};
 use ramkeep_wire::{Micros, TableId};
 
 use crate::context::Context;
@@ -16,14 +18,17 @@ const RECENT: usize = 4;
 #[derive(Debug)]
 pub(super) struct ExpiringCall {
     object: usize,
-    /// The term that the call sets; `None` for a read.
+    /// The term that the call sets; `None` for a read or a write that keeps the deadline.
     term: Option<usize>,
+    /// Whether it is an increment, a touch or a write that keeps the deadline, in place of a write,
+    /// an expire or a read.
+    is_newer: bool,
     asked: Micros,
 }
 
 impl ExpiringCall {
     /// Draws a call and records its begin.
-    pub(super) fn begin(context: &mut Context<'_>, tables: &[TableId]) -> Self {
+    pub(super) fn begin(context: &mut Context<'_>, tables: &[TableId], is_newer: bool) -> Self {
         let asked = context.events.now();
         let (rng, all) = (&mut *context.rng, &mut context.history.lifetimes);
         let among = if all.is_empty() || rng.percent(20) {
@@ -42,29 +47,43 @@ impl ExpiringCall {
             terms.push(Term { asked, ttl, fate });
             terms.len() - 1
         });
+        all[object].is_rewritten |= is_newer && term.is_none();
         Self {
             object,
             term,
+            is_newer,
             asked,
         }
     }
 
     /// The client operation of the call.
-    pub(super) fn operation<'a>(&self, all: &'a [Lifetime]) -> Operation<'a> {
+    pub(super) fn operation<'a>(&self, all: &'a [Lifetime]) -> AnyOperation<'a> {
         let life = &all[self.object];
         let (table, key) = (life.table, &life.key[..]);
+        let value = NewValue::Bytes(key);
+        let is_created = matches!(life.terms[0].fate, TermFate::Set(..));
         match self.term.map(|term| (term, life.terms[term].ttl)) {
-            None => Operation::Read { table, key },
-            Some((0, ttl)) => Operation::Put {
+            None if self.is_newer && is_created => AnyOperation::PutKeepingTtl {
                 table,
                 key,
-                object: NewObject {
-                    value: NewValue::Bytes(key),
-                    ttl,
-                },
-                reject: Reject::never(),
+                value,
+                reject: Reject::absent(),
             },
-            Some((_, ttl)) => Operation::Expire { table, key, ttl },
+            Some((0, Some(ttl))) if self.is_newer => AnyOperation::IncrementFor {
+                table,
+                key,
+                delta: 1,
+                ttl,
+            },
+            Some((_, Some(ttl))) if self.is_newer => AnyOperation::Touch { table, key, ttl },
+            None => Operation::Read { table, key }.into(),
+            Some((0, ttl)) => AnyOperation::Basic(Operation::Put {
+                table,
+                key,
+                object: NewObject { value, ttl },
+                reject: Reject::never(),
+            }),
+            Some((_, ttl)) => Operation::Expire { table, key, ttl }.into(),
         }
     }
 
@@ -73,9 +92,19 @@ impl ExpiringCall {
         let (asked, answered) = (self.asked, context.events.now());
         let life = &mut context.history.lifetimes[self.object];
         if let Some(term) = self.term {
-            life.terms[term].fate = match result {
-                Ok(Told::Written(new) | Told::TtlSet(Some(new))) => TermFate::Set(new, answered),
-                Err(Error::Timeout {
+            let term = &mut life.terms[term];
+            term.fate = match &result {
+                Ok(
+                    Told::Written(new)
+                    | Told::TtlSet(Some(new))
+                    | Told::Incremented { version: new, .. },
+                ) => TermFate::Set(*new, answered),
+                Ok(Told::Read(Some(new))) if new.ttl == term.ttl => {
+                    TermFate::Set(new.version, answered)
+                }
+                // A touch that was sent again may show a later state than the one that it made.
+                Ok(Told::Read(_))
+                | Err(Error::Timeout {
                     maybe_applied: true,
                 }) => TermFate::Open,
                 _ => TermFate::Void,
@@ -83,7 +112,7 @@ impl ExpiringCall {
         }
         let found = match result {
             Ok(Told::Read(found)) => found,
-            Ok(Told::TtlSet(None)) => None,
+            Ok(Told::TtlSet(None)) | Err(Error::Rejected { version: None }) => None,
             _ => return,
         };
         life.sightings.push(Sighting {

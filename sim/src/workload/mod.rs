@@ -1,5 +1,6 @@
 //! Client workloads: a few contended keys, many private keys, and values that identify their write.
 
+mod asked;
 pub mod client;
 mod convert;
 mod expiring;
@@ -8,8 +9,8 @@ pub mod tables;
 
 use std::time::Duration;
 
-use ramkeep_wire::Version;
 use ramkeep_wire::data::RejectRules;
+use ramkeep_wire::{ProtocolVersion, Version};
 
 use crate::history::{Invocation, TableKey};
 use crate::rng::Rng;
@@ -19,6 +20,8 @@ use crate::rng::Rng;
 pub enum ClientStep {
     /// An operation on one key.
     Key(Vec<u8>, Invocation),
+    /// An operation on one key, whose version counts from the latest that a client was told.
+    Following(Vec<u8>, Invocation),
     /// An operation on a key in a table that an admin may drop.
     Doomed(TableKey, Invocation),
     /// Look at every object.
@@ -36,6 +39,8 @@ pub struct PlannedCall {
     pub cancelled_after: Option<Duration>,
     /// The client leaves the results uncollected for this time.
     pub held_for: Duration,
+    /// A script asked for the steps. They are sent in the form that every cluster takes.
+    pub is_scripted: bool,
 }
 
 /// How a workload is mixed.
@@ -59,6 +64,8 @@ pub struct Mix {
     pub held_per_mille: u64,
     /// Calls in a thousand on objects that expire. They do not count as steps.
     pub expiring_per_mille: u64,
+    /// The client uses only the operations that clients of this version have.
+    pub operations: ProtocolVersion,
 }
 
 impl Mix {
@@ -73,6 +80,7 @@ impl Mix {
         cancels_per_mille: 0,
         held_per_mille: 0,
         expiring_per_mille: 0,
+        operations: ProtocolVersion::V12,
     };
 }
 
@@ -82,12 +90,17 @@ const CANCELLED_AFTER: [u64; 4] = [1, 300, 5_000, 600_000];
 /// The longest delay before results are collected, in microseconds.
 const HELD_FOR: u64 = 50_000;
 
+/// Keys that all clients renew, update and restore, and that none removes.
+const RENEWED: u64 = 3;
+
 /// A client's workload.
 #[derive(Debug)]
 pub struct Workload {
     rng: Rng,
     /// A separate stream, so that workloads without expiry keep their draws.
     expiring: Rng,
+    /// A separate stream for the operations of version 13.
+    newer: Rng,
     client: u32,
     mix: Mix,
     made: usize,
@@ -103,6 +116,7 @@ impl Workload {
     pub fn new(rng: Rng, client: u32, mix: Mix) -> Self {
         Self {
             expiring: rng.fork(1),
+            newer: rng.fork(2),
             rng,
             client,
             mix,
@@ -129,6 +143,12 @@ impl Workload {
         self.extra.is_empty() && self.made >= self.mix.steps
     }
 
+    /// Whether the next operation is sent in a form of version 13, such as an increment with a time
+    /// to live.
+    fn draws_newer(&mut self) -> bool {
+        self.mix.operations >= ProtocolVersion::V13 && self.newer.percent(30)
+    }
+
     /// The next call. Scripted steps are never cancelled.
     pub fn next_call(&mut self) -> Option<PlannedCall> {
         if let Some(step) = self.extra.pop() {
@@ -136,6 +156,7 @@ impl Workload {
                 steps: vec![step],
                 cancelled_after: None,
                 held_for: Duration::ZERO,
+                is_scripted: true,
             });
         }
         let expires = !self.is_over() && self.expiring.per_mille(self.mix.expiring_per_mille);
@@ -153,6 +174,7 @@ impl Workload {
         let held = self.rng.per_mille(self.mix.held_per_mille);
         Some(PlannedCall {
             steps,
+            is_scripted: false,
             cancelled_after: cancelled.then(|| {
                 let most = *self.rng.choose(&CANCELLED_AFTER);
                 self.rng.micros(0..most)
@@ -171,6 +193,9 @@ impl Workload {
         self.made += 1;
         if self.rng.per_mille(self.mix.scans_per_mille) {
             return Some(ClientStep::Scan);
+        }
+        if self.draws_newer() && self.newer.percent(50) {
+            return Some(self.renewed_step());
         }
         Some(match self.rng.below(0..10) {
             0..=5 => self.hot_step(),
@@ -192,6 +217,28 @@ impl Workload {
             },
         };
         ClientStep::Key(key, action)
+    }
+
+    /// A conditional write here is the swap of an update, and a conditional expire renews a lock.
+    fn renewed_step(&mut self) -> ClientStep {
+        let key = format!("renewed{}", self.newer.below(0..RENEWED)).into_bytes();
+        let rules = RejectRules {
+            unless_version: self.newer.percent(40).then_some(Version(0)),
+            ..RejectRules::default()
+        };
+        let action = match self.newer.below(0..10) {
+            0 => Invocation::Read,
+            1..=3 => Invocation::Write {
+                value: self.value(),
+                rules,
+            },
+            4..=8 => Invocation::Expire { rules },
+            _ => Invocation::Restore {
+                value: self.value(),
+                version: Version(self.newer.below(0..5)),
+            },
+        };
+        ClientStep::Following(key, action)
     }
 
     fn counter_step(&mut self) -> ClientStep {
