@@ -310,6 +310,13 @@ mod tests {
     }
 
     #[test]
+    fn a_feature_that_waits_for_the_upgrade_has_a_kind_of_its_own() {
+        let failure = Failure::from(Error::NeedsUpgrade { feature: "a touch" });
+        assert_eq!(failure.json()["error"], "needs_upgrade");
+        assert_eq!(failure.code(), 5);
+    }
+
+    #[test]
     fn the_error_of_a_file_does_not_blame_standard_output() {
         let failure = Failure::from(io::Error::other("it is gone")).within("frames");
         assert_eq!(failure.to_string(), "frames: it is gone");

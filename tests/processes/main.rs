@@ -24,6 +24,7 @@ mod memory;
 mod namespaces;
 mod once;
 mod pages;
+mod renewal;
 mod rights;
 mod settings;
 mod starting;

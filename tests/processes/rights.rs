@@ -110,6 +110,8 @@ fn a_client_does_only_what_it_was_given_rights_for() {
     guarded.may("alice", "put orders k w");
     guarded.may("bob", "get orders k");
     guarded.may_not("bob", "put orders k x");
+    guarded.may_not("bob", "get orders k --touch 1h");
+    guarded.may("alice", "get orders k --touch 1h");
     guarded.may_not("alice", "table drop orders");
     // A table's administrator grants rights on that table only.
     guarded.may("olga", "table create stock");
@@ -117,6 +119,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
     guarded.may("bob", "grant write --user alice --table stock");
     guarded.may("alice", "put stock k v");
     guarded.may_not("alice", "get stock k");
+    guarded.may_not("alice", "get stock k --touch 1h");
     guarded.may_not("bob", "grant write --user bob --table orders");
     guarded.may("bob", "revoke write --user alice --table stock");
     guarded.may_not("alice", "put stock k v");

@@ -155,6 +155,38 @@ fn hello_macs_keep_their_bytes() {
 }
 
 #[test]
+fn items_of_version_13_keep_their_bytes() {
+    let mut out = Vec::new();
+    let micros = |micros| Some(std::time::Duration::from_micros(micros));
+    for (op, unless_version, ttl, value) in [
+        (Op::Increment, None, micros(7), &1i64.to_le_bytes()[..]),
+        (Op::WriteKeepingTtl, Some(Version(6)), None, b"value"),
+        (Op::Touch, None, micros(7), b""),
+        (Op::Restore, Some(Version(6)), micros(7), b"value"),
+    ] {
+        let item = Item {
+            op,
+            id: 3,
+            table: TableId(4),
+            rpc: RpcId(5),
+            rules: RejectRules {
+                unless_version,
+                ..RejectRules::default()
+            },
+            key: b"key",
+            value,
+            attributes: Attributes {
+                ttl,
+                counter: false,
+            },
+        };
+        assert_eq!(item.since(), ProtocolVersion::V13);
+        item.write(&mut out);
+    }
+    check("data_items_13", &out);
+}
+
+#[test]
 fn data_items_keep_their_bytes() {
     let mut out = Vec::new();
     let start = data::begin_request(&mut out, LeaseSecret([8; 32]).lease(ClientId(1)), RpcId(2));

@@ -58,7 +58,7 @@ fn counter(store: &Store, key: &[u8]) -> i64 {
 }
 
 /// Another master that has recovered all of this one's.
-fn recovered(store: &Store) -> Store {
+pub(crate) fn recovered(store: &Store) -> Store {
     recovered_knowing(store, &[])
 }
 

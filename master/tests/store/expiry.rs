@@ -16,7 +16,7 @@ const DEADLINE: WallTime = WallTime(100);
 const ONE: &[u8] = &1i64.to_le_bytes();
 
 /// Runs an operation to its end, while the backups answer.
-fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Reply {
+pub(crate) fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Reply {
     let id = client.send(store, &[ask])[0];
     while client.session.holds() {
         make_durable(store);

@@ -77,6 +77,8 @@ pub(crate) struct Connection {
     pub(crate) ack: RpcId,
     pub(crate) rpc: RpcId,
     pub(crate) next_id: u32,
+    /// The name in the client's certificate.
+    pub(crate) user: Option<&'static str>,
     /// What the wall clock of the store shows.
     pub(crate) wall: WallTime,
     /// The attributes of the next item.
@@ -105,7 +107,7 @@ impl Connection {
     fn lease(&self) -> ClientLease {
         match self.client {
             ClientId(0) => ClientLease::NONE,
-            client => LeaseSecret::default().lease(client),
+            client => LeaseSecret::default().lease_of(client, self.user),
         }
     }
 

@@ -1,6 +1,7 @@
 //! A session stepped through virtual time against servers and coordinators played by the test.
 
 mod coordinators;
+mod gate;
 mod operations;
 mod trouble;
 

@@ -1,0 +1,177 @@
+//! The restore: an object gets the version that it brings, and keeps it through cleaning and
+//! recovery.
+
+use std::time::Duration;
+
+use ramkeep_master::store::{Cleaned, Store};
+use ramkeep_wire::data::{Op, RejectRules, Status};
+use ramkeep_wire::limits::{MAX_REMOVED_KEYS, MAX_RESTORED_VERSION};
+use ramkeep_wire::{ClientId, LogPosition, RpcId, ServerId, TableId, Version, WallTime};
+
+use crate::calls::recovered;
+use crate::durable::make_durable;
+use crate::expiry::call;
+use crate::replay::{empty, log_of, lost, recover};
+use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, segments, store, whole};
+
+fn restoring<'a>(key: &'a [u8], value: &'a [u8], version: u64) -> Ask<'a> {
+    let rules = RejectRules {
+        unless_version: Some(Version(version)),
+        ..RejectRules::default()
+    };
+    Ask {
+        rules,
+        ..ask(Op::Restore, key, value)
+    }
+}
+
+fn run(store: &Store, ask: Ask<'_>) -> (Status, u64) {
+    let reply = call(store, &mut Connection::default(), ask);
+    (reply.status, reply.version.0)
+}
+
+fn restore(store: &Store, key: &[u8], version: u64) -> (Status, u64) {
+    run(store, restoring(key, b"restored", version))
+}
+
+#[test]
+fn a_restore_applies_only_above_the_keys_version_and_raises_the_safe_version() {
+    let store = store(true, 4_096, 8);
+    assert_eq!(restore(&store, b"k", 50), (Status::Ok, 50));
+    assert_eq!(restore(&store, b"low", 1), (Status::Ok, 1));
+    for version in [49, 50] {
+        assert_eq!(restore(&store, b"k", version), (Status::Rejected, 50));
+    }
+    assert_eq!(restore(&store, b"k", 70), (Status::Ok, 70));
+    for version in [0, MAX_RESTORED_VERSION + 1, u64::MAX] {
+        assert_eq!(restore(&store, b"absurd", version), (Status::Invalid, 0));
+    }
+    for store in [&recovered(&store), &store] {
+        assert_eq!(run(store, ask(Op::Write, b"new", b"")), (Status::Ok, 71));
+        assert_eq!(run(store, ask(Op::Write, b"k", b"")), (Status::Ok, 71));
+        assert_eq!(restore(store, b"late", 1), (Status::Ok, 1));
+    }
+}
+
+#[test]
+fn a_restore_runs_once_and_brings_its_kind_and_an_absolute_deadline() {
+    let (store, number) = (store(true, 4_096, 8), 9i64.to_le_bytes());
+    let mut client = Connection {
+        client: ClientId(1),
+        wall: WallTime(400),
+        ..Connection::default()
+    };
+    let mut again = |store: &Store| {
+        client.rpc = RpcId(1);
+        (client.gives.ttl, client.gives.counter) = (Some(Duration::from_micros(1_000)), true);
+        let reply = call(store, &mut client, restoring(b"k", &number, 8));
+        assert_eq!(reply, Reply::new(Status::Ok, 8, b""));
+        let read = call(store, &mut client, ask(Op::Read, b"k", b""));
+        assert_eq!(read, Reply::new(Status::Ok, 8, &number));
+        assert_eq!(client.told.ttl, Some(Duration::from_micros(600)));
+        assert!(client.told.counter);
+    };
+    again(&store);
+    again(&store);
+    again(&recovered(&store));
+}
+
+#[test]
+fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
+    let first = store(true, 4_096, 8);
+    for _ in 0..5 {
+        run(&first, ask(Op::Write, b"k", b"old"));
+    }
+    run(&first, ask(Op::Remove, b"k", b""));
+    for (store, id) in [(&recovered(&first), ServerId(8)), (&first, MASTER)] {
+        for version in [1, 5] {
+            assert_eq!(restore(store, b"k", version), (Status::BelowRemoval, 5));
+        }
+        assert_eq!(restore(store, b"k", 6), (Status::Ok, 6));
+        let (heir, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+        recover(&heir, &[tablet], &log_of(store, id));
+        heir.take_tablets(&[whole(TABLE)]).unwrap();
+        assert_eq!(run(&heir, ask(Op::Read, b"k", b"")), (Status::Ok, 6));
+    }
+}
+
+#[test]
+fn a_new_table_takes_version_1_on_a_master_that_has_removed_high_versions() {
+    let (store, busy) = (store(true, 4_096, 8), TableId(2));
+    store.take_tablets(&[whole(busy)]).unwrap();
+    let (guard, tablets) = (store.pin(), store.tablets());
+    let (owned, rules) = (tablets.owned(busy, b"k").unwrap(), RejectRules::default());
+    for _ in 0..9 {
+        store.writer().write(&guard, owned, b"v", rules);
+        store.writer().remove(&guard, owned, rules);
+    }
+    drop(guard);
+    assert_eq!(store.writer().log().safe_version(), Version(10));
+    assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));
+    assert_eq!(restore(&recovered(&store), b"other", 1), (Status::Ok, 1));
+}
+
+#[test]
+fn an_object_that_expires_during_a_restore_keeps_only_its_own_key_out() {
+    let (store, mut client) = (store(true, 4_096, 8), Connection::default());
+    client.gives.ttl = Some(Duration::ZERO);
+    call(&store, &mut client, restoring(b"k", b"overdue", 50));
+    assert_eq!(run(&store, ask(Op::Read, b"k", b"")), (Status::Absent, 0));
+    assert_eq!(restore(&store, b"other", 2), (Status::Ok, 2));
+    assert_eq!(restore(&store, b"k", 50), (Status::Rejected, 0));
+    assert_eq!(
+        restore(&recovered(&store), b"k", 50),
+        (Status::BelowRemoval, 50)
+    );
+}
+
+#[test]
+fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
+    let store = store(false, 1 << 20, 8);
+    assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));
+    let (guard, tablets) = (store.pin(), store.tablets());
+    for number in 0..MAX_REMOVED_KEYS {
+        let (key, rules) = (number.to_le_bytes(), RejectRules::default());
+        let owned = crate::support::owned(&tablets, &key);
+        store.writer().write(&guard, owned, b"", rules);
+        assert!(store.writer().remove(&guard, owned, rules).appended);
+    }
+    let highest = MAX_REMOVED_KEYS as u64 + 1;
+    for key in [&0usize.to_le_bytes()[..], b"other"] {
+        assert_eq!(restore(&store, key, 2), (Status::BelowRemoval, highest));
+    }
+}
+
+#[test]
+fn a_version_that_a_restore_skipped_over_stays_dead_through_cleaning() {
+    let store = store(true, 4_096, 12);
+    let fill = |key: &[u8], rounds| {
+        for _ in 0..rounds {
+            run(&store, ask(Op::Write, key, &[0; 500]));
+            while store.clean(Some(1_000)) == Cleaned::Worked {}
+            make_durable(&store);
+        }
+    };
+    for key in [&b"gone"[..], b"kept"] {
+        run(&store, ask(Op::Write, key, b"old"));
+    }
+    // Live data keeps the old versions in the log, while the cleaner takes the restored ones.
+    (0..7u8).for_each(|number| fill(&[number], 1));
+    fill(b"churn", 10);
+    for key in [&b"gone"[..], b"kept"] {
+        assert_eq!(restore(&store, key, 900), (Status::Ok, 900));
+    }
+    let restored_in = *segments(&store).last().unwrap();
+    run(&store, ask(Op::Remove, b"gone", b""));
+    for _ in 0..20 {
+        fill(b"churn", 10);
+        let heir = recovered(&store);
+        assert_eq!(run(&heir, ask(Op::Read, b"gone", b"")), (Status::Absent, 0));
+        assert_eq!(run(&heir, ask(Op::Read, b"kept", b"")), (Status::Ok, 900));
+    }
+    assert!(!segments(&store).contains(&restored_in));
+}
+
+planted::caught! {
+    ramkeep_master::mutants::RESTORE_BELOW_REMOVAL => no_restore_is_acknowledged_that_a_tombstone_would_kill,
+}
