@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use ramkeep_coordinator::core::default_settings;
 use ramkeep_coordinator::{Applied, Command, Principal, State};
-use ramkeep_wire::access::{AccessChange, Holder, Rights, Scope};
+use ramkeep_wire::access::Holder;
 use ramkeep_wire::certificate::Certificate;
 use ramkeep_wire::coordinator::{
     AcceptedLoss, Enlist, Loss, Once, Refused, Roles, ServerState, TabletState,
@@ -20,8 +20,8 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::limits::{MAX_EPOCH, MAX_JUMP};
 use ramkeep_wire::order::{LogEnd, TabletGrant};
 use ramkeep_wire::{
-    CertificateKey, ClientId, ClusterId, HashSeed, KeyHash, LeaseSecret, LogPosition,
-    ReplicationEpoch, Secrets, SegmentId, ServerId, TableId, postcards,
+    CertificateKey, ClientId, ClusterId, KeyHash, LeaseSecret, LogPosition, ReplicationEpoch,
+    Secrets, SegmentId, ServerId, TableId, postcards,
 };
 
 fn bootstrapped() -> State {
@@ -559,151 +559,4 @@ fn the_server_list_is_bounded_in_bytes() {
         list <= ramkeep_coordinator::limits::MAX_LIST_BYTES,
         "{list}"
     );
-}
-
-fn golden_cluster_commands(golden: Option<Once>) -> Vec<Command> {
-    vec![
-        Command::Bootstrap {
-            cluster: ClusterId([1; 16]),
-            secrets: Secrets {
-                hash_seed: HashSeed([2; 16]),
-                leases: LeaseSecret([3; 32]),
-            },
-            settings: default_settings(),
-        },
-        Command::Lead {
-            ballot: ramkeep_wire::Ballot {
-                round: 1,
-                peer: ramkeep_wire::PeerId(1),
-            },
-        },
-        enlist(1, Some(3)),
-        Command::DeclareCrashed {
-            server: ServerId(1),
-        },
-        Command::Fenced {
-            server: ServerId(1),
-        },
-        Command::ServerReady {
-            server: ServerId(2),
-        },
-        create("t"),
-        create_once("t", golden),
-        Command::TabletsTaken {
-            owner: ServerId(2),
-            taken: vec![(
-                TabletGrant {
-                    table: TableId(1),
-                    first: KeyHash(0),
-                    last: KeyHash(u64::MAX),
-                },
-                LogPosition(5),
-            )],
-        },
-        drop_once("t", None),
-        drop_once("t", golden),
-        Command::TableDropped {
-            table: TableId(1),
-            owner: ServerId(2),
-        },
-        epoch(ServerId(2), 7, 3, &[ServerId(4)]),
-        Command::RaiseFloor {
-            master: ServerId(2),
-            segment: SegmentId(7),
-            epoch: ReplicationEpoch(3),
-        },
-        Command::OpenClientLease {
-            nonce: [2; 16],
-            user: None,
-        },
-        Command::ExpireClientLease {
-            client: ClientId(1),
-        },
-    ]
-}
-
-fn golden_recovery_and_access_commands(golden: Option<Once>) -> Vec<Command> {
-    vec![
-        plan(
-            ServerId(2),
-            9,
-            &[(&[range(TableId(1), 0, u64::MAX)], ServerId(3))],
-        ),
-        Command::AssignRecovery {
-            master: ServerId(2),
-            attempt: 1,
-            by: ServerId(3),
-        },
-        recovered(
-            ServerId(2),
-            2,
-            ServerId(3),
-            &[(range(TableId(1), 0, u64::MAX), 5)],
-        ),
-        Command::AcceptLoss(AcceptedLoss {
-            master: ServerId(2),
-            loss: Loss {
-                dead: vec![ServerId(3), ServerId(4)],
-                segments: vec![SegmentId(7)],
-                tail: Some(LogPosition::ZERO),
-            },
-        }),
-        Command::GiveUpPlan {
-            master: ServerId(2),
-            end: end(9),
-        },
-        Command::GiveBackPartition {
-            master: ServerId(2),
-            attempt: 3,
-        },
-        Command::TablesDropped {
-            owner: ServerId(2),
-            tables: vec![TableId(1), TableId(300)],
-        },
-        Command::ChangeAccess {
-            change: AccessChange {
-                scope: Scope {
-                    user: Some("alice".into()),
-                    table: Some(TableId(300)),
-                },
-                rights: Rights::READ,
-                granted: true,
-            },
-            by: Principal {
-                user: Some("bob".into()),
-                once: golden,
-            },
-        },
-        Command::Block {
-            who: Holder::User("alice".into()),
-            blocked: true,
-        },
-        Command::Block {
-            who: Holder::Server("s1".into()),
-            blocked: false,
-        },
-    ]
-}
-
-#[test]
-fn golden_commands_never_change() {
-    let golden = Some(Once {
-        lease: LeaseSecret([3; 32]).lease(ClientId(7)),
-        sequence: 3_840,
-        acked: 2,
-    });
-    let mut commands = golden_cluster_commands(golden);
-    commands.extend(golden_recovery_and_access_commands(golden));
-    commands.push(Command::SetQuota {
-        table: TableId(3),
-        bytes: Some(300),
-    });
-    let hex: String = commands
-        .iter()
-        .map(|command| {
-            let bytes = postcards::encode(command);
-            bytes.iter().map(|b| format!("{b:02x}")).collect::<String>() + "\n"
-        })
-        .collect();
-    assert_eq!(hex, include_str!("../golden/commands.hex"));
 }

@@ -1,0 +1,250 @@
+//! The life of the cluster whose directories and traffic are recorded.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ramkeep_cluster::blocking::eventually;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::envelope::{self, Header, Kind};
+use ramkeep_wire::hello::{Hello, Proof};
+use ramkeep_wire::limits::{MAX_KEY, MAX_TABLE_NAME, MAX_VALUE};
+use ramkeep_wire::{ClusterId, Party, postcards};
+use serde_json::{Value, json};
+
+use crate::archive::Archive;
+use crate::directories::{self, DIRECTORIES, EARLIER_JOURNAL};
+use crate::stage::Stage;
+use crate::{relay, transcripts};
+
+pub(crate) const FRAMES: u32 = 64;
+pub(crate) const SEGMENT_SIZE: u32 = 2 << 20;
+pub(crate) const LEASE_US: u32 = 1_000_000;
+pub(crate) const SERVERS: [&str; 4] = ["server-1", "server-2", "server-3", "server-4"];
+const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
+/// The time to live of objects that are alive when the cluster is killed, and overdue in the tests.
+const SHORT_LIFE: Duration = Duration::from_secs(20);
+
+pub(crate) fn record(binary: &Path, release: &Path) {
+    let addresses = COORDINATORS.map(|name| format!("unix:{name}.socket"));
+    let mut stage = Stage::new(binary, &addresses.join(","));
+    let relay = stage.listen_in();
+    let peers = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}"));
+    // Small partitions make a team of recovery masters.
+    let coordinator = format!(
+        "--new-cluster --peers {} --segment-size {SEGMENT_SIZE} --lease {LEASE_US}us \
+         --suspect-after 20s --backup-wait 30s --election-timeout 1s --partition-size 1KiB",
+        peers.collect::<Vec<_>>().join(",")
+    );
+    let server = format!("--memory 24MiB --frames {FRAMES} --segment-size {SEGMENT_SIZE}");
+    for name in COORDINATORS {
+        stage.start(name, &coordinator);
+    }
+    for name in SERVERS {
+        stage.start(name, &server);
+    }
+    stage.await_servers(SERVERS.len());
+    let mut archive = Archive::default();
+    let mut gone = Vec::new();
+
+    write_objects(&stage, "first", &mut gone);
+    administer(&stage, "first");
+    let fullest = cause_cleaning(&stage);
+    let calm = relay.take();
+    stage.kill(fullest);
+    stage.start(fullest, &server);
+    stage.await_servers(SERVERS.len());
+
+    // The third coordinator misses so much that it catches up by a snapshot.
+    stage.kill(COORDINATORS[2]);
+    archive.add(EARLIER_JOURNAL, &cause_snapshot(&stage));
+    stage.start(COORDINATORS[2], &coordinator);
+    write_objects(&stage, "second", &mut gone);
+    administer(&stage, "second");
+    assert!(!stage.succeeds("table list --insecure"), "it is refused");
+
+    write_large_objects(&stage);
+    let mut expected = directories::observe(&stage);
+    let overdue = Instant::now();
+    write_short_lives(&stage, &mut gone);
+    stage.kill_all();
+    assert!(overdue.elapsed() < SHORT_LIFE, "the machine is too slow");
+    expected["gone"] = gone.into();
+    expected["dropped"] = json!(["dropped-first", "dropped-second"]);
+
+    for name in COORDINATORS.iter().chain(&SERVERS) {
+        archive.add_folder(stage.root(), name);
+    }
+    archive.write(&release.join(DIRECTORIES));
+    directories::write_expected(&expected, release);
+    transcripts::record_cluster(&calm, &relay.take(), release);
+    std::thread::sleep(SHORT_LIFE);
+}
+
+/// Makes the table `name`, and changes `both`, whose objects so lie on both sides of the recovery.
+fn write_objects(stage: &Stage, name: &str, gone: &mut Vec<Value>) {
+    let rows = |count: usize| -> String {
+        let row = |number| format!("row-{number},{name} {number}\n");
+        "key,value\n".to_owned() + &(0..count).map(row).collect::<String>()
+    };
+    let count = if name == "first" { 48 } else { 24 };
+    for (table, count) in [("both", count), (name, 8)] {
+        let load = ["load", "-", "--format", "csv", "--table", table];
+        stage.lines(&load, rows(count).as_bytes());
+    }
+    for number in count - 8..count {
+        let key = format!("row-{number}");
+        let version = &stage.json(&format!("rm both {key}"))["version"];
+        gone.push(json!({ "table": "both", "key": key, "version": version }));
+    }
+    for command in [
+        "incr both counter 21",
+        "incr TABLE negative -- -5",
+        "incr TABLE highest 9223372036854775807",
+        "put TABLE text-then-counter 41",
+        "incr TABLE text-then-counter 1",
+        "incr TABLE counter-then-text 1",
+        "put TABLE counter-then-text 12345678",
+        "put TABLE returned once",
+        "rm TABLE returned",
+        "put TABLE returned twice",
+        "put TABLE expiring far --ttl 90years",
+        "put TABLE renewed far --ttl 1h",
+        "expire TABLE renewed 80years",
+        "put TABLE persisted kept --ttl 1h",
+        "persist TABLE persisted",
+        "put TABLE overwritten old --ttl 1h",
+        "put TABLE overwritten new",
+        "incr TABLE expiring-counter 3",
+        "expire TABLE expiring-counter 70years",
+        "incr TABLE expiring-counter 4",
+    ] {
+        stage.json(&command.replace("TABLE", name));
+    }
+    let every_byte: Vec<u8> = (0..=u8::MAX).collect();
+    put(stage, name, b"\xff\xfe\x01\n\t", &every_byte);
+    put(stage, name, "clé 鍵".as_bytes(), b"");
+    stage.json(&format!("put {name} expired soon --ttl 1ms"));
+    gone.push(json!({ "table": name, "key": "expired", "version": 1 }));
+}
+
+fn put(stage: &Stage, table: &str, key: &[u8], value: &[u8]) {
+    let words = [b"put", table.as_bytes(), key, b"-"].map(OsStr::from_bytes);
+    stage.lines(&words, value);
+}
+
+fn administer(stage: &Stage, name: &str) {
+    for command in [
+        "revoke --everyone --all-tables write,admin",
+        "grant --user NAME-reader --table NAME read",
+        "grant --user NAME-admin --all-tables all",
+        "grant --everyone --table NAME read,write",
+        "grant --user NAME-revoked --table both all",
+        "revoke --user NAME-revoked --table both write",
+        "user block NAME-user",
+        "user block --server NAME-server",
+        "user block NAME-unblocked",
+        "user unblock NAME-unblocked",
+        "table quota NAME 64KiB",
+        "table quota both 1GiB",
+        "table quota both none",
+        "table create empty-NAME",
+        "table create dropped-NAME",
+        "put dropped-NAME key value",
+        "grant --user NAME-reader --table dropped-NAME read",
+        "table quota dropped-NAME 1MiB",
+        "table drop dropped-NAME",
+        "table create again-NAME",
+        "put again-NAME before drop",
+        "table drop again-NAME",
+        "table create again-NAME",
+        "put again-NAME after drop",
+    ] {
+        stage.json(&command.replace("NAME", name));
+    }
+}
+
+/// Overwrites large values until two masters have moved live objects. Zeros take no room in git.
+/// Returns a server whose log has a segment for each of a team of recovery masters.
+fn cause_cleaning(stage: &Stage) -> &'static str {
+    let keys: Vec<_> = (0..8).map(|number| format!("filler-{number}")).collect();
+    loop {
+        for key in keys.iter().chain(&keys) {
+            put(stage, "both", key.as_bytes(), &vec![0; 600 << 10]);
+        }
+        for key in &keys {
+            stage.json(&format!("rm both {key}"));
+        }
+        let status = stage.json("status");
+        let servers = status["servers"].as_array().unwrap().iter();
+        let has_cleaned = |one: &&Value| one["memory"]["cleaning"]["relocated"] != 0;
+        let is_long = |one: &&Value| one["memory"]["segments"].as_u64() > Some(5);
+        if servers.clone().filter(has_cleaned).count() >= 2
+            && let Some(long) = servers.clone().find(is_long)
+        {
+            let is_it = |name: &&str| long["address"] == format!("unix:{name}.socket");
+            return SERVERS.into_iter().find(is_it).unwrap();
+        }
+    }
+}
+
+/// Has the leader decide useless commands until the first coordinator takes a snapshot. Returns
+/// the journal that this snapshot replaces.
+fn cause_snapshot(stage: &Stage) -> Vec<u8> {
+    const AT_ONCE: u64 = 40;
+    let (own, link) = (
+        stage.root().join(COORDINATORS[0]),
+        stage.root().join("link"),
+    );
+    fs::hard_link(own.join("journal"), &link).unwrap();
+    let leader = eventually("a leader", || stage.json("status")["leader"].as_u64()).unwrap();
+    let socket = format!("coordinator-{leader}.behind");
+    let mut stream = relay::connect(&stage.root().join(socket));
+    let nobody = Party::NONE;
+    let mut exchange = |kind, payload: Vec<u8>, count, answers| {
+        let mut bytes = Vec::new();
+        for correlation in 0..count {
+            let header = Header::new(kind, correlation, nobody, nobody);
+            envelope::append(&mut bytes, header, &payload);
+        }
+        stream.write_all(&bytes).unwrap();
+        (0..answers).for_each(|_| drop(relay::receive(&mut stream).unwrap()));
+    };
+    let hello = Hello {
+        cluster: ClusterId::default(),
+        from: nobody,
+        to: nobody,
+        nonce: [1; 16],
+    };
+    exchange(Kind::Hello, postcards::encode(&hello), 1, 1);
+    exchange(
+        Kind::Proof,
+        postcards::encode(&Proof { mac: [0; 32] }),
+        1,
+        0,
+    );
+    let (name, once) = ("x".repeat(MAX_TABLE_NAME), None);
+    let request = postcards::encode(&Request::DropTable { name, once });
+    while !own.join("snapshot").exists() {
+        exchange(Kind::CoordinatorRequest, request.clone(), AT_ONCE, AT_ONCE);
+    }
+    fs::read(link).unwrap()
+}
+
+fn write_large_objects(stage: &Stage) {
+    put(stage, "both", &vec![b'k'; MAX_KEY], b"the longest key");
+    put(stage, "both", b"the longest value", &vec![b'v'; MAX_VALUE]);
+}
+
+/// Each of these objects replaces one that would never expire.
+fn write_short_lives(stage: &Stage, gone: &mut Vec<Value>) {
+    for key in ["overdue-1", "overdue-2", "overdue-3"] {
+        stage.json(&format!("put both {key} lasting"));
+        let put = format!("put both {key} brief --ttl {}s", SHORT_LIFE.as_secs());
+        let version = &stage.json(&put)["version"];
+        gone.push(json!({ "table": "both", "key": key, "version": version }));
+    }
+}

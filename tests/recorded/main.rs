@@ -1,0 +1,53 @@
+//! What each release stored and sent, and the proof that this build still understands all of it.
+//!
+//! # Invariants
+//! 1. A folder of `releases/` comes from that release's own binary and types, and never changes.
+//! 2. Only the recorder needs an old binary.
+
+// A test fails by panicking, in its helpers too.
+#![allow(clippy::unwrap_used)]
+
+mod archive;
+mod decisions;
+mod directories;
+mod history;
+mod messages;
+mod payloads;
+mod relay;
+mod sampler;
+mod scripts;
+mod stage;
+mod transcripts;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
+}
+
+/// The folder of each recorded release.
+fn releases() -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder().join("releases")).unwrap();
+    let mut releases: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    releases.sort();
+    assert!(releases.iter().any(|one| one.ends_with("d219275")));
+    releases
+}
+
+#[test]
+#[ignore = "records a release; CONTRIBUTING.md has the command"]
+fn record_a_release() {
+    let variable = |name| std::env::var_os(name).unwrap_or_else(|| panic!("set {name}"));
+    let binary = fs::canonicalize(variable("RECORD_BINARY")).unwrap();
+    let release = folder().join("releases").join(variable("RECORD_RELEASE"));
+    assert!(!release.exists(), "{release:?} is recorded already");
+    let draft = tempfile::tempdir_in(folder()).unwrap();
+    messages::record(draft.path());
+    decisions::record(&binary, draft.path());
+    transcripts::record_client(&binary, draft.path());
+    history::record(&binary, draft.path());
+    fs::create_dir_all(folder().join("releases")).unwrap();
+    fs::rename(draft.path(), release).unwrap();
+    messages::write_unreleased();
+}

@@ -1,0 +1,261 @@
+//! Commands for `State::apply` that go past its limits, and through every step of a recovery.
+//!
+//! The numbers here are literals, so that they do not follow a limit that changes.
+
+use ramkeep_coordinator::{Command, Principal, State};
+use ramkeep_wire::access::{AccessChange, Holder, Rights, Scope};
+use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Loss, Once, Settings};
+use ramkeep_wire::order::{LogEnd, TabletGrant};
+use ramkeep_wire::{
+    CertificateKey, ClientId, ClientLease, ClusterId, KeyHash, LogPosition, ReplicationEpoch,
+    Secrets, SegmentId, ServerId, TableId,
+};
+
+type Writer = fn(&mut Script);
+
+pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
+    ("placement", placement),
+    ("recoveries", recoveries),
+    ("tables and quotas", tables_and_quotas),
+    ("rights", rights),
+    ("blocked names", blocked_names),
+    ("client leases", client_leases),
+    ("servers", servers),
+];
+
+#[derive(Default)]
+pub(crate) struct Script {
+    pub(crate) commands: Vec<Command>,
+    pub(crate) state: State,
+}
+
+impl Script {
+    pub(crate) fn written_by(write: Writer) -> Self {
+        let mut script = Self::default();
+        script.must(Command::Bootstrap {
+            cluster: ClusterId([1; 16]),
+            secrets: Secrets::default(),
+            settings: Settings {
+                replicas: 2,
+                lease_us: 200_000,
+                backup_wait_us: 2_000_000,
+                heartbeat_us: 100_000,
+                suspect_us: 500_000,
+                segment_size: 2 << 20,
+            },
+        });
+        write(&mut script);
+        script
+    }
+
+    /// Returns whether the command was accepted.
+    fn may(&mut self, command: Command) -> bool {
+        let outcome = self.state.apply(&command);
+        self.commands.push(command);
+        outcome.is_ok()
+    }
+
+    fn must(&mut self, command: Command) {
+        assert!(self.may(command), "{:?}", self.commands.last());
+    }
+
+    /// Applies commands until one is refused, which must be one of the first `most`.
+    fn until_refused(&mut self, most: u32, command: impl Fn(u32) -> Command) {
+        let is_refused = (1..=most).any(|number| !self.may(command(number)));
+        assert!(is_refused, "{:?}", self.commands.last());
+    }
+
+    /// Enlists the server with the next id, which must be `id`. Every fifth is only a backup.
+    fn server(&mut self, id: u32) {
+        self.must(enlist(id, 1));
+        let server = ServerId(id.into());
+        self.must(Command::ServerReady { server });
+    }
+
+    fn tablets_of(&self, owner: ServerId) -> Vec<TabletGrant> {
+        let tables = self.state.tables().iter();
+        let tablets = tables.flat_map(|record| &record.table.tablets);
+        let own = tablets.filter(|tablet| tablet.owner == owner);
+        own.map(|tablet| TabletGrant {
+            table: tablet.table,
+            first: tablet.first,
+            last: tablet.last,
+        })
+        .collect()
+    }
+
+    fn take_tablets(&mut self, owner: ServerId) {
+        let taken = taken(&self.tablets_of(owner));
+        self.must(Command::TabletsTaken { owner, taken });
+    }
+}
+
+fn nonce(number: u32) -> [u8; 16] {
+    u128::from(number).to_le_bytes()
+}
+
+/// A server with so many addresses, and with another size than its neighbours.
+fn enlist(number: u32, addresses: usize) -> Command {
+    let mut request = Enlist::server(nonce(number), "");
+    request.addresses = vec![format!("unix:{number:0>200}"); addresses];
+    request.roles.master = !number.is_multiple_of(5);
+    request.memory = u64::from(number * 7 % 11 + 1) << 28;
+    request.frames = number * 3 % 7 * 100 + 100;
+    request.name = Some(format!("server-{number}"));
+    let key = CertificateKey([7; 32]);
+    Command::Enlist { request, key }
+}
+
+fn create(number: u32) -> Command {
+    let (name, by) = (format!("t{number}"), Principal::default());
+    Command::CreateTable { name, by }
+}
+
+fn taken(tablets: &[TabletGrant]) -> Vec<(TabletGrant, LogPosition)> {
+    let at = LogPosition::new(SegmentId(1), 100);
+    tablets.iter().map(|tablet| (*tablet, at)).collect()
+}
+
+/// Tables are made while masters come and go, and until tablets are scarce.
+fn placement(script: &mut Script) {
+    for number in 1..=40 {
+        script.server(number);
+        script.must(create(number));
+    }
+    let server = ServerId(7);
+    script.must(Command::DeclareCrashed { server });
+    for number in 41..=640 {
+        script.must(create(number));
+    }
+    let last = script.state.table(TableId(640)).unwrap();
+    assert_eq!(last.table.tablets.len(), 1, "tablets are scarce");
+}
+
+fn recoveries(script: &mut Script) {
+    (1..=6).for_each(|id| script.server(id));
+    (1..=3).for_each(|number| script.must(create(number)));
+    let [master, a, b, c] = [1, 2, 3, 4].map(ServerId);
+    for owner in [master, a, b] {
+        script.take_tablets(owner);
+    }
+    let (segment, epoch) = (SegmentId(64), ReplicationEpoch(2));
+    script.until_refused(1_025, |number| Command::RecordEpoch {
+        master,
+        segment: SegmentId(number.into()),
+        epoch,
+        backups: vec![a, b],
+    });
+    script.must(Command::RaiseFloor {
+        master,
+        segment,
+        epoch,
+    });
+    script.must(Command::DeclareCrashed { server: master });
+    script.must(Command::Fenced { server: master });
+
+    let (lost, end) = (script.tablets_of(master), LogEnd::NOTHING);
+    let plan = |parts| Command::PlanRecovery { master, end, parts };
+    let (mut low, mut high) = (lost[0], lost[0]);
+    low.last = KeyHash(low.first.0 + 1_000);
+    high.first = KeyHash(low.last.0 + 1);
+    script.must(plan(vec![(vec![low], a), (vec![high, lost[1]], b)]));
+    script.must(Command::GiveBackPartition { master, attempt: 2 });
+    let (attempt, by) = (1, c);
+    script.must(Command::AssignRecovery {
+        master,
+        attempt,
+        by,
+    });
+    script.must(Command::PartitionRecovered {
+        master,
+        attempt: 3,
+        by,
+        taken: taken(&[low]),
+    });
+    script.take_tablets(c);
+    script.must(Command::GiveUpPlan { master, end });
+    let loss = Loss {
+        dead: Vec::new(),
+        segments: vec![segment],
+        tail: Some(LogPosition::ZERO),
+    };
+    script.must(Command::AcceptLoss(AcceptedLoss { master, loss }));
+    script.must(plan(vec![(vec![high, lost[2]], a)]));
+    let (name, by, table) = ("t2".to_owned(), Principal::default(), TableId(2));
+    script.must(Command::DropTable { name, by });
+    script.must(Command::TableDropped { table, owner: a });
+    let tables = vec![table];
+    script.must(Command::TablesDropped { owner: b, tables });
+}
+
+fn tables_and_quotas(script: &mut Script) {
+    script.server(1);
+    script.until_refused(16_385, create);
+    script.until_refused(4_097, |number| Command::SetQuota {
+        table: TableId(number),
+        bytes: Some(number.into()),
+    });
+}
+
+fn rights(script: &mut Script) {
+    script.server(1);
+    (1..=40).for_each(|number| script.must(create(number)));
+    let grant = |user: String, table| Command::ChangeAccess {
+        change: AccessChange {
+            scope: Scope {
+                user: Some(user),
+                table: Some(TableId(table)),
+            },
+            rights: Rights::READ,
+            granted: true,
+        },
+        by: Principal::default(),
+    };
+    script.until_refused(41, |len| grant("n".repeat(len as usize), 1));
+    script.until_refused(65, |number| grant(format!("u{number}"), 2));
+    script.until_refused(2_049, |n| grant(format!("u{n}"), 3 + n % 38));
+}
+
+fn blocked_names(script: &mut Script) {
+    script.server(1);
+    let block = |who| Command::Block { who, blocked: true };
+    script.must(block(Holder::Server("server-1".to_owned())));
+    script.until_refused(1_025, |number| block(Holder::User(format!("u{number}"))));
+}
+
+fn client_leases(script: &mut Script) {
+    let open = |number, user: Option<&str>| Command::OpenClientLease {
+        nonce: nonce(number),
+        user: user.map(str::to_owned),
+    };
+    script.until_refused(16_385, |number| open(number, Some("alice")));
+    script.until_refused(65_537, |number| open(20_000 + number, None));
+    let client = ClientId(2);
+    script.must(Command::ExpireClientLease { client });
+    script.server(1);
+    let mut lease = ClientLease::NONE;
+    lease.client = ClientId(1);
+    script.until_refused(65, |number| Command::CreateTable {
+        name: format!("t{number}"),
+        by: Principal {
+            user: None,
+            once: Some(Once {
+                lease,
+                sequence: number.into(),
+                acked: 0,
+            }),
+        },
+    });
+}
+
+/// The oldest crashed servers are forgotten, and the list fills.
+fn servers(script: &mut Script) {
+    for id in 1..=270 {
+        script.server(id);
+        let server = ServerId(id.into());
+        script.must(Command::DeclareCrashed { server });
+        script.must(Command::Fenced { server });
+    }
+    script.until_refused(5, |count| enlist(300 + count, count as usize));
+    script.until_refused(300, |number| enlist(400 + number, 4));
+}
