@@ -28,6 +28,9 @@
 //! 3. A new sequence number is above all that are in the file; those of freed frames may return
 //!    after a restart. 0 means an empty slot. Numbers from [`MAX_SEQUENCE`] on are rejected, so
 //!    that incrementing never overflows.
+//! 4. A slot that a newer version wrote is never passed over for the older slot beside it. Every
+//!    later format keeps the magic, the format and the checksums in their places, so a reader can
+//!    tell such a slot from a damaged one.
 
 use ramkeep_wire::bytes::{FieldWriter, Reader, Short};
 use ramkeep_wire::checksum::crc32c;
@@ -146,6 +149,9 @@ pub enum LayoutError {
     /// Another format.
     #[error("frame file of format {0}, this build reads format {FORMAT}")]
     Format(u32),
+    /// The checksum matches, and the slot has something that only a newer version writes.
+    #[error("{0}")]
+    TooNew(&'static str),
     /// A checksum does not fit.
     #[error("checksum does not fit: bytes are torn or damaged")]
     Checksum,
@@ -212,6 +218,9 @@ impl Superblock {
             return Err(LayoutError::Foreign);
         }
         let format = reader.u32()?;
+        if format > FORMAT && check(&bytes, SUPERBLOCK_CRC).is_ok() {
+            return Err(LayoutError::TooNew("a higher format"));
+        }
         if format != FORMAT {
             return Err(LayoutError::Format(format));
         }
@@ -237,10 +246,13 @@ impl Superblock {
     ///
     /// # Errors
     /// If neither slot is valid: the error of the slot that parsed further. This distinguishes a
-    /// torn superblock from a foreign file.
+    /// torn superblock from a foreign file. [`LayoutError::TooNew`] if either slot is.
     pub fn choose(area: &[u8]) -> Result<(Self, usize), LayoutError> {
         let second = area.get(SUPERBLOCK_SLOT..).ok_or(Short)?;
         match (Self::read(area), Self::read(second)) {
+            (Err(new @ LayoutError::TooNew(_)), _) | (_, Err(new @ LayoutError::TooNew(_))) => {
+                Err(new)
+            }
             (Ok(a), Ok(b)) if b.sequence > a.sequence => Ok((b, 1)),
             (Ok(a), _) => Ok((a, 0)),
             (_, Ok(b)) => Ok((b, 1)),
@@ -257,7 +269,7 @@ fn rank(error: LayoutError) -> u8 {
         LayoutError::Foreign => 2,
         LayoutError::Format(_) => 3,
         LayoutError::Checksum => 4,
-        LayoutError::Impossible(_) => 5,
+        LayoutError::Impossible(_) | LayoutError::TooNew(_) => 5,
     }
 }
 
@@ -325,16 +337,18 @@ impl CertificateSlot {
         let boot = BootId(reader.array()?);
         let (kind, flags) = (reader.u8()?, reader.u8()?);
         let certificate = Certificate::read(&mut reader)?;
-        if bytes[SLOT_USED..SLOT_CRC].iter().any(|&byte| byte != 0) {
-            return Err(LayoutError::Impossible("bytes that should be zero"));
-        }
+        let has_more = bytes[SLOT_USED..SLOT_CRC].iter().any(|&byte| byte != 0);
+        let kind = SegmentKind::from_code(kind).filter(|_| !has_more && flags & !FLAG_CLOSED == 0);
+        let kind = kind.ok_or(LayoutError::TooNew(
+            "a replica with an unknown kind or field",
+        ))?;
         if master == ServerId(0) || segment == SegmentId(0) {
             return Err(LayoutError::Impossible("name of a replica"));
         }
         if length > segment_size {
             return Err(LayoutError::Impossible("length of a replica"));
         }
-        if flags & !FLAG_CLOSED != 0 || !certificate.is_some() {
+        if !certificate.is_some() {
             return Err(LayoutError::Impossible("state of a replica"));
         }
         Ok(Self {
@@ -344,8 +358,7 @@ impl CertificateSlot {
             epoch,
             length,
             boot,
-            kind: SegmentKind::from_code(kind)
-                .ok_or(LayoutError::Impossible("kind of a segment"))?,
+            kind,
             closed: flags & FLAG_CLOSED != 0,
             certificate,
         })

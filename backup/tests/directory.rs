@@ -276,7 +276,7 @@ fn a_file_that_is_not_ours_is_refused_and_left_alone() {
         (b"", "nothing is there"),
         (b"#!/bin/sh\n", "not a Ramkeep frame file"),
         (&[0; 10_000], "nothing is there"),
-        (b"RKFRAMES\x02\0\0\0", "format 2"),
+        (b"RKFRAMES\0\0\0\0", "format 0"),
     ];
     for (bytes, reason) in foreign {
         let folder = tempfile::tempdir().unwrap();
@@ -287,6 +287,64 @@ fn a_file_that_is_not_ours_is_refused_and_left_alone() {
         assert!(refused.to_string().contains(reason), "{refused}");
         assert_eq!(fs::read(&file).unwrap(), bytes);
     }
+}
+
+/// The frames of an enlisted backup with one replica, after `change` to their bytes.
+fn changed_frames(change: impl FnOnce(&mut [u8], usize)) -> (tempfile::TempDir, Vec<u8>) {
+    let folder = tempfile::tempdir().unwrap();
+    let backup = enlisted(folder.path(), BACKUP);
+    let mut segment = Segment::new(MASTER, 1);
+    let message = segment.grow(100).message(0, OPEN);
+    backup.core().lock().handle_replicate(NOW, MASTER, &message);
+    drop(backup);
+    let file = folder.path().join("frames");
+    let mut bytes = fs::read(&file).unwrap();
+    let mut frames = (0..3).map(|index| geometry(3).frame_at(index));
+    let slot = frames.find(|at| bytes[*at] != 0).unwrap();
+    change(&mut bytes, slot);
+    fs::write(&file, &bytes).unwrap();
+    (folder, bytes)
+}
+
+/// Sets a byte of a slot, and makes its checksum fit.
+fn rewrite(slot: &mut [u8], at: usize, byte: u8) {
+    slot[at] = byte;
+    let (fields, sum) = slot.split_last_chunk_mut().unwrap();
+    *sum = crc32c::crc32c(fields).to_le_bytes();
+}
+
+#[test]
+fn frames_of_a_newer_version_are_refused_as_such_and_left_alone() {
+    let changes: [fn(&mut [u8], usize); 6] = [
+        // Either superblock, beside one that this build reads.
+        |file, _| rewrite(&mut file[..80], 8, 2),
+        |file, _| rewrite(&mut file[4096..][..80], 8, 2),
+        |file, _| (file[8], file[4096 + 8]) = (2, 2),
+        // The kind, the flags and the reserved bytes of a certificate slot.
+        |file, slot| rewrite(&mut file[slot..][..128], 48, 9),
+        |file, slot| rewrite(&mut file[slot..][..128], 49, 2),
+        |file, slot| rewrite(&mut file[slot..][..128], 100, 1),
+    ];
+    for change in changes {
+        let (folder, bytes) = changed_frames(change);
+        // With more frames, so that the file would grow.
+        let refused = BackupService::open(folder.path(), geometry(5), Micros(0));
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.starts_with("a newer ramkeep wrote"), "{refused}");
+        assert!(!refused.contains("another directory"), "{refused}");
+        assert!(fs::read(folder.path().join("frames")).unwrap() == bytes);
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_not_taken_for_a_newer_version() {
+    let (folder, _) = changed_frames(|file, slot| {
+        file[8] ^= 2;
+        file[slot + 49] ^= 2;
+    });
+    let backup = open(folder.path()).unwrap();
+    assert_eq!(backup.core().lock().replaces(), Some(BACKUP));
+    assert_eq!(backup.core().lock().damaged(), 1);
 }
 
 #[test]

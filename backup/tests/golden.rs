@@ -91,7 +91,7 @@ fn impossible_values_are_refused_by_name() {
     let (too_far, most) = (MAX_SEQUENCE.to_le_bytes(), u64::MAX.to_le_bytes());
     let superblocks: [(usize, &[u8], LayoutError); 10] = [
         (0, b"X", LayoutError::Foreign),
-        (8, &[2], LayoutError::Format(2)),
+        (8, &[2], LayoutError::TooNew("a higher format")),
         (
             12,
             &[1],
@@ -111,7 +111,7 @@ fn impossible_values_are_refused_by_name() {
     }
     let name = LayoutError::Impossible("name of a replica");
     let state = LayoutError::Impossible("state of a replica");
-    let zero = LayoutError::Impossible("bytes that should be zero");
+    let new = LayoutError::TooNew("a replica with an unknown kind or field");
     let slots: [(usize, &[u8], LayoutError); 11] = [
         (0, &[0; 8], LayoutError::Empty),
         (0, &too_far, reached),
@@ -123,11 +123,11 @@ fn impossible_values_are_refused_by_name() {
             &[0xff; 4],
             LayoutError::Impossible("length of a replica"),
         ),
-        (48, &[9], LayoutError::Impossible("kind of a segment")),
-        (49, &[2], state),
+        (48, &[9], new),
+        (49, &[2], new),
         (50, &[0], state),
-        (83, &[1], zero),
-        (123, &[1], zero),
+        (83, &[1], new),
+        (123, &[1], new),
     ];
     for (at, field, error) in slots {
         let bytes = forged(slot().to_bytes(), at, field);

@@ -21,6 +21,10 @@ const SEEDS: u64 = 300;
 /// Faults that whole runs don't show, with where they are caught instead.
 const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        ramkeep_wire::mutants::TOO_NEW_IS_DAMAGE,
+        "coordinator/tests/core/too_new.rs: no simulated master writes an entry that another can't read",
+    ),
+    (
         coordinator::STALE_REPLY,
         "coordinator/src/desk/tests: a simulated process does not stop while it handles something",
     ),

@@ -236,12 +236,26 @@ pub enum EntryError {
     /// A flag this build doesn't know.
     #[error("unknown flags {0:#04x} of an entry")]
     Flags(u8),
+    /// A segment's header names a format above this build's.
+    #[error("segment format {0}")]
+    Format(u16),
     /// Lengths that don't add up, or over their limits.
     #[error("entry's lengths do not add up")]
     Length,
     /// A field with a value that can't be.
     #[error("entry has an impossible field")]
     Field,
+}
+
+impl EntryError {
+    /// Whether a later version may write such an entry. Its checksum fits.
+    #[must_use]
+    pub fn is_too_new(self) -> bool {
+        match self {
+            Self::Type(_) | Self::Flags(_) | Self::Format(_) => true,
+            Self::Short | Self::Checksum | Self::Length | Self::Field => false,
+        }
+    }
 }
 
 impl From<Short> for EntryError {
@@ -449,7 +463,7 @@ fn read_verified(entry: &[u8]) -> Result<Entry<'_>, EntryError> {
     {
         return Err(EntryError::Flags(flags));
     }
-    if key_len != 0 && !matches!(kind, OBJECT | TOMBSTONE | COMPLETION) {
+    if key_len != 0 && matches!(kind, SAFE_VERSION | SEGMENT_HEADER | DIGEST | ACTIVE) {
         return Err(EntryError::Length);
     }
     let mut reader = Reader(&entry[HEADER_LEN..]);
@@ -536,8 +550,10 @@ fn read_completion(reader: &mut Reader<'_>, behind: usize) -> Result<Completion,
 }
 
 fn read_segment_header(reader: &mut Reader<'_>) -> Result<SegmentHeader, EntryError> {
-    if reader.u16()? != SEGMENT_FORMAT {
-        return Err(EntryError::Field);
+    match reader.u16()? {
+        SEGMENT_FORMAT => {}
+        format if format > SEGMENT_FORMAT => return Err(EntryError::Format(format)),
+        _ => return Err(EntryError::Field),
     }
     let kind = SegmentKind::from_code(reader.u8()?).ok_or(EntryError::Field)?;
     if reader.u8()? != 0 {

@@ -4,10 +4,12 @@
 //! 1. The entries of a [`VerifiedSegment`] can be taken as the master wrote them.
 //! 2. Nothing but [`UnverifiedSegment::verify`] makes one, or a [`ProvedSegment`] that it proved.
 //!    An [extract](crate::extract) counts as proved by the recovery master that sent it.
+//! 3. An entry that is too new, under a certificate that fits, is never called damage.
 
 use crate::certificate::{Certificate, CertificateKey, Claim, verify};
 use crate::entry::{self, Entry, EntryError};
 use crate::extract::ORIGIN_LEN;
+use crate::ids::SegmentId;
 use crate::mutants;
 
 /// Bytes that claim to be a segment's, from a backup or a file.
@@ -52,6 +54,19 @@ pub enum SegmentError {
     /// The first entry is not the header, or it names something else than was claimed.
     #[error("the segment's header is missing or names another segment")]
     Header,
+    /// The segment is intact, and this build cannot read it.
+    #[error(transparent)]
+    TooNew(#[from] TooNew),
+}
+
+/// A segment whose certificate fits, with an entry that only a newer version reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{segment:?} is intact, but a newer version of ramkeep wrote it ({unknown})")]
+pub struct TooNew {
+    /// The segment.
+    pub segment: SegmentId,
+    /// What this build does not know.
+    pub unknown: EntryError,
 }
 
 impl<'a> UnverifiedSegment<'a> {
@@ -72,7 +87,7 @@ impl<'a> UnverifiedSegment<'a> {
         }
         let mut first = true;
         for entry in entries(self.contents) {
-            let (_, entry) = entry?;
+            let (_, entry) = entry.map_err(|error| self.under_certificate(error))?;
             if first && !self.is_own_header(&entry) {
                 return Err(SegmentError::Header);
             }
@@ -86,6 +101,19 @@ impl<'a> UnverifiedSegment<'a> {
             gap: 0,
             contents: self.contents,
         })
+    }
+
+    /// What an error means in bytes that are as their master wrote them.
+    fn under_certificate(&self, error: SegmentError) -> SegmentError {
+        match error {
+            SegmentError::Entry { error: unknown, .. }
+                if unknown.is_too_new() && !mutants::TOO_NEW_IS_DAMAGE.is_planted() =>
+            {
+                let segment = self.claim.segment;
+                TooNew { segment, unknown }.into()
+            }
+            error => error,
+        }
     }
 
     fn is_own_header(&self, entry: &Entry<'_>) -> bool {

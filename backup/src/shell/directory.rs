@@ -18,7 +18,10 @@ use ramkeep_wire::{BootId, Micros};
 
 use crate::core::Backup;
 use crate::frames::{Frames, FramesError, check_growth};
-use crate::layout::{FRAME_FILE, Geometry, SUPERBLOCK_AREA, Superblock};
+use crate::layout::{
+    CERTIFICATE_SLOT, CertificateSlot, FORMAT, FRAME_FILE, Geometry, HEADER, LayoutError,
+    SUPERBLOCK_AREA, Superblock,
+};
 use crate::mapped::MappedStore;
 use crate::store::{Area, FrameStore};
 
@@ -51,6 +54,17 @@ pub enum OpenError {
         found: u64,
         /// The length it should have.
         wanted: u64,
+    },
+    /// The file is of a later format.
+    #[error(
+        "a newer ramkeep wrote {} ({error}), and this one cannot read it: nothing was changed. Start \
+         the newer binary with this directory", path.display()
+    )]
+    TooNew {
+        /// The file.
+        path: PathBuf,
+        /// What this build does not know.
+        error: LayoutError,
     },
     /// Not a frame file, or damaged, or of another size.
     #[error("{}: {error}; use another directory", path.display())]
@@ -108,9 +122,21 @@ fn file_at(path: &Path) -> impl FnOnce(SharedFileError) -> OpenError + '_ {
 }
 
 fn not_ours(path: &Path) -> impl FnOnce(FramesError) -> OpenError + '_ {
-    move |error| OpenError::NotOurs {
-        path: path.to_owned(),
-        error,
+    move |error| {
+        let path = path.to_owned();
+        match error {
+            FramesError::Superblock(error) if is_too_new(error) => {
+                OpenError::TooNew { path, error }
+            }
+            error => OpenError::NotOurs { path, error },
+        }
+    }
+}
+
+fn is_too_new(error: LayoutError) -> bool {
+    match error {
+        LayoutError::Format(format) => format > FORMAT,
+        error => matches!(error, LayoutError::TooNew(_)),
     }
 }
 
@@ -223,6 +249,25 @@ fn validate(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
             found,
             wanted,
         });
+    }
+    check_slots(&file, path, superblock.geometry)
+}
+
+/// Refuses a file with a certificate slot of a newer version. Its frame would count as damaged, and
+/// be used again.
+fn check_slots(file: &File, path: &Path, geometry: Geometry) -> Result<(), OpenError> {
+    let mut page = [0; HEADER];
+    for index in 0..geometry.frames() {
+        let start = geometry.frame_at(index) as u64;
+        file.read_exact_at(&mut page, start).map_err(at(path))?;
+        for slot in page.chunks(CERTIFICATE_SLOT) {
+            if let Err(error) = CertificateSlot::read(slot, geometry.segment_size())
+                && is_too_new(error)
+            {
+                let path = path.to_owned();
+                return Err(OpenError::TooNew { path, error });
+            }
+        }
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ mod recovery;
 mod rescue;
 mod room;
 mod stepping;
+mod too_new;
 mod tries;
 #[allow(unreachable_pub, reason = "a module of a test")]
 mod world;

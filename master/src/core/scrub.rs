@@ -7,6 +7,7 @@
 //! 2. A segment that is corrupt in memory is repaired from a verified replica. While such segments
 //!    exist, every second read serves a repair.
 //! 3. One request of `CHUNK` bytes at a time, and none while a crashed master's tablets wait.
+//! 4. Only the certificate judges a replica. No entry is read, so none can be too new.
 
 use std::collections::BTreeSet;
 

@@ -137,4 +137,38 @@ mod tests {
         assert!(!reading.proves(&key, b"lake"));
         assert!(!reading.proves(&CertificateKey([8; 32]), b"like"));
     }
+
+    #[test]
+    fn a_replica_is_right_by_its_certificate_although_its_entries_are_unknown() {
+        let (key, kind) = (CertificateKey([7; 32]), SegmentKind::Head);
+        let mut bytes = [0, 0, 0, 0, 40, 0, 0, 0, 0, 0, 0, 0];
+        let sum = ramkeep_wire::checksum::crc32c(&bytes[4..]);
+        bytes[..4].copy_from_slice(&sum.to_le_bytes());
+        assert!(ramkeep_wire::entry::read(&bytes).is_err_and(|error| error.is_too_new()));
+        let claim = Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), kind, 12);
+        let mut certifier = Certifier::new(&key);
+        certifier.update(&bytes);
+        let replica = ReplicaInfo {
+            master: claim.master,
+            segment: claim.segment,
+            kind,
+            epoch: claim.epoch,
+            length: claim.length,
+            closed: true,
+            certificate: certifier.certify(&claim),
+            boot: ramkeep_wire::BootId::default(),
+            inherited: false,
+        };
+        let mut reading = ScrubRead {
+            from: ServerId(2),
+            certificate: replica.certificate,
+            claim,
+            certifier: Certifier::new(&key),
+            again: false,
+            copy: None,
+        };
+        let length = claim.length;
+        let answer = (BackupResponse::Bytes { replica, length }, &bytes[..]);
+        assert_eq!(reading.judge(Some(&answer)), ScrubVerdict::Right);
+    }
 }

@@ -14,7 +14,7 @@ use std::ops::DerefMut;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::order::{LastReport, RecoveryOrder};
-use ramkeep_wire::segment::{ProvedSegment, VerifiedSegment};
+use ramkeep_wire::segment::{ProvedSegment, SegmentError, VerifiedSegment};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
 use super::gather::{Fetched, ReplayJob, Supplied};
@@ -326,7 +326,8 @@ impl Replayer {
         }
     }
 
-    /// Proves a segment and passes it to `then`, or reports the replica as bad.
+    /// Proves a segment and passes it to `then`, or reports the replica as bad. A segment that is
+    /// too new ends the try: every other replica has the same bytes.
     fn prove(
         &mut self,
         fetched: Fetched,
@@ -337,6 +338,7 @@ impl Replayer {
         self.work = ReplayerState::Idle;
         match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.key) {
             Ok(proved) => then(self, proved),
+            Err(SegmentError::TooNew(why)) => Ok(self.fail(format!("{why}: upgrade this server"))),
             Err(_) => Ok(Stepped::Said(ReplayerOutcome::Bad { segment, from })),
         }
     }

@@ -5,6 +5,7 @@ mod admission;
 #[path = "../store/durable.rs"]
 mod durable;
 mod teams;
+mod too_new;
 mod world;
 
 use ramkeep_master::recovery::{MAX_RECOVERIES, gather};

@@ -22,7 +22,7 @@ const VALUE: usize = 200;
 /// Served by the recovery master before.
 const OTHER: TableId = TableId(9);
 pub(crate) const OBJECTS: u64 = 100;
-const CLUSTER: ClusterId = ClusterId([1; 16]);
+pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 const KEY: CertificateKey = CertificateKey([5; 32]);
 const EPOCH: ReplicationEpoch = ReplicationEpoch(3);
 pub(crate) const SEGMENT: u32 = 4_096;

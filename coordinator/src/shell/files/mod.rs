@@ -24,7 +24,7 @@ mod tests;
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ramkeep_wire::PeerId;
 use ramkeep_wire::directory::{FRAMES, JOURNAL};
@@ -274,13 +274,22 @@ fn not_yet<T>(outcome: Result<T, FilesError>) -> Result<T, FilesError> {
 fn snapshot(directory: &Directory, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
     let path = directory.path.join(SNAPSHOT);
     let fresh = directory.path.join(SNAPSHOT_NEW);
-    if let Some(bytes) = disk::read(&fresh)?
-        && let Ok((found, at, payload)) = journal::read_snapshot(&bytes)
+    let bytes = disk::read(&fresh)?.unwrap_or_default();
+    let read = journal::read_snapshot(&bytes);
+    if let Ok((found, at, payload)) = read
         && (found, at) == (owner, index)
     {
         directory.rename(SNAPSHOT_NEW, SNAPSHOT)?;
         return Ok(payload.to_vec());
     }
+    // The journal may name the snapshot that a newer version has not renamed yet.
+    renamed_snapshot(path, owner, index).map_err(|error| match bad(&fresh, read) {
+        Err(version @ FilesError::Version { .. }) => version,
+        _ => error,
+    })
+}
+
+fn renamed_snapshot(path: PathBuf, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
     let Some(bytes) = disk::read(&path)? else {
         return Err(FilesError::Missing(path));
     };

@@ -364,6 +364,31 @@ fn kept_after_failure(directory: &Path) -> Vec<Vec<u8>> {
 }
 
 #[test]
+fn files_of_a_newer_version_are_refused_as_such_and_left_alone() {
+    for (name, renamed) in [
+        (JOURNAL, JOURNAL),
+        (SNAPSHOT, SNAPSHOT),
+        (SNAPSHOT, SNAPSHOT_NEW),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut files, _) = open(directory.path()).unwrap();
+        files.snapshot(b"state", &records(2)).unwrap();
+        drop(files);
+        let mut bytes = std::fs::read(directory.path().join(name)).unwrap();
+        bytes[6] += 1;
+        std::fs::remove_file(directory.path().join(name)).unwrap();
+        std::fs::write(directory.path().join(renamed), bytes).unwrap();
+        let all = || [JOURNAL, SNAPSHOT, SNAPSHOT_NEW].map(|one| directory.path().join(one));
+        let contents = || all().map(|path| std::fs::read(path).ok());
+        let before = contents();
+        let refused = open(directory.path()).unwrap_err();
+        assert!(matches!(refused, FilesError::Version { .. }), "{refused}");
+        assert!(!refused.to_string().contains("remove"), "{refused}");
+        assert_eq!(contents(), before);
+    }
+}
+
+#[test]
 fn a_snapshot_that_the_journal_does_not_name_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     written(directory.path(), 3);

@@ -24,14 +24,19 @@ impl World {
         *own.unwrap() = head.open(1, 0);
     }
 
-    fn log_of(&self, master: ServerId) -> [Segment; 2] {
+    /// An empty log with the key of `master`.
+    pub fn log(&self, master: ServerId) -> Log {
         let state = self.state();
-        let log = Log {
+        Log {
             cluster: state.constants().unwrap().cluster,
             master,
             key: state.servers().by_id(master).unwrap().key,
             boot: BOOT,
-        };
+        }
+    }
+
+    fn log_of(&self, master: ServerId) -> [Segment; 2] {
+        let log = self.log(master);
         let closed = log.segment(5, &[]).with(1);
         let head = log.segment(6, &[&closed]).with(2);
         [closed, head]

@@ -13,6 +13,8 @@
 //!    another may become the end while the longest is absent.
 //! 5. The only exception is a loss that an operator accepted. It must cover all that is missing. If
 //!    no head counts, it must also assert that every backup that may have one is dead (SAFETY 19).
+//! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
+//!    it, the search is stuck, and offers no loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,7 @@ use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
-use ramkeep_wire::segment::UnverifiedSegment;
+use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
 use ramkeep_wire::{BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId};
 
 use crate::mutants;
@@ -108,6 +110,8 @@ pub(super) struct Finder {
     facts: BTreeMap<HeadClaim, HeadFacts>,
     /// Replicas whose certificate does not fit their bytes.
     aside: BTreeMap<(ServerId, SegmentId), HeadClaim>,
+    /// Replicas whose certificate fits, and which this build cannot read.
+    too_new: BTreeMap<HeadClaim, TooNew>,
     /// Segments that a recovery master could not prove.
     pub(super) suspects: Suspects,
 }
@@ -197,7 +201,17 @@ impl Finder {
     pub(super) fn step(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, shown, gone));
-        still.unwrap_or_else(|| self.choose(dead, shown, gone))
+        match still.unwrap_or_else(|| self.choose(dead, shown, gone)) {
+            FinderStep::Read(held) | FinderStep::Prove(held)
+                if let Some(why) = self.too_new.get(&proved(&held.replica)) =>
+            {
+                FinderStep::Stuck(Stuck {
+                    why: format!("{why}: upgrade this coordinator"),
+                    missing: None,
+                })
+            }
+            step => step,
+        }
     }
 
     /// Chooses an end, without regard to an earlier decision.
@@ -267,6 +281,10 @@ impl Finder {
                 self.facts.insert(proved(replica), facts);
                 true
             }
+            Err(SegmentError::TooNew(why)) => {
+                self.too_new.insert(proved(replica), why);
+                true
+            }
             Err(error) => {
                 tracing::warn!(backup = %held.by, master = %dead.master,
                     segment = %replica.segment, %error, "a replica is damaged: set aside");
@@ -281,7 +299,12 @@ impl Finder {
     pub(super) fn prove(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) {
         let replica = &held.replica;
         let unverified = UnverifiedSegment::new(dead.claim(replica), replica.certificate, contents);
-        let is_sound = unverified.verify(&dead.key).is_ok();
+        let verified = unverified.verify(&dead.key);
+        if let Err(SegmentError::TooNew(why)) = verified {
+            self.too_new.insert(proved(replica), why);
+            return;
+        }
+        let is_sound = verified.is_ok();
         if !is_sound {
             tracing::warn!(backup = %held.by, master = %dead.master, segment = %replica.segment,
                 "a replica is damaged");

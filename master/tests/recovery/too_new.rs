@@ -1,0 +1,67 @@
+//! A segment that a newer version wrote ends the try. No replica of it counts as damaged.
+
+use ramkeep_wire::certificate::{Certifier, Claim};
+use ramkeep_wire::checksum::crc32c;
+use ramkeep_wire::entry::{DigestItem, NewEntry};
+use ramkeep_wire::order::{OrderReply, RecoveryOrder};
+
+use crate::world::{Backup, CLUSTER, Copy, DEAD, World, crashed};
+
+fn append(copy: &mut Copy, entry: &NewEntry<'_>, order: &RecoveryOrder) {
+    let (replica, bytes) = copy;
+    let start = bytes.len();
+    bytes.resize(start + entry.encoded_len(), 0);
+    entry.write(&mut bytes[start..]);
+    replica.length = bytes.len() as u32;
+    let mut claim = Claim::closed(CLUSTER, DEAD, replica.segment, replica.kind, replica.length);
+    if !replica.closed {
+        (claim.closed, claim.epoch) = (false, replica.epoch);
+    }
+    let mut certifier = Certifier::new(&order.key);
+    certifier.update(bytes);
+    replica.certificate = certifier.certify(&claim);
+}
+
+/// A crashed master's log whose segment number `at` has an entry of the unknown type 40.
+fn with_unknown_entry(at: usize) -> (Vec<Copy>, RecoveryOrder) {
+    let (mut copies, mut order) = crashed();
+    let fields = [40, 0, 0, 0, 0, 0, 0, 0];
+    let unknown = [&crc32c(&fields).to_le_bytes()[..], &fields].concat();
+    append(&mut copies[at], &NewEntry::Verbatim(&unknown), &order);
+    let item = |(replica, _): &Copy| DigestItem {
+        segment: replica.segment,
+        length: replica.length,
+        certificate: replica.certificate,
+    };
+    let digest: Vec<_> = copies.iter().map(item).collect();
+    let head = copies.last_mut().unwrap();
+    append(head, &NewEntry::Digest(&digest), &order);
+    (order.end.length, order.end.certificate) = (head.0.length, head.0.certificate);
+    (copies, order)
+}
+
+#[test]
+fn a_segment_of_a_newer_version_is_neither_damaged_nor_skipped() {
+    let count = crashed().0.len();
+    for (at, is_given_up) in [(0, false), (0, true), (count - 1, false)] {
+        let (copies, mut order) = with_unknown_entry(at);
+        let segment = copies[at].0.segment;
+        order.given_up = is_given_up.then(|| vec![segment]);
+        let backups = || [2, 3].map(|id| (id, Backup::with(&copies)));
+        // The second measures the log before it replays.
+        for mut world in [World::new(backups()), World::tight(backups())] {
+            let reply = world.recover(&order);
+            let OrderReply::CannotRecover(why) = &reply else {
+                panic!("{reply:?}");
+            };
+            let named = format!("{segment:?} is intact, but a newer version");
+            assert!(why.starts_with(&named), "{why}");
+            assert!(why.ends_with("upgrade this server"), "{why}");
+            assert!(world.bad().is_empty(), "{:?}", world.bad());
+        }
+    }
+}
+
+planted::caught! {
+    ramkeep_wire::mutants::TOO_NEW_IS_DAMAGE => a_segment_of_a_newer_version_is_neither_damaged_nor_skipped,
+}
