@@ -395,7 +395,7 @@ impl World {
                 answer(item, Status::Ok, next, &sum, out);
             }
             Op::Expire | Op::WriteKeepingTtl | Op::Touch | Op::Restore => {
-                answer(item, Status::Invalid, 0, b"", out)
+                answer(item, Status::Invalid, 0, b"", out);
             }
             Op::Scan => {
                 let page = self.page(item);
