@@ -28,6 +28,9 @@ pub enum Stock {
     /// At start, with twice as many frames. Refilled as with [`Stock::WhenQuiet`], so that
     /// refilling does not slow a recovery down.
     AtOnce,
+    /// No frame is prepared, so writes wait for page faults. The backup takes less memory, and it
+    /// ends at once, also on a machine that has no time for a thread of low priority.
+    Never,
 }
 
 /// The two threads. Dropping this joins them, so no frame stays lent out.
@@ -38,8 +41,16 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub(super) fn start(core: &Arc<Mutex<Backup<MappedStore>>>, stock: Stock) -> io::Result<Self> {
-        let usual = core.lock().stock();
+    /// `None` for [`Stock::Never`].
+    pub(super) fn start(
+        core: &Arc<Mutex<Backup<MappedStore>>>,
+        stock: Stock,
+    ) -> io::Result<Option<Self>> {
+        let wanted = match stock {
+            Stock::WhenQuiet => core.lock().stock(),
+            Stock::AtOnce => 2 * core.lock().stock(),
+            Stock::Never => return Ok(None),
+        };
         let keeper = Self {
             next: Preparing::start("frame keeper", core, move |frames| {
                 while frames.woken.recv().is_ok() {
@@ -49,10 +60,6 @@ impl Keeper {
                 }
             })?,
             stock: Preparing::start("frame stock", core, move |frames| {
-                let wanted = match stock {
-                    Stock::WhenQuiet => usual,
-                    Stock::AtOnce => 2 * usual,
-                };
                 if stock == Stock::AtOnce && frames.prepare(wanted, Duration::ZERO).is_none() {
                     return;
                 }
@@ -63,7 +70,7 @@ impl Keeper {
         if stock == Stock::AtOnce {
             keeper.wake();
         }
-        Ok(keeper)
+        Ok(Some(keeper))
     }
 
     /// Wakes both threads after a frame was taken.

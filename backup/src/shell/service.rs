@@ -25,7 +25,7 @@ pub struct BackupService {
 /// The fields drop in this order: the threads end, the frames are unmapped, the lock is released.
 #[derive(Debug)]
 struct BackupState {
-    keeper: Keeper,
+    keeper: Option<Keeper>,
     core: Arc<Mutex<Backup<MappedStore>>>,
     _lock: DirectoryLock,
 }
@@ -118,8 +118,10 @@ impl Session for BackupSession {
             if core.lacks_room() && !lacked {
                 warn_of_room(&core);
             }
-            if core.free_frames() < free {
-                self.shared.keeper.wake();
+            if core.free_frames() < free
+                && let Some(keeper) = &self.shared.keeper
+            {
+                keeper.wake();
             }
         }
         Ok(())
