@@ -63,12 +63,20 @@ pub enum JournalError {
     /// The file has another format.
     #[error("not a {0} of a coordinator")]
     Foreign(&'static str),
-    /// An older or newer build wrote the file.
+    /// The file has a format from before the first release.
     #[error(
-        "another version of ramkeep wrote this {0}, and only that can read it: nothing was changed. Start that version \
-         with this directory, and copy the data out with it"
+        "an older ramkeep wrote this {0}, and only that can read it: nothing was changed. To move the data, start \
+         the older binary with its directories, start a new cluster with empty ones, and for each table give the \
+         output of the older `ramkeep scan --json TABLE` to `ramkeep load - --table TABLE --keep-versions`. \
+         docs/upgrading.md has the steps"
     )]
-    Version(&'static str),
+    Older(&'static str),
+    /// The file has the format of a later release.
+    #[error(
+        "a newer ramkeep wrote this {0}, and this one cannot read it: nothing was changed. Start the newer binary \
+         with this directory; see docs/upgrading.md"
+    )]
+    Newer(&'static str),
     /// The bytes before the records don't fit their checksum.
     #[error("the {0} is damaged: its checksum does not fit")]
     Checksum(&'static str),
@@ -243,9 +251,10 @@ fn read_opening(
     if bytes[..8] != magic {
         // The second to last byte of the magic is the version.
         let is_ours = bytes[..6] == magic[..6] && bytes[7] == magic[7];
-        return Err(match is_ours {
-            true => JournalError::Version(what),
-            false => foreign,
+        return Err(match (is_ours, bytes[6] < magic[6]) {
+            (true, true) => JournalError::Older(what),
+            (true, false) => JournalError::Newer(what),
+            (false, _) => foreign,
         });
     }
     let mut reader = Reader(&bytes[8..]);
@@ -386,9 +395,11 @@ mod tests {
     fn foreign_files_are_refused() {
         assert_eq!(read(b""), Err(JournalError::Foreign("journal")));
         assert_eq!(read(&[0x5a; 100]), Err(JournalError::Foreign("journal")));
-        let mut earlier = file(0, &[vec![1; 20]]);
-        earlier[6] -= 1;
-        assert_eq!(read(&earlier), Err(JournalError::Version("journal")));
+        let mut other = file(0, &[vec![1; 20]]);
+        other[6] = b'2';
+        assert_eq!(read(&other), Err(JournalError::Older("journal")));
+        other[6] = b'9';
+        assert_eq!(read(&other), Err(JournalError::Newer("journal")));
         let snapshot = snapshot(OWNER, 4, b"state").unwrap();
         assert_eq!(read(&snapshot), Err(JournalError::Foreign("journal")));
         let mut bytes = file(0, &[]);

@@ -255,7 +255,7 @@ impl Files {
 fn bad<T>(path: &Path, outcome: Result<T, JournalError>) -> Result<T, FilesError> {
     let path = path.to_owned();
     outcome.map_err(|error| match error {
-        JournalError::Version(_) => FilesError::Version { path, error },
+        JournalError::Older(_) | JournalError::Newer(_) => FilesError::Version { path, error },
         _ => FilesError::Bad { path, error },
     })
 }
