@@ -27,6 +27,7 @@ mod diagnosis;
 mod drill;
 mod failure;
 mod global;
+mod growth;
 mod load;
 mod machine;
 mod output;

@@ -1,16 +1,17 @@
 //! `ramkeep server`: one process with a master and a backup, or with one of them.
 //!
 //! # Invariants
-//! 1. The frame directory is locked before this process contacts any other (SAFETY 6).
+//! 1. The frame directory is locked before this process enlists or listens (SAFETY 6).
 //! 2. A server that was decided crashed carries no state over to a new identity. Its process
 //!    restarts with only its arguments and its frames, and joins as a new server.
+//! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
-use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
 use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
@@ -23,6 +24,7 @@ use crate::connect::{self, DEFAULT_COORDINATORS};
 use crate::credentials::CredentialArgs;
 use crate::data_watch;
 use crate::failure::Failure;
+use crate::growth;
 use crate::machine;
 use crate::output::Printer;
 use crate::process::{self, Announcement, ProcessRole, StopSignals};
@@ -196,7 +198,10 @@ async fn serve(
 ) -> Result<ServerExit, Failure> {
     let mut signals = StopSignals::listen()?;
     let identity = args.credentials.watched_identity()?;
-    let backup = open_backup(args)?;
+    let backup = tokio::select! {
+        backup = open_backup(args) => backup?,
+        () = signals.recv() => return Ok(ServerExit::Stopped),
+    };
     let shell = ServerShell::new(
         args.options()?,
         backup,
@@ -249,7 +254,7 @@ async fn end_of(
     }
 }
 
-fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
+async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
     if args.no_backup {
         return Ok(None);
     }
@@ -268,6 +273,10 @@ fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
         return Err(Failure::usage(format_args!(
             "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
         )));
+    }
+    if let Some(found) = superblock(&args.data) {
+        let (coordinators, identity) = (args.coordinators()?, args.credentials.identity()?);
+        growth::until_safe(&found, geometry, &coordinators, &identity).await;
     }
     let stock = if args.prefault {
         Stock::AtOnce

@@ -155,6 +155,25 @@ fn a_cluster_keeps_its_settings_and_frames_and_says_so() {
 }
 
 #[test]
+fn frames_grow_when_a_coordinator_of_their_cluster_has_answered() {
+    let shop = Workshop::new();
+    let up = format!("$R {UP} --port 0 --servers 2 --replicas 1 --data d --memory");
+    let frames = || shop.run("stat -c %s d/server-1/frames").stdout();
+    shop.start(&format!("{up} 64MiB")).until_ready().unwrap();
+    let before = frames();
+    let nowhere = "--listen 127.0.0.1:0 --coordinators unix:$PWD/nobody";
+    let alone = shop.start(&format!(
+        "$R {SERVER} {nowhere} --data d/server-1 --frames 200"
+    ));
+    shop.await_log("nothing there was changed");
+    drop(alone);
+    assert_eq!(frames(), before);
+    shop.start(&format!("{up} 128MiB")).until_ready().unwrap();
+    let bytes = |text: String| text.trim().parse::<u64>().unwrap();
+    assert!(bytes(frames()) > bytes(before));
+}
+
+#[test]
 fn others_get_the_advertised_address() {
     let shop = Workshop::new();
     let flags = "--listen 127.0.0.1:0 --advertise localhost:0";

@@ -160,11 +160,17 @@ fn parse_boot_id(text: &str) -> Option<BootId> {
 /// The frames in a directory, if there are any.
 #[must_use]
 pub fn geometry(directory: &Path) -> Option<Geometry> {
+    superblock(directory).map(|found| found.geometry)
+}
+
+/// The owner and the geometry of the frames in a directory, if there are any.
+#[must_use]
+pub fn superblock(directory: &Path) -> Option<Superblock> {
     let file = File::open(directory.join(FRAME_FILE)).ok()?;
     let mut area = vec![0; SUPERBLOCK_AREA];
     file.read_exact_at(&mut area, 0).ok()?;
     let (superblock, _) = Superblock::choose(&area).ok()?;
-    Some(superblock.geometry)
+    Some(superblock)
 }
 
 /// Opens the frames in `directory`, making both if they aren't there, at `now`.

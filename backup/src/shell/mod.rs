@@ -4,6 +4,6 @@ mod directory;
 mod keeper;
 mod service;
 
-pub use directory::{OpenError, boot_id, geometry};
+pub use directory::{OpenError, boot_id, geometry, superblock};
 pub use keeper::Stock;
 pub use service::BackupService;

@@ -246,7 +246,9 @@ impl ServerShell {
                  addresses are of cluster {theirs}. This server takes no part in that one and waits for \
                  its own. Start the coordinators of {ours} again with their directories; if most of them \
                  are lost, `ramkeep coordinator rescue` goes on from one. To give up what this server \
-                 holds and have it join {theirs}, stop it and start it with an empty --data directory"
+                 holds and have it join {theirs}, stop it and start it with an empty --data directory. \
+                 If a ramkeep from before the first release wrote that directory, keep it: \
+                 docs/upgrading.md says how to move its data"
             ),
             ServerOutput::Adopt { server } => {
                 if let Some(plane) = core.plane() {

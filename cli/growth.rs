@@ -1,0 +1,69 @@
+//! Holds back the growth of a frame file until its cluster is known to be one that this build runs.
+//!
+//! The frames of 4e6cfb2 have today's format, so a server cannot tell them from its own. They never
+//! join a cluster of this build, because no such cluster has their id. But 4e6cfb2 has fewer frames
+//! by default, and refuses a file that has grown.
+//!
+//! # Invariants
+//! 1. Waiting costs nothing: a server does no work before a coordinator of its cluster answers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ramkeep_backup::layout::{Geometry, Superblock};
+use ramkeep_control::peers::PATIENCE;
+use ramkeep_rpc::{Address, Identity, Link, PollMode};
+use ramkeep_wire::{ClusterId, Party};
+use tokio::time::{Instant, sleep, timeout};
+
+/// Pause between two tries of all coordinators.
+const TRY_EVERY: Duration = Duration::from_millis(100);
+/// Coordinators that start together with the server get this long before it logs why it waits.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+/// Different reasons for waiting that are logged.
+const MAX_TOLD: usize = 16;
+
+/// Returns when frames with the superblock `found` may be opened as `wanted`.
+pub(crate) async fn until_safe(
+    found: &Superblock,
+    wanted: Geometry,
+    coordinators: &[Address],
+    identity: &Identity,
+) {
+    let cluster = found.cluster;
+    // Frames that were never in a cluster hold nothing.
+    if wanted == found.geometry || !identity.join(cluster) {
+        return;
+    }
+    let (began, mut told) = (Instant::now(), BTreeSet::new());
+    loop {
+        let mut reasons = Vec::new();
+        for address in coordinators {
+            match greet(address, identity, cluster).await {
+                Ok(()) => return,
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        let reason = reasons.join("; ");
+        if began.elapsed() > QUIET_FOR && told.len() < MAX_TOLD && told.insert(reason.clone()) {
+            tracing::warn!(
+                %reason,
+                "waiting for a coordinator of cluster {cluster}, to which the frames in --data \
+                 belong: nothing there was changed. If a ramkeep from before the first release \
+                 wrote them, docs/upgrading.md says how to move its data"
+            );
+        }
+        sleep(TRY_EVERY).await;
+    }
+}
+
+/// Succeeds if a process of `cluster` accepts a connection at `address`.
+async fn greet(address: &Address, identity: &Identity, cluster: ClusterId) -> Result<(), String> {
+    let link = Link::connect(address, identity, Party::NONE, PollMode::Never);
+    match timeout(PATIENCE, link).await {
+        Ok(Ok(link)) if link.cluster() == cluster => Ok(()),
+        Ok(Ok(_)) => Err(format!("{address} has no cluster yet")),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(format!("{address} does not answer")),
+    }
+}
