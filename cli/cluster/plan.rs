@@ -5,6 +5,8 @@
 //! 2. Every process has a directory of its own.
 //! 3. The backups together have frames for every copy of every master's memory, with room to spare
 //!    for copies that are unevenly spread.
+//! 4. A flag that the previous release lacks is passed only on request: `drill upgrade` starts that
+//!    release from the same plan.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
@@ -159,6 +161,7 @@ fn planned(
         _ => "server",
     };
     let mut one = Planned {
+        program: None,
         arguments: vec![command.into(), "--json".into()],
         directory: place.directory(name)?,
         namespace,

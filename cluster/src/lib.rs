@@ -21,5 +21,5 @@ pub use cpu::cpu_time;
 pub use directory::ClusterDirectory;
 pub use error::{ClusterError, PARENT_REPORTS};
 pub use event::{Announcement, ClusterEvent, ProcessRole};
-pub use member::{ChildProcess, Planned};
+pub use member::{ChildProcess, Planned, command};
 pub use namespace::Namespace;

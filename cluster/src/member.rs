@@ -5,7 +5,8 @@
 //!    own.
 //! 2. A child ends when its [`ChildProcess`] is dropped. It also watches its parent and ends with
 //!    it, even if the parent is killed.
-//! 3. A restarted process has the same arguments, and so the same directory and port.
+//! 3. A restarted process has the same arguments, and so the same directory and port. That holds
+//!    with another program too, which must therefore know every flag of the plan.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -31,6 +32,8 @@ const SETTINGS: &str = "RAMKEEP_";
 /// One process to start.
 #[derive(Clone, Debug)]
 pub struct Planned {
+    /// The `ramkeep` binary to run. `None` for that of the parent.
+    pub program: Option<PathBuf>,
     /// Its arguments, without those that name its parent and the coordinators.
     pub arguments: Vec<OsString>,
     /// The directory of its files.
@@ -40,6 +43,17 @@ pub struct Planned {
 }
 
 impl Planned {
+    /// The command that starts the process as a child of this one.
+    pub fn command(&self) -> Result<Command, ClusterError> {
+        let mut command = command(self.program.as_deref())?;
+        command
+            .args(&self.arguments)
+            .arg("--parent")
+            .arg(std::process::id().to_string())
+            .env(PARENT_REPORTS, "1");
+        Ok(command)
+    }
+
     /// Adds a flag with a value.
     pub fn flag(&mut self, name: &str, value: impl Into<OsString>) -> &mut Self {
         self.optional(name, Some(value))
@@ -72,9 +86,9 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts the current executable as planned, and waits until the child announces itself.
+    /// Starts a process as planned, and waits until the child announces itself.
     pub(crate) async fn start(planned: Planned) -> Result<Self, ClusterError> {
-        let mut command = command(&planned.arguments)?;
+        let mut command = planned.command()?;
         let spawned = match &planned.namespace {
             Some(namespace) => namespace.within(|| command.spawn())?,
             None => command.spawn(),
@@ -108,6 +122,18 @@ impl ChildProcess {
     pub async fn restart(&mut self) -> Result<(), ClusterError> {
         *self = Self::start(self.planned.clone()).await?;
         Ok(())
+    }
+
+    /// Stops the process with SIGTERM, and starts `program` in its place. `None` is the parent's.
+    pub async fn replace(&mut self, program: Option<&Path>) -> Result<(), ClusterError> {
+        self.terminate().await;
+        self.planned.program = program.map(Path::to_owned);
+        self.restart().await
+    }
+
+    /// How the process is started.
+    pub fn planned(&self) -> &Planned {
+        &self.planned
     }
 
     /// The address on which the process listens.
@@ -178,8 +204,13 @@ impl ChildProcess {
         })
     }
 
-    /// Sends SIGTERM and waits. Kills the process if it takes too long.
+    /// Ends the process for good.
     pub(crate) async fn stop(mut self) {
+        self.terminate().await;
+    }
+
+    /// Sends SIGTERM and waits. Kills the process if it takes too long.
+    pub async fn terminate(&mut self) {
         if self.is_down() {
             return;
         }
@@ -216,15 +247,14 @@ impl Drop for ChildProcess {
     }
 }
 
-fn command(arguments: &[OsString]) -> Result<Command, ClusterError> {
-    let program = std::env::current_exe()
+/// A command that runs `program`, or this process's own, without the settings of the environment.
+/// Its standard output is piped, and dropping the child kills it.
+pub fn command(program: Option<&Path>) -> Result<Command, ClusterError> {
+    let program = program
+        .map_or_else(std::env::current_exe, |given| Ok(given.to_owned()))
         .map_err(|error| ClusterError::new(format!("cannot find this program's file: {error}")))?;
     let mut command = Command::new(program);
     command
-        .args(arguments)
-        .arg("--parent")
-        .arg(std::process::id().to_string())
-        .env(PARENT_REPORTS, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         // Ctrl-C in a terminal is for the parent alone, which stops its children in order.
