@@ -42,6 +42,7 @@ mod samples;
 mod stage;
 mod steps;
 mod timeline;
+mod upgrade;
 mod values;
 mod workload;
 mod zombie;
@@ -84,6 +85,8 @@ pub(crate) enum DrillArgs {
     Cut(cut::CutArgs),
     /// Kill servers while objects expire, and check that none returns and none goes early
     Expiry(expiry::ExpiryDrillArgs),
+    /// Replace every process of an older release, go back, replace again, and finish the upgrade
+    Upgrade(upgrade::UpgradeDrillArgs),
     /// Run the crash, corrupt and cold drills several times, and print one table
     All(all::AllArgs),
 }
@@ -156,6 +159,7 @@ impl DrillArgs {
             Self::Clients(args) => args.run(round).await,
             Self::Cut(args) => args.run(round).await,
             Self::Expiry(args) => args.run(round).await,
+            Self::Upgrade(args) => args.run(round).await,
             Self::All(args) => args.run(round).await,
         }
     }

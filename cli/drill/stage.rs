@@ -47,6 +47,8 @@ pub(super) struct DrillSetup {
     deadline: Duration,
     /// The last process is ended before data is loaded, to join later.
     pub(super) sets_one_aside: bool,
+    /// The binary that the processes begin with. `None` for that of the drill.
+    pub(super) program: Option<PathBuf>,
     /// Where the processes run; without any, on loopback.
     pub(super) hosts: Vec<Host>,
     /// The namespace and the credentials of the clients.
@@ -81,6 +83,7 @@ impl Common {
                 _ => RECOVERY_DEADLINE,
             },
             sets_one_aside: false,
+            program: None,
             hosts: Vec::new(),
             clients: ClusterAccess::default(),
             svg: self.svg.clone(),
@@ -112,7 +115,10 @@ impl Stage {
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
         setup.cluster.port = free_ports()?;
-        let plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        let mut plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        for planned in plan.coordinators.iter_mut().chain(&mut plan.servers) {
+            planned.program.clone_from(&setup.program);
+        }
         let mut cluster = Cluster::start(plan, |_| {}).await?;
         if setup.sets_one_aside {
             cluster.set_aside_last().await?;

@@ -290,3 +290,14 @@ fn a_drill_without_enough_coordinators_is_wrong_usage() {
     let done = run(&["drill", "coordinator", "--coordinators", "1"]);
     done.assert_failed(2, "3 or 5");
 }
+
+#[test]
+fn an_upgrade_drill_says_what_is_wrong_with_its_old_binary() {
+    for (from, words) in [
+        ("no such file", "No such file"),
+        ("Cargo.toml", "it cannot be run"),
+        ("/bin/true", "it is not a ramkeep binary"),
+    ] {
+        run(&["drill", "upgrade", "--from", from]).assert_failed(2, words);
+    }
+}
