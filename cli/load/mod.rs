@@ -7,11 +7,13 @@ mod input;
 mod json;
 mod keys;
 mod record;
+mod restore;
 mod row;
 mod rows;
 mod store;
 mod text;
 mod tsv;
+mod versioned;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -26,6 +28,7 @@ use crate::connect::ConnectArgs;
 use crate::failure::Failure;
 use crate::output::Printer;
 use doubts::Doubts;
+use restore::Restore;
 use rows::ReadingArgs;
 use store::Loaded;
 
@@ -41,6 +44,13 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
+    /// Give each object the version in its line of `scan --json` or `export`. For operators. A
+    /// repeated load writes only what is missing, and compares the rest
+    #[arg(long)]
+    keep_versions: bool,
+    /// With --keep-versions: make every value of 8 bytes a counter, for a scan that marks none
+    #[arg(long)]
+    counters: bool,
     #[command(flatten)]
     reading: ReadingArgs,
     #[command(flatten)]
@@ -51,6 +61,17 @@ impl LoadArgs {
     /// Loads the file.
     pub(crate) async fn run(self, output: Printer) -> Result<(), Failure> {
         let format = self.reading.format(&self.file).map_err(Failure::usage)?;
+        match (self.keep_versions, self.counters) {
+            (true, _) if self.reading.suit_export(format) => return self.restore(output).await,
+            (true, _) => {
+                return Err(Failure::usage(
+                    "--keep-versions takes the lines of `scan --json`: leave out --key, and give \
+                     --format jsonl",
+                ));
+            }
+            (false, true) => return Err(Failure::usage("--counters needs --keep-versions")),
+            (false, false) => {}
+        }
         let (input, bar) = open(&self.file)?;
         let doubts = Doubts::default();
         let rows = self.reading.rows(bar.wrap_read(input), format, &doubts);
@@ -64,6 +85,25 @@ impl LoadArgs {
         doubts.warn(output);
         ended?;
         report(output, &self.table, &loaded, start.elapsed())
+    }
+
+    /// Loads the lines of a scan, with their versions.
+    async fn restore(self, output: Printer) -> Result<(), Failure> {
+        let untouched = |why: String| Failure::new(why).because("nothing is stored");
+        let (input, bar) = open(&self.file)?;
+        let lines = self.reading.lines(bar.wrap_read(input));
+        let mut rows = versioned::rows(lines.map_err(untouched)?, self.counters);
+        let first = rows.next().transpose().map_err(untouched)?;
+        let client = self.connect.client().await?;
+        let table = client.create_table(&self.table).await?;
+        let start = Instant::now();
+        let mut restore = Restore::new(&self.connect, &table);
+        let ended = restore
+            .run(first.map(Ok).into_iter().chain(rows), &bar)
+            .await;
+        bar.finish_and_clear();
+        ended?;
+        restore.report(output, start.elapsed())
     }
 }
 

@@ -79,6 +79,12 @@ impl Row {
         })
     }
 
+    /// The same row, as a counter if its value has 8 bytes.
+    pub(super) fn counting(self) -> Self {
+        let counter = self.value[..].try_into().ok().map(i64::from_le_bytes);
+        Self { counter, ..self }
+    }
+
     /// What is written under the key.
     pub(super) fn object(&self) -> NewObject<'_> {
         let bytes = NewValue::Bytes(&self.value);

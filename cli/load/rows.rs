@@ -121,6 +121,17 @@ impl ReadingArgs {
         Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
     }
 
+    /// Whether the flags leave a file of this format to be read as an export.
+    pub(super) fn suit_export(&self, format: Option<Format>) -> bool {
+        self.key.is_none() && matches!(format, None | Some(Format::Json | Format::Jsonl))
+    }
+
+    /// The lines of a file, without those that are to be skipped.
+    pub(super) fn lines(&self, file: impl Read + 'static) -> Result<TextLines, String> {
+        let input = TextLines::after(decoded(file, self.encoding)?, self.skip_lines)?;
+        Ok(TextLines::new(input, self.skip_lines))
+    }
+
     /// What `--key` names in a row.
     fn key_names(&self) -> Option<&str> {
         self.key.as_deref().filter(|key| *key != LINE_KEY)

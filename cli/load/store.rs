@@ -17,9 +17,9 @@ use crate::coordinators::write_failed;
 use crate::failure::Failure;
 
 /// Rows in one batch.
-const BATCH_ROWS: usize = 512;
+pub(super) const BATCH_ROWS: usize = 512;
 /// Bytes after which a batch is full.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// What is stored so far.
 #[derive(Default)]

@@ -25,6 +25,7 @@ mod namespaces;
 mod once;
 mod pages;
 mod renewal;
+mod restoring;
 mod rights;
 mod settings;
 mod starting;
