@@ -1,0 +1,61 @@
+//! The page's rolling upgrade takes a cluster of d219275 to this release.
+
+use std::net::TcpListener;
+
+use crate::binaries::Ramkeep;
+use crate::page;
+
+/// Defines the page's `restart`, and makes a cluster of the old binary with some data.
+const BEFORE: &str = r#"
+set -o pipefail
+declare -A pids
+trap 'kill -9 "${pids[@]}"' EXIT
+start() {
+    local n=${1#*-}
+    case $1 in
+    coordinator-*) "$2" coordinator --id "$n" --listen "$(cut -d, -f"$n" <<<"$RAMKEEP_COORDINATORS")" \
+        --peers "$PEERS" --data "$1" --suspect-after 5s "${@:3}" >&2 & ;;
+    server-*) "$2" server --listen 127.0.0.1:0 --memory 64MiB --data "$1" >&2 & ;;
+    esac
+    pids[$1]=$!
+}
+restart() {
+    kill "${pids[$1]}"
+    wait "${pids[$1]}"
+    start "$1" "$2"
+}
+for name in coordinator-{1,2,3} server-{1,2,3,4}; do start "$name" "$OLD" --new-cluster; done
+until [ "$("$OLD" status | grep -c 'master+backup  up')" = 4 ]; do sleep 0.2; done
+seq 1000 | "$OLD" load - --table t
+"$OLD" scan t --json | sort >before
+test "$(wc -l <before)" = 1000
+"#;
+
+/// Old and new clients find the same objects and versions. So they do after an old coordinator was
+/// started by mistake.
+const AFTER: &str = r#"
+"$OLD" scan t --json | sort | cmp - before
+kill "${pids[coordinator-3]}"
+wait "${pids[coordinator-3]}"
+start coordinator-3 "$OLD"
+if wait "${pids[coordinator-3]}"; then exit 1; fi
+start coordinator-3 ramkeep
+settle
+ramkeep scan t --json | sort | cmp - before
+ramkeep load before --table copy --keep-versions   # prints: 1000 restored
+"#;
+
+#[test]
+#[ignore = "builds d219275 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_d219275() {
+    let old = Ramkeep::of_commit("d219275");
+    // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
+    let ports = 10_000 + std::process::id() % 20_000..32_000;
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
+    let [a, b, c] = [(); 3].map(|()| free.next().unwrap());
+    let (coordinators, peers) = (format!("{a},{b},{c}"), format!("1={a},2={b},3={c}"));
+    let variables = [("RAMKEEP_COORDINATORS", &*coordinators), ("PEERS", &*peers)];
+    let script = [BEFORE, &page::commands("Rolling upgrade"), AFTER].concat();
+    page::run(&script, &old, &variables);
+}
