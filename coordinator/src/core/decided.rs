@@ -108,11 +108,20 @@ impl Coordinator {
         }
         if self.unsaved >= self.snapshot_after {
             self.unsaved = 0;
-            let state = self.state.to_bytes().into();
+            let state = self.snapshot().into();
             self.consensus.node_mut().save_snapshot(slot, state);
         }
         self.dirty = true;
         Ok(())
+    }
+
+    /// The state in the format of the cluster version.
+    fn snapshot(&self) -> Vec<u8> {
+        if mutants::SNAPSHOT_BEFORE_RAISE.is_planted() && self.config.newest > ProtocolVersion::V12
+        {
+            return ramkeep_wire::postcards::encode(&(self.state.cluster_version(), &self.state));
+        }
+        self.state.to_bytes()
     }
 
     /// This peer was elected. It answers requests once its `Lead` command is applied.

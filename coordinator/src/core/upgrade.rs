@@ -24,7 +24,8 @@ const MAX_NAMED: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ShownVersion {
     version: ProtocolVersion,
-    at: Micros,
+    /// `None` once a connection has closed.
+    at: Option<Micros>,
 }
 
 impl Coordinator {
@@ -37,7 +38,20 @@ impl Coordinator {
                 listed.iter().any(|one| one.peer == *id) || founders.iter().any(|one| one.0 == *id)
             });
         }
-        self.shown.insert(peer, ShownVersion { version, at: now });
+        self.shown.insert(
+            peer,
+            ShownVersion {
+                version,
+                at: Some(now),
+            },
+        );
+    }
+
+    /// A connection of `peer` has closed. It may come back as another build.
+    pub fn handle_peer_left(&mut self, peer: PeerId) {
+        if let Some(shown) = self.shown.get_mut(&peer) {
+            shown.at = None;
+        }
     }
 
     /// The command that makes a cluster, at the newest version that no founder is known to lack.
@@ -132,7 +146,8 @@ impl Coordinator {
                 Some(wanted)
             } else {
                 let shown = self.shown.get(&one.peer);
-                let fresh = shown.filter(|shown| self.now.since(shown.at) <= SHOWN_WITHIN);
+                let is_fresh = |at| self.now.since(at) <= SHOWN_WITHIN;
+                let fresh = shown.filter(|shown| shown.at.is_some_and(is_fresh));
                 fresh.map(|shown| shown.version)
             };
             let why = obstacle(speaks, wanted).filter(|_| one.member || speaks.is_some())?;

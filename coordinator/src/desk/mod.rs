@@ -168,6 +168,9 @@ impl Desk {
 
     /// A session is over; its answers go nowhere.
     pub fn close_session(&mut self, now: Micros, session: SessionId) {
+        if let Some(peer) = self.callers.party(session).and_then(Party::as_coordinator) {
+            self.core.handle_peer_left(peer);
+        }
         if let Some(server) = self.callers.close(session) {
             self.core.handle_link_down(now, server);
         }

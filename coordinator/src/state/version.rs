@@ -24,9 +24,6 @@ impl State {
     /// The state as a snapshot holds it.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        if mutants::SNAPSHOT_BEFORE_RAISE.is_planted() {
-            return postcards::encode(&(self.version, self));
-        }
         if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
             return postcards::encode(self);
         }
