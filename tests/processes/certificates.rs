@@ -189,6 +189,10 @@ fn the_documented_renewal_keeps_the_key_and_needs_no_restart() {
         found.unwrap()["warning"].is_string()
     };
     assert!(warns());
+    await_that("the server reports it to one without a certificate", || {
+        let status = office.status(&coordinator, "");
+        status.stdout().contains("server s1 expires within")
+    });
     office.must(renewal);
     assert!(!warns());
     assert_eq!(public(), before);

@@ -33,3 +33,4 @@ mod supervision;
 mod surroundings;
 mod tables;
 mod tools;
+mod versions;

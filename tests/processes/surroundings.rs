@@ -87,6 +87,10 @@ fn dropped_audit_lines_are_reported_when_the_log_has_a_reader_again() {
         cluster.json(&["table", "create", "t"]);
         cluster.json(&["table", "drop", "t"]);
     }
+    let leader = &cluster.json(&["status"])["processes"][0];
+    assert!(leader["dropped_audit_lines"].as_u64() > Some(0), "{leader}");
+    let status = cluster.run(&["status"]).stdout();
+    assert!(status.contains("coordinator 1 has dropped"), "{status}");
     let (sender, lines) = std::sync::mpsc::channel();
     let mut log = BufReader::new(File::open(&path).unwrap()).lines();
     std::thread::spawn(move || log.try_for_each(|line| sender.send(line.unwrap()).ok()));
@@ -113,7 +117,7 @@ fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let (data, log) = (directory.path().join("d"), directory.path().join("log"));
     let flags = [&SMALL[..], &["--data", data.to_str().unwrap()]].concat();
-    let _cluster = Cluster::start_logging(&flags, File::create(&log).unwrap().into());
+    let cluster = Cluster::start_logging(&flags, File::create(&log).unwrap().into());
     let has_said = |process: &str, words: &str| {
         let log = fs::read_to_string(&log).unwrap();
         log.lines()
@@ -136,6 +140,17 @@ fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
         has_said("coordinator-2", "has its files again")
     });
     assert!(!has_said("coordinator-3", "the data directory"));
+    let lost = ["coordinator 1", "server 1", "server 2"];
+    await_that("status names those that lack their files", || {
+        let status = cluster.run(&["status"]).stdout();
+        let warns = |process: &&str| status.contains(&format!("directory of {process} was"));
+        lost.iter().all(warns) && status.matches("the data directory").count() == lost.len()
+    });
+    let metric = r#"ramkeep_process_lost_files{role="server",id="2"} 1"#;
+    await_that(metric, || {
+        let metrics = cluster.run(&["status", "--prometheus"]).stdout();
+        metrics.contains(metric)
+    });
 }
 
 #[test]

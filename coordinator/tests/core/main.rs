@@ -5,6 +5,7 @@ mod budgets;
 mod claims;
 mod damage;
 mod group;
+mod later_versions;
 mod lost_disks;
 mod newcomers;
 mod orders;

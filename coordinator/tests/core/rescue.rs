@@ -80,6 +80,13 @@ fn one_that_is_rescued_leads_alone_and_nothing_that_it_accepted_is_lost() {
 }
 
 #[test]
+fn a_rescue_keeps_the_cluster_version() {
+    let (world, survivor, _) = rescued();
+    let version = world.core(survivor).state().cluster_version();
+    assert_eq!(version, ramkeep_wire::ProtocolVersion::NEWEST);
+}
+
+#[test]
 fn those_who_were_lost_can_form_no_quorum_against_it() {
     let (mut world, survivor, old) = rescued();
     let ballot = world.core(survivor).ballot();
