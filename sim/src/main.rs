@@ -41,6 +41,9 @@ struct Arguments {
     /// In each seed a backup lies.
     #[arg(long)]
     liar: bool,
+    /// In each seed the cluster begins with the oldest release, and is upgraded.
+    #[arg(long)]
+    mixed: bool,
     /// Play this scenario of docs/safety.md (see --list), or `all`.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     scenario: Option<String>,
@@ -176,6 +179,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         mutant: arguments.mutant,
         crash_at: arguments.crash_at,
         liar: arguments.liar,
+        mixed: arguments.mixed,
         lines: lines(arguments),
     }
 }
@@ -191,6 +195,9 @@ struct Totals {
     too_full: usize,
     gave_up: u64,
     held_up: u64,
+    /// Seeds with mixed versions, and those of them in which the cluster version rose.
+    mixed: u64,
+    raised: u64,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
     struck: BTreeMap<(CrashPoint, Dying), u32>,
@@ -212,6 +219,8 @@ impl Totals {
         self.too_full += report.too_full;
         self.gave_up += u64::from(report.gave_up);
         self.held_up += u64::from(report.held_up);
+        self.mixed += u64::from(report.raised.is_some());
+        self.raised += u64::from(report.raised == Some(true));
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
         }
@@ -268,6 +277,8 @@ impl Totals {
             "within the promise: {some} seeds with a master to recover, {several} with several at a time, \
              {shared} with a log in several partitions"
         );
+        let (mixed, raised) = (self.mixed, self.raised);
+        println!("mixed versions in {mixed} seeds; the cluster version rose in {raised} of them");
         println!("faults: {:?}", self.faults);
         for point in CrashPoint::ALL {
             let struck = Dying::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));

@@ -65,4 +65,6 @@ pub enum DriverStep {
     Meeting,
     /// Makes a backup lie.
     Liar,
+    /// Takes a step of an upgrade.
+    Upgrade,
 }

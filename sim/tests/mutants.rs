@@ -310,6 +310,7 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
         mutant,
         crash_at: None,
         liar: false,
+        mixed: false,
         lines: Lines::No,
     })
 }
@@ -412,6 +413,55 @@ const OF_STALLS: &[(Mutant, &str)] = &[
         "safety_37_a_scan_that_races_a_drop_leaves_nothing_out",
     ),
 ];
+
+/// Faults of upgrades, each with its story.
+const OF_UPGRADES: &[(Mutant, &str)] = &[
+    (
+        coordinator::RAISE_PAST_COORDINATORS,
+        "safety_39_no_raise_while_a_coordinator_is_old_or_silent",
+    ),
+    (
+        coordinator::COMMAND_BEFORE_RAISE,
+        "safety_39_the_old_release_takes_back_what_the_new_one_wrote",
+    ),
+    (
+        coordinator::SNAPSHOT_BEFORE_RAISE,
+        "safety_39_the_old_release_takes_back_what_the_new_one_wrote",
+    ),
+    (
+        coordinator::APPLY_BY_BUILD,
+        "safety_39_the_old_release_takes_back_what_the_new_one_wrote",
+    ),
+    (
+        coordinator::SNAPSHOT_WITHOUT_VERSION,
+        "safety_39_a_raise_outlives_snapshots_and_restarts",
+    ),
+    (
+        coordinator::RAISE_PAST_SERVERS,
+        "safety_40_no_raise_while_a_server_is_old_and_no_old_server_after",
+    ),
+    (
+        coordinator::ENLIST_OLD_SERVERS,
+        "safety_40_no_raise_while_a_server_is_old_and_no_old_server_after",
+    ),
+    (
+        coordinator::RAISE_IGNORES_LIST,
+        "safety_40_an_old_server_that_enlists_first_voids_the_raise",
+    ),
+    (
+        coordinator::ENLIST_ACROSS_RAISE,
+        "safety_40_an_old_server_that_enlists_behind_the_raise_is_refused",
+    ),
+    (
+        coordinator::ANSWER_IN_OWN_VERSION,
+        "safety_41_old_clients_are_sent_nothing_new",
+    ),
+];
+
+#[test]
+fn faults_of_upgrades_are_caught_by_their_own_story() {
+    are_caught_by_their_own_story(OF_UPGRADES);
+}
 
 #[test]
 fn faults_of_coordinators_are_caught_by_their_own_story() {

@@ -16,6 +16,7 @@ fn options(seed: u64, lines: Lines) -> Options {
         mutant: None,
         crash_at: None,
         liar: false,
+        mixed: false,
         lines,
     }
 }
@@ -62,6 +63,20 @@ fn nothing_that_one_backup_forges_withholds_or_brings_back_is_served() {
         });
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
     }
+}
+
+#[test]
+fn a_cluster_is_upgraded_under_faults() {
+    let reports = (0..SEEDS).map(|seed| {
+        let mixed = true;
+        let report = run(Options {
+            mixed,
+            ..options(seed, Lines::No)
+        });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        report.raised
+    });
+    assert!(reports.collect::<Vec<_>>().contains(&Some(true)));
 }
 
 /// Writers on a full master wait for a search for overdue objects. They time out if it pauses.

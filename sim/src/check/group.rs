@@ -92,7 +92,7 @@ impl GroupWatch {
 
     fn agrees(&mut self, process: ProcessId, slot: u64, state: &State) {
         let mut hasher = FixedState::with_seed(7).build_hasher();
-        hasher.write(&postcards::encode(state));
+        hasher.write(&postcards::encode(&(state.cluster_version(), state)));
         let hash = hasher.finish();
         if *self.states.entry(slot).or_insert(hash) != hash {
             self.find(format!(

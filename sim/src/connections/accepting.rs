@@ -1,9 +1,9 @@
 //! Accepted connections.
 
 use ramkeep_rpc::hello::refusal_envelope;
-use ramkeep_rpc::{Batch, Expect, Handshake, Parting, Proved};
+use ramkeep_rpc::{Batch, Expect, Handshake, Opened, Parting, Proved};
+use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{ClusterId, Party};
 
 use super::states::{Endpoint, HandshakeSide, Happening};
 use super::table::Connections;
@@ -55,12 +55,14 @@ impl Connections {
         self.shake(context, connection, HandshakeSide::Accepting, handshake);
     }
 
-    pub(super) fn is_accepted(&mut self, inbound: ConnectionId, peer: Party, cluster: ClusterId) {
+    pub(super) fn is_accepted(&mut self, inbound: ConnectionId, opened: &Opened) {
+        let peer = opened.peer;
         self.ends.insert(inbound, Endpoint::Inbound { peer });
         self.news.push(Happening::Accepted {
             inbound,
             peer,
-            cluster,
+            cluster: opened.cluster,
+            version: opened.version,
         });
     }
 

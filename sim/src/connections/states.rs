@@ -2,7 +2,7 @@
 
 use ramkeep_rpc::wires::{Reach, WireEnd, WireId};
 use ramkeep_rpc::{Expect, Handshake};
-use ramkeep_wire::{ClusterId, Micros, Party};
+use ramkeep_wire::{ClusterId, Micros, Party, ProtocolVersion};
 
 use crate::network::ConnectionId;
 
@@ -42,6 +42,8 @@ pub enum Happening {
         peer: Party,
         /// Of which cluster, as far as it knew.
         cluster: ClusterId,
+        /// The newest version that it speaks.
+        version: ProtocolVersion,
     },
     /// An envelope of a kind that is served here came on an accepted connection.
     Request {

@@ -172,7 +172,7 @@ impl Connections {
         self.take_end(connection);
         match side {
             HandshakeSide::Connecting(wire) => self.is_up(connection, wire, opened),
-            HandshakeSide::Accepting => self.is_accepted(connection, opened.peer, opened.cluster),
+            HandshakeSide::Accepting => self.is_accepted(connection, opened),
         }
     }
 

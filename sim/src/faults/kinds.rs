@@ -68,6 +68,10 @@ pub enum Fault {
     RolledBack,
     /// A backup lies from then on.
     Lies,
+    /// A process is replaced by one of the newest release.
+    Upgrade,
+    /// A process is replaced by one of the oldest release.
+    GoBack,
 }
 
 /// The faults that a seed may enable. The order decides the random draws.

@@ -19,8 +19,10 @@ mod masters;
 mod meetings;
 mod points;
 mod strangers;
+mod upgrade;
 
 pub(crate) use meetings::Meetings;
+pub(crate) use upgrade::Upgrade;
 
 pub use frames::{flip, spoil};
 pub use kinds::{Dying, Fault};
@@ -233,6 +235,7 @@ impl Faults {
             Fault::MovedDirectory => self.moved_directory(world),
             Fault::RolledBack => self.rolled_back(world),
             Fault::Lies => self.one_lies(world),
+            Fault::Upgrade | Fault::GoBack => unreachable!("only an operator replaces a binary"),
         }
     }
 
@@ -392,6 +395,7 @@ pub fn restart_stopped(world: &mut World) {
 /// Ends the faults: heals links, resumes paused processes and restarts dead ones.
 pub fn end(world: &mut World) {
     world.dismiss_strangers();
+    upgrade::end(world);
     world.network.heal(&mut world.events);
     restart_stopped(world);
     for machine in 0..world.machines.len() {

@@ -2,8 +2,8 @@
 
 use ramkeep_control::{Asking, Sequencing};
 use ramkeep_rpc::Identity;
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::{Micros, ProtocolVersion};
 
 use crate::connections::{Connections, Happening};
 use crate::context::{Context, delivered};
@@ -25,8 +25,9 @@ pub struct AdminNode {
 impl AdminNode {
     /// An admin that talks to these coordinators.
     #[must_use]
-    pub fn new(coordinators: &[String], books: TableBooks) -> Self {
-        let (identity, coordinators) = (Identity::new(None), coordinators.to_vec());
+    pub fn new(coordinators: &[String], books: TableBooks, release: ProtocolVersion) -> Self {
+        let (identity, coordinators) =
+            (Identity::new(None).speaking(release), coordinators.to_vec());
         Self {
             asking: Asking::new(
                 ROOM,

@@ -6,7 +6,7 @@ use ramkeep_client::limits::MAX_LINK_UNSENT;
 use ramkeep_client::session::{ClientSession, Target};
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::wires::{WireEnd, WireId};
-use ramkeep_wire::Micros;
+use ramkeep_wire::{Micros, ProtocolVersion};
 
 use crate::connections::{Connections, Happening};
 use crate::context::{Context, delivered};
@@ -27,8 +27,13 @@ pub struct ClientNode {
 impl ClientNode {
     /// A client with a session for each nonce.
     #[must_use]
-    pub fn new(coordinators: &[String], nonces: &[[u8; 16]], books: ClientBooks) -> Self {
-        let identity = Identity::new(None);
+    pub fn new(
+        coordinators: &[String],
+        nonces: &[[u8; 16]],
+        books: ClientBooks,
+        release: ProtocolVersion,
+    ) -> Self {
+        let identity = Identity::new(None).speaking(release);
         let session =
             |nonce: &[u8; 16]| ClientSession::new(identity.clone(), coordinators.to_vec(), *nonce);
         Self {

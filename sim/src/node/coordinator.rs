@@ -51,14 +51,16 @@ impl CoordinatorNode {
         disk: CoordinatorDisk,
         entropy: [u8; 32],
     ) -> Self {
-        let identity = Identity::new(None).with_party(Party::coordinator(config.core.peer));
+        let identity = Identity::new(None)
+            .speaking(config.core.newest)
+            .with_party(Party::coordinator(config.core.peer));
         let setup = Config {
             incarnation: disk.incarnation,
             entropy,
             ..config.core.clone()
         };
         let core = Coordinator::new(now, setup, disk.stored())
-            .expect("a disk that this build wrote makes a coordinator")
+            .expect("a coordinator reads its disk")
             .with_partitions_of(config.partition_bytes)
             .with_snapshots_after(config.snapshot_after);
         Self {
@@ -139,7 +141,7 @@ impl CoordinatorNode {
             me,
             Proved::Trusted,
             ClusterId::default(),
-            ramkeep_wire::ProtocolVersion::NEWEST,
+            self.connections.identity().newest(),
         );
         let taken = self
             .desk
@@ -182,15 +184,10 @@ impl CoordinatorNode {
                     inbound,
                     peer,
                     cluster,
+                    version,
                 } => {
                     let session = SessionId(inbound.0);
-                    (self.desk).open_session(
-                        session,
-                        peer,
-                        Proved::Trusted,
-                        cluster,
-                        ramkeep_wire::ProtocolVersion::NEWEST,
-                    );
+                    (self.desk).open_session(session, peer, Proved::Trusted, cluster, version);
                 }
                 Happening::Request { inbound, bytes } => {
                     let left = self.left.entry(SessionId(inbound.0)).or_default();

@@ -23,7 +23,7 @@ use ramkeep_server::core::{
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::{Liar, Lie};
 use crate::connections::{Carried, Connections, Happening, WireCarrier};
@@ -105,6 +105,7 @@ impl ServerNode {
         mut config: ServerConfig,
         frames: Option<MemoryStore>,
         now: Micros,
+        release: ProtocolVersion,
     ) -> Self {
         let mut rng = Rng::new(config.seed).fork(7);
         let replays = ReplayThreads {
@@ -127,7 +128,7 @@ impl ServerNode {
         let open = |store| Backup::open(store, config.boot, now).expect("formatted by the world");
         let backup = frames.map(|store| Arc::new(Mutex::new(open(store))));
         let serves = serves(config.roles);
-        let identity = Identity::new(None);
+        let identity = Identity::new(None).speaking(release);
         let core = ServerCore::new(config, identity.clone(), backup);
         Self {
             address,

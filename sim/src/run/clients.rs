@@ -32,11 +32,13 @@ pub(super) struct RunClients {
     tables: usize,
     /// A separate stream for tables, so that these draws do not shift the others.
     more: Rng,
+    /// A stream for releases, and the percentage of clients that have the oldest.
+    old: (Rng, u64),
 }
 
 impl RunClients {
     /// Draws the workload mix. Starts no clients yet.
-    pub(super) fn new(mut rng: Rng, patient: bool) -> Self {
+    pub(super) fn new(mut rng: Rng, patient: bool, mixed: bool) -> Self {
         let mut more = rng.fork(9);
         let mix = Mix {
             steps: 0,
@@ -60,6 +62,7 @@ impl RunClients {
             patient,
             tables: *more.choose(&[1, 1, 2, 5]),
             more,
+            old: (rng.fork(11), if mixed { 40 } else { 0 }),
             rng,
         }
     }
@@ -84,11 +87,12 @@ impl RunClients {
     }
 
     fn one_comes(&mut self, world: &mut World, steps: u64) -> usize {
-        let (config, workload) = self.one(steps);
+        let (config, workload) = self.one(world, steps);
         world.add_client(config, workload)
     }
 
-    fn one(&mut self, steps: u64) -> (ClientConfig, Workload) {
+    fn one(&mut self, world: &mut World, steps: u64) -> (ClientConfig, Workload) {
+        world.releases.draw(&mut self.old.0, self.old.1);
         let number = self.next;
         self.next += 1;
         let deadline =
@@ -143,7 +147,7 @@ impl RunClients {
             let done = world.client(machine).is_none_or(|books| books.is_idle());
             if done || self.rng.percent(LEAVE_EARLY) {
                 let steps = self.rng.below(2..20);
-                let (config, workload) = self.one(steps);
+                let (config, workload) = self.one(world, steps);
                 let farewell = !self.rng.percent(DIE);
                 world.replace_client(machine, farewell, config, workload);
             }

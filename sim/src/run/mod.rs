@@ -15,12 +15,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use planted::Mutant;
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::crash_points::{CrashPoint, Decisions, Most};
-use crate::faults::{self, Dying, Fault, Faults};
+use crate::faults::{self, Dying, Fault, Faults, Upgrade};
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
 
@@ -42,6 +42,8 @@ pub struct Options {
     pub crash_at: Option<CrashPoint>,
     /// A backup lies, whatever the seed says.
     pub liar: bool,
+    /// The cluster begins with the oldest release and is upgraded, whatever the seed says.
+    pub mixed: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -83,6 +85,8 @@ pub struct RunReport {
     pub gave_up: bool,
     /// A backup that lied kept tablets from being served until it was gone.
     pub held_up: bool,
+    /// In a run of mixed versions: whether the cluster version rose.
+    pub raised: Option<bool>,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -108,6 +112,7 @@ pub fn run(options: Options) -> RunReport {
 struct Run {
     world: World,
     faults: Faults,
+    upgrade: Option<Upgrade>,
     replicas: usize,
     /// The frames of each backup.
     frames: u32,
@@ -198,6 +203,13 @@ impl Run {
             {
                 self.world.schedule(now + POLL, DriverStep::Liar);
             }
+            DriverStep::Upgrade if !self.quiet => {
+                if let Some(upgrade) = &mut self.upgrade {
+                    faults::note_recovered(&mut self.world);
+                    upgrade.step(&mut self.faults, &mut self.world);
+                    (self.world).schedule(now + upgrade.next_gap(), DriverStep::Upgrade);
+                }
+            }
             DriverStep::Quiet => {
                 self.quiet = true;
                 self.quiet_since = now;
@@ -285,6 +297,8 @@ impl Run {
         self.report.struck = self.faults.struck.clone();
         self.report.most = self.decisions.most();
         self.report.beyond = self.beyond;
+        let has_risen = self.world.cluster_version() == ProtocolVersion::NEWEST;
+        self.report.raised = self.upgrade.map(|_| has_risen);
         self.report.lines = self.world.trace.kept().map(str::to_owned).collect();
         self.report
     }

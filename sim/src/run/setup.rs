@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Roles, Settings};
+use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::clients::RunClients;
 use super::{Options, Run, RunReport};
 use crate::crash_points::{CrashPoint, Decisions};
-use crate::faults::{Faults, Meetings};
+use crate::faults::{Faults, Meetings, Upgrade};
 use crate::network::Delays;
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
@@ -53,8 +53,14 @@ const INDEX: u64 = 72 << 10;
 /// The sizes of a master's memory that a seed chooses from, in segments.
 const ROOMS: [u64; 4] = [SEGMENTS, 24, 12, 12];
 
+/// The share of seeds in which the cluster is upgraded.
+const MIXED_PERCENT: u64 = 15;
+/// The least time for faults in such a seed: mostly enough to replace every process.
+const UPGRADE_TAKES: Duration = Duration::from_secs(6);
+
 impl Run {
-    pub(super) fn new(options: Options) -> Self {
+    pub(super) fn new(mut options: Options) -> Self {
+        options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
         let mut rng = Rng::new(options.seed).fork(77);
         let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
         // Draws from a fork do not shift the seed's other draws.
@@ -67,8 +73,9 @@ impl Run {
         // Crowded runs recover several masters at a time, in several partitions.
         let crowded = !group_only && rng.percent(25);
         let mut world = new_world(&mut rng, options, settings, group_only, crowded);
-        let frames = add_servers(&mut rng, &mut world, crowded);
-        let mut people = RunClients::new(rng.fork(7), group_only);
+        // Where only coordinators may be harmed, no server is replaced.
+        let frames = add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only);
+        let mut people = RunClients::new(rng.fork(7), group_only, options.mixed);
         let clients = people.all_come(&mut world);
         let admins = add_admins(&mut rng, &mut world);
         let deep = rng.percent(25);
@@ -89,6 +96,8 @@ impl Run {
         faults.meetings = Meetings::new(rng.fork(8), group_only, beyond);
         let mut run = Self {
             faults,
+            upgrade: (options.mixed)
+                .then(|| Upgrade::new(Rng::new(options.seed).fork(86), !group_only)),
             replicas,
             frames,
             admins,
@@ -136,6 +145,11 @@ impl Run {
             false => rng.micros(500_000..4_000_000),
         };
         let start = self.world.events.now();
+        let active = match options.mixed {
+            true => active.max(UPGRADE_TAKES),
+            false => active,
+        };
+        self.world.schedule(start + calm, DriverStep::Upgrade);
         self.world.schedule(start + calm, DriverStep::Fault);
         self.world.schedule(start + calm, DriverStep::Check);
         self.world.schedule(start + calm, DriverStep::Guests);
@@ -184,12 +198,15 @@ fn new_world(
         lines: options.lines,
     });
     let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
+    if options.mixed {
+        world.releases.usual = ProtocolVersion::OLDEST;
+    }
     world.add_coordinators(group);
     world
 }
 
-/// Starts masters and backups. Returns the number of frames of each backup.
-fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool) -> u32 {
+/// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each backup.
+fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> u32 {
     let (seed, replicas) = (world.config.seed, u64::from(world.config.settings.replicas));
     let segments = *Rng::new(seed).fork(79).choose(&ROOMS);
     let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
@@ -213,12 +230,12 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool) -> u32 {
     let is_cut = frames < FRAMES && Rng::new(seed).fork(83).percent(50);
     world.cut_file_systems(is_cut.then_some(frames + 16));
     let frames = if is_cut { 2 * frames + 16 } else { frames };
-    for backup in both {
-        let master = true;
-        world.add_server(Roles { master, backup }, frames, memory);
-    }
-    for _ in 0..spare {
-        let (master, backup) = (false, true);
+    let masters = both.into_iter().map(|backup| (true, backup));
+    let mut releases = Rng::new(seed).fork(87);
+    for (master, backup) in masters.chain((0..spare).map(|_| (false, true))) {
+        world
+            .releases
+            .draw(&mut releases, if mixed { 70 } else { 0 });
         world.add_server(Roles { master, backup }, frames, memory);
     }
     frames

@@ -13,6 +13,7 @@ mod refusals;
 mod replication;
 mod stage;
 mod tries;
+mod upgrades;
 mod windows;
 
 use planted::Mutant;
@@ -106,6 +107,13 @@ pub const ALL: &[Scenario] = scenarios![
     tries::safety_36_a_late_order_leaves_a_finished_replay_alone,
     drops::safety_37_a_read_that_races_a_drop_calls_nothing_absent,
     drops::safety_37_a_scan_that_races_a_drop_leaves_nothing_out,
+    upgrades::safety_39_no_raise_while_a_coordinator_is_old_or_silent,
+    upgrades::safety_39_the_old_release_takes_back_what_the_new_one_wrote,
+    upgrades::safety_39_a_raise_outlives_snapshots_and_restarts,
+    upgrades::safety_40_no_raise_while_a_server_is_old_and_no_old_server_after,
+    upgrades::safety_40_an_old_server_that_enlists_first_voids_the_raise,
+    upgrades::safety_40_an_old_server_that_enlists_behind_the_raise_is_refused,
+    upgrades::safety_41_old_clients_are_sent_nothing_new,
     refusals::refusal_a_quota_holds_through_a_recovery,
     refusals::refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusals::refusal_a_write_may_have_run_before_its_table_was_dropped,

@@ -104,6 +104,7 @@ impl World {
         let address = format!("newcomer{}", peer.0);
         (config.core.peer, config.core.address) = (peer, address.clone());
         config.core.founds = false;
+        self.releases.usual = self.machines[like].release;
         let takes = self.config.sync[0];
         let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
         let role = MachineRole::Coordinator(config);

@@ -10,6 +10,7 @@ mod access;
 mod busy_timer;
 mod death;
 pub mod directories;
+mod releases;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,7 +21,7 @@ use ramkeep_backup::{Frames, Geometry, MemoryStore};
 use ramkeep_coordinator::Config;
 use ramkeep_server::core::{SCRUB_EVERY, ServerConfig};
 use ramkeep_wire::coordinator::{MasterStats, Roles, Settings};
-use ramkeep_wire::{BootId, Micros, PeerId, ServerId};
+use ramkeep_wire::{BootId, Micros, PeerId, ProtocolVersion, ServerId};
 
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
@@ -40,6 +41,7 @@ use crate::workload::client::{ClientBooks, ClientConfig};
 use crate::workload::tables::{AdminConfig, TableBooks};
 
 use self::busy_timer::TimerRest;
+pub use self::releases::Releases;
 
 /// What a machine's disk, or its tmpfs, has while no process runs there.
 #[derive(Clone, Debug)]
@@ -78,6 +80,8 @@ pub struct Machine {
     pub process: Option<ProcessId>,
     /// The index in [`World::losses`], if the machine has lost its frames and not restarted yet.
     pub lost: Option<usize>,
+    /// The release that its next process runs.
+    pub release: ProtocolVersion,
     boot: BootId,
     clock: Clock,
 }
@@ -86,6 +90,7 @@ pub struct Machine {
 struct RunningProcess {
     machine: usize,
     node: SimNode,
+    release: ProtocolVersion,
     rng: Rng,
     paused: bool,
     /// The clock reading at the start of a pause, used for the next input.
@@ -177,6 +182,8 @@ pub struct World {
     pub reached: Vec<Reached>,
     /// Violations by processes, such as answers without a lease (SAFETY 1).
     pub wrongs: Vec<String>,
+    /// Which releases run.
+    pub releases: Releases,
     /// The books of clients that have ended.
     departed: Vec<ClientBooks>,
     /// The most frames that fit in a server's file system, if it is limited.
@@ -211,6 +218,7 @@ impl World {
             left: BTreeMap::new(),
             reached: Vec::new(),
             wrongs: Vec::new(),
+            releases: Releases::default(),
             departed: Vec::new(),
             room: None,
             coordinators: Vec::new(),
@@ -235,7 +243,7 @@ impl World {
                 settings: self.config.settings.clone(),
                 timing: Timing::default(),
                 founds: true,
-                newest: ramkeep_wire::ProtocolVersion::NEWEST,
+                newest: self.releases.usual,
                 entropy: [0; 32],
             };
             let config = CoordinatorConfig {
@@ -288,7 +296,7 @@ impl World {
     fn client_node(&mut self, config: ClientConfig, workload: Workload) -> SimNode {
         let nonces: Vec<_> = (0..config.sessions).map(|_| self.rng.bytes()).collect();
         let books = ClientBooks::new(config, workload);
-        let node = ClientNode::new(&self.coordinators, &nonces, books);
+        let node = ClientNode::new(&self.coordinators, &nonces, books, self.releases.usual);
         SimNode::Client(Box::new(node))
     }
 
@@ -311,6 +319,7 @@ impl World {
             self.kill(process, Death::Kill);
         }
         let node = self.client_node(config, workload);
+        self.machines[machine].release = self.releases.usual;
         self.spawn(machine, node);
     }
 
@@ -325,7 +334,7 @@ impl World {
     pub fn add_admin(&mut self, config: AdminConfig) -> usize {
         let address = format!("admin{}", config.number);
         let books = TableBooks::new(config, self.rng.bytes());
-        let node = AdminNode::new(&self.coordinators, books);
+        let node = AdminNode::new(&self.coordinators, books, self.releases.usual);
         self.add_process(MachineRole::Client, address, SimNode::Admin(Box::new(node)))
     }
 
@@ -367,6 +376,7 @@ impl World {
             disk,
             process: None,
             lost: None,
+            release: self.releases.usual,
             boot,
             clock,
         });
@@ -381,8 +391,9 @@ impl World {
         }
         let disk = std::mem::replace(&mut place.disk, Disk::None);
         let now = place.clock.shows(self.events.now());
-        let node = match (&place.role, disk) {
+        let node = match (&mut place.role, disk) {
             (MachineRole::Coordinator(config), Disk::Journal(disk)) => {
+                config.core.newest = place.release;
                 let node = CoordinatorNode::new(now, config, disk, self.rng.bytes());
                 SimNode::Coordinator(Box::new(node))
             }
@@ -400,7 +411,9 @@ impl World {
                     }
                     _ => None,
                 };
-                let mut node = ServerNode::new(place.address.clone(), config, frames, now);
+                self.releases.of_servers.insert(config.nonce, place.release);
+                let mut node =
+                    ServerNode::new(place.address.clone(), config, frames, now, place.release);
                 if let Some((_, rng)) = self.liar.as_ref().filter(|(of, _)| *of == machine) {
                     node.lie(rng.clone(), None);
                 }
@@ -421,6 +434,7 @@ impl World {
         let running = RunningProcess {
             machine,
             node,
+            release: place.release,
             rng: self.rng.fork(u64::from(process.0) + 1_000),
             paused: false,
             asleep_since: None,
@@ -564,10 +578,12 @@ impl World {
             }
             _ => {}
         }
+        self.judge_servers();
         self.end(process);
     }
 
     fn give_net(&mut self, process: ProcessId, event: &NetEvent) {
+        self.judge_delivery(process, event);
         let dies = self
             .processes
             .get(&process)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::{Roles, Settings};
-use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId, TableId};
+use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, TableId};
 
 use super::Played;
 use crate::check::check_history;
@@ -73,6 +73,13 @@ impl ScenarioStage {
         Self::build(REPLICAS, 1, backups, FRAMES, 1, lines)
     }
 
+    /// The same with four backups, where every process is of `release` and snapshots are frequent.
+    pub fn of_release(release: ProtocolVersion, group: u32, lines: Lines) -> Result<Self, String> {
+        let mut world = Self::world(REPLICAS, PARTITION, lines);
+        (world.releases.usual, world.config.snapshot_after) = (release, 256);
+        Self::within(world, group, 4, FRAMES)
+    }
+
     fn build(
         replicas: u8,
         group: u32,
@@ -81,7 +88,12 @@ impl ScenarioStage {
         partition_bytes: u64,
         lines: Lines,
     ) -> Result<Self, String> {
-        let mut world = World::new(WorldConfig {
+        let world = Self::world(replicas, partition_bytes, lines);
+        Self::within(world, group, backups, frames)
+    }
+
+    fn world(replicas: u8, partition_bytes: u64, lines: Lines) -> World {
+        World::new(WorldConfig {
             seed: 1,
             settings: Settings {
                 replicas,
@@ -101,7 +113,10 @@ impl ScenarioStage {
             snapshot_after: SNAPSHOT_AFTER,
             reconnect: Duration::from_millis(10),
             lines,
-        });
+        })
+    }
+
+    fn within(mut world: World, group: u32, backups: usize, frames: u32) -> Result<Self, String> {
         let coordinators = world.add_coordinators(group);
         let coordinator = coordinators[0];
         let roles = |master| Roles {
