@@ -33,7 +33,7 @@ pub struct Principal {
 /// An input of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates the cluster: the first command of every journal.
+    /// Creates the cluster. Until then only [`Command::Lead`] has an effect.
     Bootstrap {
         /// Random.
         cluster: ClusterId,

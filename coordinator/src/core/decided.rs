@@ -126,23 +126,30 @@ impl Coordinator {
 
     /// This peer was elected. It answers requests once its `Lead` command is applied.
     fn begin_to_lead(&mut self, ballot: Ballot) {
-        if self.state.constants().is_none() {
-            let bootstrap = self.bootstrap();
-            self.propose(&bootstrap, Origin::Own);
-        }
         self.propose(&Command::Lead { ballot }, Origin::Own);
     }
 
-    /// If `command` is this peer's own `Lead`, starts answering requests and restarts all timers.
+    /// After this peer's own `Lead`, starts answering requests and restarts all timers. If there is
+    /// no cluster, it makes one first. Until its `Lead` is applied a leader cannot know that, and
+    /// the old members of an existing cluster could not read a new build's bootstrap (SAFETY 39).
     fn led(&mut self, command: &Command) {
-        let Command::Lead { ballot } = command else {
-            return;
+        let ballot = self.state.ballot();
+        let begins = match command {
+            Command::Lead { ballot: led } => *led == ballot,
+            Command::Bootstrap { .. } | Command::BootstrapAt { .. } => {
+                self.leader.ballot.is_none() && self.state.constants().is_some()
+            }
+            _ => false,
         };
-        if self.consensus.leads() != Some(*ballot) || self.state.ballot() != *ballot {
+        if !begins || self.consensus.leads() != Some(ballot) {
             return;
         }
+        if self.state.constants().is_none() {
+            let bootstrap = self.bootstrap();
+            return self.propose(&bootstrap, Origin::Own);
+        }
         self.forget_leading();
-        self.leader.ballot = Some(*ballot);
+        self.leader.ballot = Some(ballot);
         self.leases_checked = self.now;
         let until = self.now + CLIENT_LEASE;
         self.leader.leases = self.state.clients().iter().map(|id| (id, until)).collect();
