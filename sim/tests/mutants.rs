@@ -417,6 +417,10 @@ const OF_STALLS: &[(Mutant, &str)] = &[
 /// Faults of upgrades, each with its story.
 const OF_UPGRADES: &[(Mutant, &str)] = &[
     (
+        ramkeep_client::mutants::IGNORE_CLUSTER_VERSION,
+        "safety_41_a_new_operation_waits_for_the_raise",
+    ),
+    (
         coordinator::RAISE_PAST_COORDINATORS,
         "safety_39_no_raise_while_a_coordinator_is_old_or_silent",
     ),

@@ -96,6 +96,7 @@ stories! {
     safety_40_an_old_server_that_enlists_first_voids_the_raise,
     safety_40_an_old_server_that_enlists_behind_the_raise_is_refused,
     safety_41_old_clients_are_sent_nothing_new,
+    safety_41_a_new_operation_waits_for_the_raise,
     refusal_a_quota_holds_through_a_recovery,
     refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusal_a_write_may_have_run_before_its_table_was_dropped,

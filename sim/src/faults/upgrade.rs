@@ -48,11 +48,19 @@ impl Upgrade {
 
     /// Draws the time until the next step.
     pub(crate) fn next_gap(&mut self) -> Duration {
-        self.rng.micros(5_000..250_000)
+        self.rng.micros(5_000..150_000)
     }
 
     /// Takes one step, if it is allowed now.
     pub(crate) fn step(&mut self, faults: &mut Faults, world: &mut World) {
+        // The old release makes the cluster.
+        if world
+            .group
+            .state()
+            .is_none_or(|state| state.constants().is_none())
+        {
+            return;
+        }
         let machines = world.coordinator_machines();
         let servers = world.server_machines().filter(|_| self.of_servers);
         let is_old = |machine: &usize| world.machines[*machine].release == OLD;

@@ -62,7 +62,7 @@ impl RunClients {
             patient,
             tables: *more.choose(&[1, 1, 2, 5]),
             more,
-            old: (rng.fork(11), if mixed { 40 } else { 0 }),
+            old: (rng.fork(12), if mixed { 40 } else { 0 }),
             rng,
         }
     }
@@ -108,7 +108,12 @@ impl RunClients {
             think: *self.rng.choose(&[500, 10_000]),
         };
         let steps = steps as usize;
-        let mix = Mix { steps, ..self.mix };
+        let operations = self.mix.operations.min(world.releases.usual);
+        let mix = Mix {
+            steps,
+            operations,
+            ..self.mix
+        };
         let rng = self.rng.fork(100 + u64::from(number));
         (config, Workload::new(rng, number, mix))
     }

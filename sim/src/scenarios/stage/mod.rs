@@ -129,18 +129,7 @@ impl ScenarioStage {
             .map(|_| world.add_server(roles(false), frames, memory))
             .collect();
         let clients = (0..2)
-            .map(|number| {
-                let config = ClientConfig {
-                    tables: 1,
-                    number,
-                    sessions: 1,
-                    deadline: Duration::from_secs(5),
-                    depth: 64,
-                    think: 0,
-                };
-                let workload = Workload::new(world.rng.fork(number.into()), number, Mix::NOTHING);
-                world.add_client(config, workload)
-            })
+            .map(|number| add_scripted_client(&mut world, number))
             .collect();
         let mut stage = Self {
             world,
@@ -463,6 +452,20 @@ impl ScenarioStage {
             Some((place, why)) => Err(format!("{place:?}: {why}")),
         }
     }
+}
+
+/// Adds a client that does only what a script tells it.
+pub(super) fn add_scripted_client(world: &mut World, number: u32) -> usize {
+    let config = ClientConfig {
+        tables: 1,
+        number,
+        sessions: 1,
+        deadline: Duration::from_secs(5),
+        depth: 64,
+        think: 0,
+    };
+    let workload = Workload::new(world.rng.fork(number.into()), number, Mix::NOTHING);
+    world.add_client(config, workload)
 }
 
 /// Fails with `what` unless `holds` is true.
