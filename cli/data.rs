@@ -103,34 +103,17 @@ pub(crate) struct GetArgs {
     connect: ConnectArgs,
 }
 
-/// The condition of a command that needs an object.
+/// Arguments of `rm`.
 #[derive(Clone, Debug, Args)]
-struct ConditionArgs {
+pub(crate) struct RmArgs {
+    #[command(flatten)]
+    place: ObjectArgs,
     /// Only if the object has exactly this version
     #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
     if_version: Option<u64>,
     /// Only if there is such an object; a missing one is a failure in any case
     #[arg(long)]
     if_exists: bool,
-}
-
-impl ConditionArgs {
-    fn reject(&self) -> Reject {
-        match (self.if_version, self.if_exists) {
-            (Some(version), _) => Reject::unless_version(Version(version)),
-            (None, true) => Reject::absent(),
-            (None, false) => Reject::never(),
-        }
-    }
-}
-
-/// Arguments of `rm`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RmArgs {
-    #[command(flatten)]
-    place: ObjectArgs,
-    #[command(flatten)]
-    condition: ConditionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -144,7 +127,7 @@ pub(crate) struct IncrArgs {
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     n: i64,
     /// Let the counter expire after this time, such as 60s, unless it has a time to live already
-    #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live, env = "RAMKEEP_INCR_TTL")]
     ttl: Option<Duration>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -167,8 +150,9 @@ pub(crate) struct ExpireArgs {
     /// How long the object lives from now on, such as 30s
     #[arg(value_parser = time_to_live)]
     ttl: Duration,
-    #[command(flatten)]
-    condition: ConditionArgs,
+    /// Only if the object has exactly this version
+    #[arg(long, value_name = "VERSION", env = "RAMKEEP_EXPIRE_IF_VERSION")]
+    if_version: Option<u64>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -222,7 +206,11 @@ pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> 
 
 /// Removes an object and shows the version that it had.
 pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
-    let reject = args.condition.reject();
+    let reject = match (args.if_version, args.if_exists) {
+        (Some(version), _) => Reject::unless_version(Version(version)),
+        (None, true) => Reject::absent(),
+        (None, false) => Reject::never(),
+    };
     let ObjectArgs { table, .. } = &args.place;
     let opened = args.place.open(&args.connect).await?;
     let removed = opened.remove_with(args.place.key(), reject).await;
@@ -250,7 +238,8 @@ pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure
 
 /// Lets an object expire and shows its new version.
 pub(crate) async fn expire(args: &ExpireArgs, output: Printer) -> Result<(), Failure> {
-    let term = (args.ttl, args.condition.reject());
+    let unless = |version| Reject::unless_version(Version(version));
+    let term = (args.ttl, args.if_version.map_or_else(Reject::never, unless));
     set_ttl(&args.place, &args.connect, Some(term), output).await
 }
 

@@ -77,3 +77,28 @@ fn a_field_may_be_null_for_once_but_not_change_its_type() {
     assert_eq!(lacking(&names("integer"), &names("null")).len(), 1);
     assert_eq!(lacking(&names("integer"), &names("string")).len(), 1);
 }
+
+/// A script that sets a variable, or a top-level key, for one command must not change another.
+#[test]
+fn a_released_command_reads_no_further_variable_of_that_release() {
+    let text = fs::read_to_string(LIST).unwrap();
+    let (frozen, added) = text.split_once(LAST_SECTION).unwrap();
+    let flags = |section: &str| -> Vec<(String, String)> {
+        let flags = section.lines().filter_map(|line| {
+            let (command, rest) = line.strip_prefix("flag ")?.split_once("--")?;
+            let variable = rest.split(' ').find(|word| word.starts_with("RAMKEEP_"))?;
+            Some((command.to_owned(), variable.to_owned()))
+        });
+        flags.collect()
+    };
+    let released = flags(frozen);
+    assert!(released.len() > 100);
+    for (command, variable) in flags(added) {
+        let is_released = released.iter().any(|one| one.0 == command);
+        let is_taken = released.iter().any(|one| one.1 == variable);
+        assert!(
+            !(is_released && is_taken),
+            "{command}would obey {variable}: give its flag a variable of its own with `env`"
+        );
+    }
+}

@@ -56,7 +56,7 @@ fn the_command_line_sets_keeps_and_renews_a_time_to_live() {
     assert_eq!(hours("k"), Some(5));
     let touched = run("get t k --touch 1s --json").json();
     assert!(touched["value"] == "b" && touched["version"] == 4 && touched["ttl_ms"] == 1_000);
-    run("expire t nope 5h --if-exists").assert_failed(3, "no such object");
+    run("expire t nope 5h --if-version 1").assert_failed(3, "no such object");
 }
 
 #[test]
