@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use clap::Args;
 use ramkeep_coordinator::rescue::lost;
 use ramkeep_coordinator::shell::rescue::{NewMember, Prepared, prepare};
+use ramkeep_coordinator::state::State;
 use ramkeep_rpc::{Address, Identity, Link, PollMode};
-use ramkeep_wire::{ClusterId, Party, PeerId};
+use ramkeep_wire::{ClusterId, Party, PeerId, ProtocolVersion};
 use serde_json::json;
 
 use crate::credentials::CredentialArgs;
@@ -147,6 +148,14 @@ fn text(prepared: &Prepared, done: bool) -> String {
         lines.push(format!(
             "also lost: the commands in slots {}",
             holes.join(", ")
+        ));
+    }
+    let state = State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST);
+    let version = state.map(|state| state.cluster_version());
+    if let Some(version) = version.ok().filter(|one| *one < ProtocolVersion::NEWEST) {
+        lines.push(format!(
+            "the cluster is at version {version}: if `ramkeep upgrade finish` had run, run it again, and start \
+             no older binary"
         ));
     }
     lines.push(format!("the group from now on: {}", members.join(", ")));

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use ramkeep_wire::ProtocolVersion;
-use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, ServerState};
+use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
 
 use crate::columns::Columns;
@@ -28,8 +28,9 @@ pub(crate) enum UpgradeArgs {
     Status(ConnectArgs),
     /// Raise the cluster's version to that of this program; there is no way back
     ///
-    /// Every coordinator and server must run this version or a newer one. Afterwards the new
-    /// operations work, and an older coordinator or server cannot start. Older clients keep working.
+    /// Every coordinator and server must run this version or a newer one, and no recovery may be
+    /// under way. Afterwards the new operations work, and an older coordinator or server cannot
+    /// start. Older clients keep working.
     Finish(ConnectArgs),
 }
 
@@ -43,6 +44,7 @@ pub(crate) async fn run(args: &UpgradeArgs, output: Printer) -> Result<(), Failu
     };
     let versions = Versions {
         cluster: coordinators.cluster_version(),
+        unrecovered: unrecovered(&status),
         processes: survey(&status, &connect.credentials.identity()?, SURVEY_PATIENCE).await,
     };
     match args {
@@ -57,9 +59,10 @@ async fn finish(
     output: Printer,
 ) -> Result<(), Failure> {
     if versions.cluster < TARGET {
-        // An older leader could not read the request.
-        if let Some(old) = versions.old() {
-            return Err(not_upgraded(&Refused::NotUpgraded(old)));
+        // An older leader could not read the request. And no leader counts a server that has stopped.
+        let obstacles = versions.obstacles();
+        if !obstacles.is_empty() {
+            return Err(not_upgraded(&Refused::NotUpgraded(obstacles.join(", "))));
         }
         raise(coordinators).await?;
     }
@@ -87,28 +90,47 @@ async fn raise(coordinators: &CoordinatorClient) -> Result<(), Failure> {
 
 fn not_upgraded(why: &Refused) -> Failure {
     FailureKind::Other.saying(format_args!(
-        "{why}; start each with version {TARGET}, or replace a coordinator that is lost"
+        "{why}; nothing was changed. Start each with version {TARGET}, or replace a coordinator that \
+         is lost, and wait until `ramkeep status` shows no recovery"
     ))
+}
+
+/// The crashed servers whose data is not served again yet.
+fn unrecovered(status: &ClusterStatus) -> Vec<ServerId> {
+    let entries = status.servers.iter().map(|report| &report.entry);
+    let waiting = entries.filter(|entry| entry.state == ServerState::Crashed && !entry.recovered);
+    waiting.map(|entry| entry.server).collect()
 }
 
 /// The versions of a cluster.
 struct Versions {
     cluster: ProtocolVersion,
     processes: Vec<Process>,
+    unrecovered: Vec<ServerId>,
 }
 
 impl Versions {
-    /// Names the processes that are known to be too old, if there are any.
-    fn old(&self) -> Option<String> {
-        let old = self.processes.iter().filter_map(|process| {
-            let version = process.version.filter(|version| *version < TARGET)?;
-            Some(format!("{process} speaks version {version}"))
+    fn has_old(&self) -> bool {
+        let mut versions = self.processes.iter().filter_map(|one| one.version);
+        versions.any(|version| version < TARGET)
+    }
+
+    /// What keeps each process from the raise.
+    fn obstacles(&self) -> Vec<String> {
+        let processes = self.processes.iter();
+        let behind = processes.filter_map(|process| match process.version {
+            None => Some(format!("{process} does not answer")),
+            Some(version) => {
+                (version < TARGET).then(|| format!("{process} speaks version {version}"))
+            }
         });
-        Some(old.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+        let crashed = self.unrecovered.iter();
+        let crashed = crashed.map(|id| format!("server {id} is down and not recovered"));
+        behind.chain(crashed).collect()
     }
 
     fn can_finish(&self) -> bool {
-        self.processes.iter().all(|one| one.version >= Some(TARGET))
+        self.obstacles().is_empty()
     }
 
     fn next_step(&self) -> String {
@@ -122,11 +144,11 @@ impl Versions {
                 "every process speaks version {TARGET}: `ramkeep upgrade finish` raises the \
                  cluster to it, and ends the way back"
             ),
-            _ if self.old().is_some() => format!(
+            _ if self.has_old() => format!(
                 "start the older processes with version {TARGET}, one at a time; going back works \
                  until `ramkeep upgrade finish`"
             ),
-            _ => "some processes do not answer: `ramkeep status` shows more".to_owned(),
+            _ => format!("{}: see `ramkeep status`", self.obstacles().join(", ")),
         }
     }
 
@@ -160,5 +182,47 @@ impl Versions {
             "can_finish": self.can_finish(),
             "processes": processes.collect::<Value>(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_is_old_silent_or_unrecovered_is_named_and_prevents_the_raise() {
+        let server = |version| Process {
+            role: "server",
+            id: 1,
+            address: String::new(),
+            version,
+            report: None,
+        };
+        for (version, unrecovered, obstacle) in [
+            (Some(TARGET), vec![], ""),
+            (
+                Some(ProtocolVersion::V12),
+                vec![],
+                "server 1 speaks version 12",
+            ),
+            (None, vec![], "server 1 does not answer"),
+            (
+                Some(TARGET),
+                vec![ServerId(2)],
+                "server 2 is down and not recovered",
+            ),
+        ] {
+            let versions = Versions {
+                cluster: ProtocolVersion::V12,
+                processes: vec![server(version)],
+                unrecovered,
+            };
+            assert_eq!(versions.obstacles().concat(), obstacle);
+            assert_eq!(versions.json()["can_finish"], obstacle.is_empty());
+            assert_eq!(
+                versions.text().contains("every process"),
+                obstacle.is_empty()
+            );
+        }
     }
 }
