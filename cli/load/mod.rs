@@ -94,6 +94,7 @@ impl LoadArgs {
         let lines = self.reading.lines(bar.wrap_read(input));
         let mut rows = versioned::rows(lines.map_err(untouched)?, self.counters);
         let first = rows.next().transpose().map_err(untouched)?;
+        restore::check_cluster_version(&self.connect).await?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
         let start = Instant::now();

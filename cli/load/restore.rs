@@ -11,12 +11,14 @@ use std::time::{Duration, SystemTime};
 
 use indicatif::ProgressBar;
 use ramkeep_client::{Error, NewObject, Object, RestoredObject, Table};
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
 use super::store::{BATCH_BYTES, BATCH_ROWS};
 use super::versioned::VersionedRow;
 use crate::connect::ConnectArgs;
-use crate::coordinators::write_failed;
+use crate::coordinators::{CoordinatorClient, write_failed};
 use crate::failure::{Failure, FailureKind};
 use crate::output::{Printer, escaped};
 
@@ -25,6 +27,8 @@ pub(super) struct Restore<'a> {
     connect: &'a ConnectArgs,
     table: &'a Table,
     restored: usize,
+    /// Those of them that took the place of an object with a lower version.
+    replaced: usize,
     /// Rows that were there already.
     present: usize,
     bytes: usize,
@@ -36,6 +40,7 @@ impl<'a> Restore<'a> {
             connect,
             table,
             restored: 0,
+            replaced: 0,
             present: 0,
             bytes: 0,
         }
@@ -59,6 +64,13 @@ impl<'a> Restore<'a> {
                            so check its exit code";
             output.warn("empty", message);
         }
+        if self.replaced > 0 {
+            let message = format!(
+                "{} rows replaced objects of {table} that had lower versions",
+                self.replaced
+            );
+            output.warn("replaced", &message);
+        }
         let seconds = elapsed.as_secs_f64();
         let rate = rows as f64 / seconds.max(1e-9);
         let text = format!(
@@ -69,6 +81,7 @@ impl<'a> Restore<'a> {
             "table": table,
             "rows": rows,
             "restored": self.restored,
+            "replaced": self.replaced,
             "already_there": self.present,
             "bytes": bytes,
             "seconds": seconds,
@@ -78,7 +91,11 @@ impl<'a> Restore<'a> {
     }
 
     fn counts(&self) -> String {
-        format!("{} restored, {} there already", self.restored, self.present)
+        let counts = format!("{} restored, {} there already", self.restored, self.present);
+        match self.replaced {
+            0 => counts,
+            replaced => format!("{counts}, {replaced} replaced"),
+        }
     }
 
     async fn write_all(
@@ -106,14 +123,20 @@ impl<'a> Restore<'a> {
 
     /// Counts every row of the batch that the table has afterwards, and fails for the first other.
     async fn write(&mut self, batch: &[VersionedRow]) -> Result<(), Failure> {
+        let keys: Vec<_> = batch.iter().map(|one| &one.row.key).collect();
+        let before = match self.table.multi_read(&keys).await {
+            Ok(before) => before,
+            Err(error) => return Err(self.failure(batch[0].row.line, &error).await),
+        };
         let now = SystemTime::now();
         let items = batch.iter().map(|one| (&one.row.key, restored(one, now)));
         let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
         let (mut rejected, mut failed) = (Vec::new(), None);
-        for (one, result) in batch.iter().zip(results) {
+        for ((one, result), before) in batch.iter().zip(results).zip(before) {
             match result {
                 Ok(_) => {
                     self.restored += 1;
+                    self.replaced += usize::from(before.is_some());
                     self.bytes += one.row.size();
                 }
                 Err(Error::Rejected { .. }) => rejected.push(one),
@@ -146,6 +169,17 @@ impl<'a> Restore<'a> {
         };
         failure.within(format_args!("line {line}"))
     }
+}
+
+/// Fails if the cluster cannot restore yet, so that no table is made in vain.
+pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    coordinators.ask(&Request::Status).await?;
+    if coordinators.cluster_version() < ProtocolVersion::V13 {
+        let feature = "load --keep-versions";
+        return Err(Error::NeedsUpgrade { feature }.into());
+    }
+    Ok(())
 }
 
 /// The object of a row. The time that it had left begins `now`.

@@ -49,6 +49,27 @@ fn a_load_that_was_cut_short_fails_and_is_completed_by_the_next() {
 }
 
 #[test]
+fn a_load_says_when_it_replaces_an_object_of_a_lower_version() {
+    let cluster = cluster();
+    let first = load(&cluster, "t", &[], &line("k", "precious", 3));
+    assert_eq!(
+        (&first.json()["replaced"], &*first.stderr()),
+        (&json!(0), "")
+    );
+    let second = load(
+        &cluster,
+        "t",
+        &[],
+        &(line("k", "other", 5) + &line("new", "v", 5)),
+    );
+    assert_eq!(
+        (counts(&second), &second.json()["replaced"]),
+        ([2, 0], &json!(1))
+    );
+    assert!(second.stderr().contains("1 rows replaced"), "{second:?}");
+}
+
+#[test]
 fn bytes_counters_and_times_to_live_arrive_with_their_versions() {
     let cluster = cluster();
     let kept = [

@@ -29,6 +29,8 @@ until [ "$("$OLD" status | grep -c 'master+backup  up')" = 4 ]; do sleep 0.2; do
 seq 1000 | "$OLD" load - --table t
 "$OLD" scan t --json | sort >before
 test "$(wc -l <before)" = 1000
+ramkeep load before --table early --keep-versions 2>&1 || true   # prints: upgrade finish
+test "$("$OLD" table list --json | jq ".tables | length")" = 1
 "#;
 
 /// Old and new clients find the same objects and versions. So they do after an old coordinator was
