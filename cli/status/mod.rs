@@ -67,8 +67,8 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
     let identity = credentials.identity()?;
     let status = servers::ask(address, &identity, None, deadline).await?;
     let party = Party::server(status.server);
-    let processes = [Process::ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
     let certificates = Certificates::collect(credentials, [address.clone()]).await?;
+    let processes = [Process::ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
     let shown = (server::text(&status), server::json(&status));
     print(
         args,
@@ -87,9 +87,12 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         return Err(Failure::unexpected(&response.answer));
     };
     let (identity, listed) = (credentials.identity()?, status.clone());
-    let (certificates, processes, ()) = tokio::join!(
-        Certificates::collect(credentials, certificates::listeners(&listed)),
-        survey(&listed, &identity, REPORT_PATIENCE),
+    let ((certificates, processes), ()) = tokio::join!(
+        async {
+            // The handshakes come first: they make a process load a renewed certificate.
+            let shown = Certificates::collect(credentials, certificates::listeners(&listed)).await;
+            (shown, survey(&listed, &identity, REPORT_PATIENCE).await)
+        },
         async {
             if !args.prometheus {
                 servers::update_figures(status, &identity).await;
