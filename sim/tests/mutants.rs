@@ -480,7 +480,8 @@ fn faults_of_stalls_are_caught_by_their_own_story() {
 fn are_caught_by_their_own_story(faults: &[(Mutant, &str)]) {
     for (mutant, name) in faults {
         let story = Scenario::named(name).expect("the list above names scenarios that exist");
-        let played = story.play(Some(*mutant), Lines::No);
+        let played = std::panic::catch_unwind(|| story.play(Some(*mutant), Lines::No));
+        let played = played.unwrap_or_else(|_| Err("a core panicked".to_owned()));
         println!("{}: {played:?}", mutant.0);
         assert!(played.is_err(), "{mutant:?} is not caught by {name}");
         assert_eq!(story.play(None, Lines::No), Ok(()), "{name}");

@@ -25,6 +25,12 @@ impl ScenarioStage {
         Ok(())
     }
 
+    fn follower(&self) -> Result<usize, String> {
+        let leader = self.leader()?;
+        let follower = self.coordinators.iter().copied().find(|one| *one != leader);
+        follower.ok_or_else(|| "nobody follows".to_owned())
+    }
+
     fn servers(&self) -> Vec<usize> {
         self.world.server_machines().collect()
     }
@@ -87,13 +93,7 @@ fn replaced(group: u32, lines: Lines) -> Result<ScenarioStage, String> {
 /// The leader is new and one follower is old, or silent. A raise would stop that follower for good.
 pub(super) fn safety_39_no_raise_while_a_coordinator_is_old_or_silent(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
-    let leader = stage.leader()?;
-    let follower = stage
-        .coordinators
-        .iter()
-        .copied()
-        .find(|one| *one != leader);
-    let follower = follower.ok_or("nobody follows")?;
+    let follower = stage.follower()?;
     stage.kill(follower);
     stage.pass(10);
     stage.finish(OLD)?;
@@ -111,7 +111,9 @@ pub(super) fn safety_39_no_raise_while_a_coordinator_is_old_or_silent(lines: Lin
 pub(super) fn safety_39_the_old_release_takes_back_what_the_new_one_wrote(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     stage.change_tables()?;
-    stage.replace(&stage.coordinators.clone()[..1], OLD)?;
+    let follower = stage.follower()?;
+    stage.replace(&[follower], OLD)?;
+    stage.replace(&[stage.backups[0]], NEW)?;
     stage.change_tables()?;
     stage.replace_all(OLD)?;
     works_for(&mut stage, 500)?;
