@@ -47,6 +47,14 @@ impl CoordinatorClient {
         self.group.cluster_version()
     }
 
+    /// The cluster's status, from the leader.
+    pub(crate) async fn status(&self) -> Result<Box<ClusterStatus>, Failure> {
+        match self.ask(&Request::Status).await?.answer {
+            Answer::Status(status) => Ok(status),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
     /// All tables by id, from all pages of the tablet map.
     pub(crate) async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
         let (mut tables, mut known, mut more) = (Vec::new(), MapVersion(0), true);
@@ -128,10 +136,7 @@ fn shortage(status: &ClusterStatus) -> Option<String> {
 pub(crate) async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
     let asked =
         CoordinatorClient::new(&args.addresses(), args.credentials.identity().ok()?).ok()?;
-    match asked.ask(&Request::Status).await.ok()?.answer {
-        Answer::Status(status) => Some(status),
-        _ => None,
-    }
+    asked.status().await.ok()
 }
 
 /// Describes a full backup, if some master has too few others for its log.

@@ -72,15 +72,8 @@ fn position(text: &str) -> Result<LogPosition, &'static str> {
     }
 }
 
-async fn status(coordinators: &CoordinatorClient) -> Result<Box<ClusterStatus>, Failure> {
-    match coordinators.ask(&Request::Status).await?.answer {
-        Answer::Status(status) => Ok(status),
-        other => Err(Failure::unexpected(&other)),
-    }
-}
-
 async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
-    let status = status(&CoordinatorClient::of(connect)?).await?;
+    let status = CoordinatorClient::of(connect)?.status().await?;
     let json = json!({
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "losses": losses(&status),
@@ -112,7 +105,7 @@ impl AcceptLoss {
     async fn run(&self, output: Printer) -> Result<(), Failure> {
         let coordinators = CoordinatorClient::of(&self.connect)?;
         let tail = match self.after {
-            None if self.tail => Some(self.tail_in(&*status(&coordinators).await?)),
+            None if self.tail => Some(self.tail_in(&*coordinators.status().await?)),
             after => after,
         };
         let mut loss = Loss {

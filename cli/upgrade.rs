@@ -38,10 +38,7 @@ pub(crate) enum UpgradeArgs {
 pub(crate) async fn run(args: &UpgradeArgs, output: Printer) -> Result<(), Failure> {
     let (UpgradeArgs::Status(connect) | UpgradeArgs::Finish(connect)) = args;
     let coordinators = CoordinatorClient::of(connect)?;
-    let status = match coordinators.ask(&Request::Status).await?.answer {
-        Answer::Status(status) => status,
-        other => return Err(Failure::unexpected(&other)),
-    };
+    let status = coordinators.status().await?;
     let versions = Versions {
         cluster: coordinators.cluster_version(),
         unrecovered: unrecovered(&status),

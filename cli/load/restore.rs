@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 use indicatif::ProgressBar;
 use ramkeep_client::{Error, NewObject, Object, RestoredObject, Table};
 use ramkeep_wire::ProtocolVersion;
-use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
 use super::store::{BATCH_BYTES, BATCH_ROWS};
@@ -174,7 +173,7 @@ impl<'a> Restore<'a> {
 /// Fails if the cluster cannot restore yet, so that no table is made in vain.
 pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), Failure> {
     let coordinators = CoordinatorClient::of(connect)?;
-    coordinators.ask(&Request::Status).await?;
+    coordinators.status().await?;
     if coordinators.cluster_version() < ProtocolVersion::V13 {
         let feature = "load --keep-versions";
         return Err(Error::NeedsUpgrade { feature }.into());
