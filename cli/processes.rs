@@ -69,13 +69,8 @@ impl Process {
     }
 }
 
-/// Asks all at once. Returns the coordinators and then the servers, by id.
-pub(crate) async fn survey(
-    status: &ClusterStatus,
-    identity: &Identity,
-    patience: Duration,
-) -> Vec<Process> {
-    identity.join(status.cluster);
+/// The coordinators and the living servers, each with its address.
+pub(crate) fn listeners(status: &ClusterStatus) -> Vec<(Party, String)> {
     let coordinators = status.coordinators.iter();
     let coordinators = coordinators.map(|one| (Party::coordinator(one.peer), one.address.clone()));
     let servers = status.servers.iter().map(|report| &report.entry);
@@ -84,8 +79,18 @@ pub(crate) async fn survey(
         let address = entry.addresses.first().cloned().unwrap_or_default();
         (Party::server(entry.server), address)
     });
+    coordinators.chain(servers).collect()
+}
+
+/// Asks all at once. Returns the coordinators and then the servers, by id.
+pub(crate) async fn survey(
+    status: &ClusterStatus,
+    identity: &Identity,
+    patience: Duration,
+) -> Vec<Process> {
+    identity.join(status.cluster);
     let ask = |(party, address)| Process::ask(party, address, identity.clone(), patience);
-    let asked: JoinSet<Process> = coordinators.chain(servers).map(ask).collect();
+    let asked: JoinSet<Process> = listeners(status).into_iter().map(ask).collect();
     let mut processes = asked.join_all().await;
     processes.sort_by_key(|process| (process.role, process.id));
     processes

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use ramkeep_rpc::Address;
 use ramkeep_rpc::tls::CertificateExpiry;
 use ramkeep_wire::Party;
-use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -26,15 +25,6 @@ const LAST_END: u64 = 253_402_300_799;
 /// By holder, then by time.
 #[derive(Default)]
 pub(super) struct Certificates(BTreeSet<CertificateExpiry>);
-
-/// The addresses of the coordinators and of the living servers.
-pub(super) fn listeners(status: &ClusterStatus) -> Vec<Address> {
-    let servers = status.servers.iter().map(|report| &report.entry);
-    let living = servers.filter(|entry| entry.state != ServerState::Crashed);
-    let coordinators = status.coordinators.iter().map(|one| &one.address);
-    let all = coordinators.chain(living.filter_map(|entry| entry.addresses.first()));
-    all.filter_map(|address| address.parse().ok()).collect()
-}
 
 impl Certificates {
     /// Connects to each listener over TLS, also where plaintext would do.

@@ -23,7 +23,7 @@ use crate::connect::ConnectArgs;
 use crate::coordinators::CoordinatorClient;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::processes::{Process, survey};
+use crate::processes::{Process, listeners, survey};
 use crate::servers;
 
 /// Flags of `status`.
@@ -90,7 +90,9 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let ((certificates, processes), ()) = tokio::join!(
         async {
             // The handshakes come first: they make a process load a renewed certificate.
-            let shown = Certificates::collect(credentials, certificates::listeners(&listed)).await;
+            let addresses = listeners(&listed).into_iter();
+            let addresses = addresses.filter_map(|(_, address)| address.parse().ok());
+            let shown = Certificates::collect(credentials, addresses).await;
             (shown, survey(&listed, &identity, REPORT_PATIENCE).await)
         },
         async {
