@@ -19,7 +19,7 @@ const CORES: [&str; 8] = [
     "server",
 ];
 /// Folders of other crates in which the same holds.
-const PURE_FOLDERS: [&str; 2] = ["rpc/src/hello/", "rpc/src/wires/"];
+const PURE_FOLDERS: [&str; 2] = ["rpc/src/hello/", "rpc/src/outbound/"];
 /// Names that a core must not use: clocks, sockets, files, threads, randomness, random maps.
 const IMPURE: [&str; 12] = [
     "std::time::Instant",

@@ -1,16 +1,18 @@
-//! A conversation with the coordinators, together with its connections (wires).
+//! A conversation with the coordinators, together with its connections.
 //!
 //! Pure. After any input the caller drains [`Asking::poll_answered`] and [`Asking::poll_output`],
-//! then looks at [`Asking::next_timeout`]. `ramkeep_rpc::Wiring` carries the outputs out over
+//! then looks at [`Asking::next_timeout`]. `ramkeep_rpc::OutboundDriver` carries the outputs out over
 //! sockets.
 //!
 //! # Invariants
-//! 1. There is one wire to a coordinator at most; an answer counts only from the wire that the
+//! 1. There is one connection to a coordinator at most; an answer counts only from the connection that the
 //!    request left on.
-//! 2. A wire that delivers anything but an answer is closed.
+//! 2. A connection that delivers anything but an answer is closed.
 
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
+use ramkeep_rpc::outbound::{
+    OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
+};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -19,22 +21,22 @@ use ramkeep_wire::{ClusterId, Micros, Party, postcards};
 use crate::conversation::{Answered, Conversation, Sequencing};
 use crate::limits::MAX_ASKS;
 
-/// No pause between attempts: the conversation paces itself, and sends only on open wires.
-const RULES: WireRules = WireRules {
+/// No pause between attempts: the conversation paces itself, and sends only on open connections.
+const RULES: OutboundRules = OutboundRules {
     rest: std::time::Duration::ZERO,
     max_waiting: MAX_ASKS,
 };
 
-/// A conversation over wires. `O` identifies the owner of a request.
+/// A conversation over connections. `O` identifies the owner of a request.
 #[derive(Debug)]
 pub struct Asking<O> {
     conversation: Conversation<O>,
-    wires: Wires<usize>,
+    outbound: OutboundTable<usize>,
     payload: Vec<u8>,
 }
 
 impl<O: PartialEq> Asking<O> {
-    /// Talks to the coordinators at these addresses. `room` keeps its wire ids apart from others.
+    /// Talks to the coordinators at these addresses. `room` keeps its connection ids apart from others.
     #[must_use]
     pub fn new(
         room: u8,
@@ -44,7 +46,7 @@ impl<O: PartialEq> Asking<O> {
     ) -> Self {
         Self {
             conversation: Conversation::new(identity, addresses, sequencing),
-            wires: Wires::new(room, RULES),
+            outbound: OutboundTable::new(room, RULES),
             payload: Vec::new(),
         }
     }
@@ -87,15 +89,15 @@ impl<O: PartialEq> Asking<O> {
         self.conversation.pop_forgotten()
     }
 
-    /// A wire is up between these parties of this cluster. Returns false if the wire is outdated.
+    /// A connection is up between these parties of this cluster. Returns false if the connection is outdated.
     pub fn handle_up(
         &mut self,
         now: Micros,
-        wire: WireId,
+        connection: OutboundId,
         (local, peer): (Party, Party),
         cluster: ClusterId,
     ) -> bool {
-        let Some(key) = self.wires.handle_up(wire, local, peer) else {
+        let Some(key) = self.outbound.handle_up(connection, local, peer) else {
             return false;
         };
         self.conversation.link_up(key, cluster);
@@ -103,13 +105,18 @@ impl<O: PartialEq> Asking<O> {
         true
     }
 
-    /// Handles an envelope. Returns false if its wire is outdated.
-    pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) -> bool {
-        let Some(&peer) = self.wires.key(wire) else {
+    /// Handles an envelope. Returns false if its connection is outdated.
+    pub fn handle_received(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        envelope: &Envelope<'_>,
+    ) -> bool {
+        let Some(&peer) = self.outbound.key(connection) else {
             return false;
         };
         if let Err(what) = self.take(now, peer, envelope) {
-            self.wires.forget(&peer);
+            self.outbound.forget(&peer);
             self.conversation.link_down(now, peer, &what);
         }
         self.pump(now);
@@ -127,12 +134,12 @@ impl<O: PartialEq> Asking<O> {
         Ok(())
     }
 
-    /// A wire closed or could not be opened. Returns false if the wire is outdated.
-    pub fn handle_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> bool {
-        let Some((peer, _)) = self.wires.handle_down(now, wire) else {
+    /// A connection closed or could not be opened. Returns false if the connection is outdated.
+    pub fn handle_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) -> bool {
+        let Some((peer, _)) = self.outbound.handle_down(now, connection) else {
             return false;
         };
-        if let WireEnd::Refused(Refusal::Cluster(cluster)) = end {
+        if let OutboundEnd::Refused(Refusal::Cluster(cluster)) = end {
             self.conversation.met(*cluster);
         }
         self.conversation.link_down(now, peer, &end.to_string());
@@ -143,9 +150,9 @@ impl<O: PartialEq> Asking<O> {
     /// Closes all connections, as needed when the identity of this process changes. Open requests
     /// are sent again on new connections.
     pub fn reconnect(&mut self, now: Micros) {
-        let connected: Vec<_> = self.wires.keys().copied().collect();
+        let connected: Vec<_> = self.outbound.keys().copied().collect();
         for peer in connected {
-            self.wires.forget(&peer);
+            self.outbound.forget(&peer);
             self.conversation.link_closed(peer);
         }
         self.conversation.ask_anew();
@@ -169,22 +176,22 @@ impl<O: PartialEq> Asking<O> {
         self.conversation.pop_answered()
     }
 
-    /// The next action on a wire.
-    pub fn poll_output(&mut self) -> Option<WireOutput> {
-        self.wires.poll_output()
+    /// The next action on a connection.
+    pub fn poll_output(&mut self) -> Option<OutboundAction> {
+        self.outbound.poll_output()
     }
 
-    /// Closes the wires of silent coordinators. Sends the due requests, or connects first.
+    /// Closes the connections of silent coordinators. Sends the due requests, or connects first.
     fn pump(&mut self, now: Micros) {
         while let Some(peer) = self.conversation.pop_closing() {
-            self.wires.forget(&peer);
+            self.outbound.forget(&peer);
             self.conversation.link_closed(peer);
         }
         while let Some(peer) = self.conversation.ready(now) {
-            if !self.wires.is_up(&peer) {
+            if !self.outbound.is_up(&peer) {
                 let address = self.conversation.address(peer).cloned();
                 let addresses: Vec<_> = address.into_iter().collect();
-                self.wires.ensure(now, &peer, &addresses, Party::NONE);
+                self.outbound.ensure(now, &peer, &addresses, Party::NONE);
                 self.conversation.connecting(peer);
                 continue;
             }
@@ -192,7 +199,7 @@ impl<O: PartialEq> Asking<O> {
             let filled = self.conversation.fill(now, peer, &mut self.payload);
             let Some(correlation) = filled else { return };
             let kind = Kind::CoordinatorRequest;
-            self.wires.send(&peer, kind, correlation, &self.payload);
+            self.outbound.send(&peer, kind, correlation, &self.payload);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_control::peers::PATIENCE;
 use ramkeep_control::{Asking, Sequencing};
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::coordinator::{Answer, Request, Response};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, PeerId, postcards};
@@ -26,29 +26,31 @@ fn asking(addresses: &[&str]) -> Asking<u8> {
     Asking::new(3, Identity::new(None), addresses, Sequencing::AsGiven)
 }
 
-fn outputs(asking: &mut Asking<u8>) -> Vec<WireOutput> {
+fn outputs(asking: &mut Asking<u8>) -> Vec<OutboundAction> {
     std::iter::from_fn(|| asking.poll_output()).collect()
 }
 
-/// The one wire that is to be made, and where.
-fn connects(asking: &mut Asking<u8>) -> (WireId, String) {
+/// The one connection that is to be made, and where.
+fn connects(asking: &mut Asking<u8>) -> (OutboundId, String) {
     let outputs = outputs(asking);
-    let Some(WireOutput::Connect {
-        wire, addresses, ..
+    let Some(OutboundAction::Connect {
+        connection,
+        addresses,
+        ..
     }) = outputs.last()
     else {
         panic!("{outputs:?}");
     };
-    (*wire, addresses.join(","))
+    (*connection, addresses.join(","))
 }
 
 /// The correlation of the one request that is to be sent.
-fn sends(asking: &mut Asking<u8>, on: WireId) -> u64 {
+fn sends(asking: &mut Asking<u8>, on: OutboundId) -> u64 {
     let outputs = outputs(asking);
-    let [WireOutput::Send { wire, bytes }] = &outputs[..] else {
+    let [OutboundAction::Send { connection, bytes }] = &outputs[..] else {
         panic!("{outputs:?}");
     };
-    assert_eq!(*wire, on);
+    assert_eq!(*connection, on);
     let (envelope, _) = envelope::parse(bytes).unwrap().unwrap();
     assert_eq!(envelope.header.kind, Kind::CoordinatorRequest);
     assert_eq!(
@@ -58,7 +60,7 @@ fn sends(asking: &mut Asking<u8>, on: WireId) -> u64 {
     envelope.header.correlation
 }
 
-fn answer(asking: &mut Asking<u8>, wire: WireId, kind: Kind, correlation: u64) -> bool {
+fn answer(asking: &mut Asking<u8>, connection: OutboundId, kind: Kind, correlation: u64) -> bool {
     let peer = PeerId(1);
     let response = Response {
         ballot: Ballot { round: 1, peer },
@@ -71,26 +73,31 @@ fn answer(asking: &mut Asking<u8>, wire: WireId, kind: Kind, correlation: u64) -
         header,
         payload: &payload,
     };
-    asking.handle_received(NOW, wire, &envelope)
+    asking.handle_received(NOW, connection, &envelope)
 }
 
-/// Asks, over a wire that is up.
-fn asked(asking: &mut Asking<u8>) -> (WireId, u64) {
+/// Asks, over a connection that is up.
+fn asked(asking: &mut Asking<u8>) -> (OutboundId, u64) {
     asking.ask(NOW, 7, REQUEST, None).unwrap();
-    let (wire, _) = connects(asking);
-    assert!(asking.handle_up(NOW, wire, (ME, Party::coordinator(PeerId(1))), CLUSTER));
-    let correlation = sends(asking, wire);
-    (wire, correlation)
+    let (connection, _) = connects(asking);
+    assert!(asking.handle_up(
+        NOW,
+        connection,
+        (ME, Party::coordinator(PeerId(1))),
+        CLUSTER
+    ));
+    let correlation = sends(asking, connection);
+    (connection, correlation)
 }
 
 #[test]
-fn a_wire_is_made_for_what_is_asked_and_kept_for_the_next() {
+fn a_connection_is_made_for_what_is_asked_and_kept_for_the_next() {
     let mut asking = asking(&["a", "b"]);
     assert_eq!(outputs(&mut asking), []);
-    let (wire, correlation) = asked(&mut asking);
+    let (connection, correlation) = asked(&mut asking);
     assert!(answer(
         &mut asking,
-        wire,
+        connection,
         Kind::CoordinatorResponse,
         correlation
     ));
@@ -98,20 +105,22 @@ fn a_wire_is_made_for_what_is_asked_and_kept_for_the_next() {
     assert_eq!((answered.owner, answered.sent), (7, NOW));
     assert_eq!(answered.outcome.unwrap().answer, Answer::Servers(None));
     asking.ask(NOW, 8, REQUEST, None).unwrap();
-    sends(&mut asking, wire);
+    sends(&mut asking, connection);
 }
 
 #[test]
-fn what_is_no_answer_closes_its_wire_and_the_next_is_asked() {
+fn what_is_no_answer_closes_its_connection_and_the_next_is_asked() {
     let mut asking = asking(&["a", "b"]);
-    let (wire, correlation) = asked(&mut asking);
-    assert!(answer(&mut asking, wire, Kind::Order, correlation));
+    let (connection, correlation) = asked(&mut asking);
+    assert!(answer(&mut asking, connection, Kind::Order, correlation));
     let outputs = outputs(&mut asking);
-    assert_eq!(outputs[0], WireOutput::Close { wire });
-    assert!(matches!(&outputs[1], WireOutput::Connect { addresses, .. } if addresses == &["b"]));
+    assert_eq!(outputs[0], OutboundAction::Close { connection });
+    assert!(
+        matches!(&outputs[1], OutboundAction::Connect { addresses, .. } if addresses == &["b"])
+    );
     assert!(!answer(
         &mut asking,
-        wire,
+        connection,
         Kind::CoordinatorResponse,
         correlation
     ));
@@ -119,7 +128,7 @@ fn what_is_no_answer_closes_its_wire_and_the_next_is_asked() {
 }
 
 #[test]
-fn a_wire_that_is_not_up_in_time_is_given_up_and_made_anew() {
+fn a_connection_that_is_not_up_in_time_is_given_up_and_made_anew() {
     let mut asking = asking(&["a"]);
     asking.ask(NOW, 7, REQUEST, None).unwrap();
     let (first, _) = connects(&mut asking);
@@ -130,13 +139,16 @@ fn a_wire_that_is_not_up_in_time_is_given_up_and_made_anew() {
         asking.handle_tick(now);
     }
     assert_eq!(now, NOW + PATIENCE);
-    assert_eq!(outputs(&mut asking), [WireOutput::Close { wire: first }]);
+    assert_eq!(
+        outputs(&mut asking),
+        [OutboundAction::Close { connection: first }]
+    );
     now = asking.next_timeout().unwrap();
     assert!(now > NOW + PATIENCE && now < NOW + PATIENCE + Duration::from_millis(10));
     asking.handle_tick(now);
     let (second, _) = connects(&mut asking);
     assert!(second > first);
-    let late = WireEnd::Unclear("late".to_owned());
+    let late = OutboundEnd::Unclear("late".to_owned());
     assert!(
         !asking.handle_up(now, first, (ME, ME), CLUSTER) && !asking.handle_down(now, first, &late)
     );
@@ -145,25 +157,30 @@ fn a_wire_that_is_not_up_in_time_is_given_up_and_made_anew() {
 }
 
 #[test]
-fn the_end_of_a_wire_is_told_with_its_reason() {
+fn the_end_of_a_connection_is_told_with_its_reason() {
     let mut asking = asking(&["a"]);
-    let (wire, _) = asked(&mut asking);
-    let end = WireEnd::Closed("reset".to_owned());
-    assert!(asking.handle_down(NOW, wire, &end) && !asking.handle_down(NOW, wire, &end));
+    let (connection, _) = asked(&mut asking);
+    let end = OutboundEnd::Closed("reset".to_owned());
+    assert!(
+        asking.handle_down(NOW, connection, &end) && !asking.handle_down(NOW, connection, &end)
+    );
     let trouble = asking.conversation().trouble();
     assert_eq!(trouble, Some("coordinator a: reset"));
 }
 
 #[test]
-fn somebody_else_asks_again_on_other_wires() {
+fn somebody_else_asks_again_on_other_connections() {
     let mut asking = asking(&["a"]);
-    let (wire, correlation) = asked(&mut asking);
+    let (connection, correlation) = asked(&mut asking);
     asking.reconnect(NOW);
-    assert_eq!(asking.poll_output(), Some(WireOutput::Close { wire }));
+    assert_eq!(
+        asking.poll_output(),
+        Some(OutboundAction::Close { connection })
+    );
     let (next, _) = connects(&mut asking);
     assert!(!answer(
         &mut asking,
-        wire,
+        connection,
         Kind::CoordinatorResponse,
         correlation
     ));

@@ -4,7 +4,7 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! ```text
-//!  sessions, wires, disk, time ──> desk::Desk ──> DeskOutput: persist, wires, reply
+//!  sessions, connections, disk, time ──> desk::Desk ──> DeskOutput: persist, connections, reply
 //!                                   │    ▲
 //!  requests, replies, time ──> core::Coordinator ──> Output: persist, send, reply, order
 //!                                   │    ▲

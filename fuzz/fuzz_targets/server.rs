@@ -52,14 +52,14 @@ fuzz_target!(|steps: Vec<ServerInput>| {
             ServerInput::Answer(payload) => {
                 if let Some(asked) = stage.sent.pop_front() {
                     let header = asked.header.reply(Kind::BackupResponse);
-                    stage.receive(asked.wire, header, &payload);
+                    stage.receive(asked.connection, header, &payload);
                 }
             }
             ServerInput::Acknowledge(payload) => acknowledge(&stage, &payload),
             ServerInput::Wait(time) => stage.run(Duration::from_millis(time.into())),
         }
         for asked in std::mem::take(&mut stage.connects) {
-            stage.up(asked.wire, asked.to);
+            stage.up(asked.connection, asked.to);
         }
     }
 });

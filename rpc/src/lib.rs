@@ -29,6 +29,9 @@ pub mod identity;
 #[cfg(feature = "sockets")]
 mod link;
 pub mod mutants;
+pub mod outbound;
+#[cfg(feature = "sockets")]
+mod outbound_driver;
 #[cfg(feature = "sockets")]
 mod poller;
 #[cfg(feature = "sockets")]
@@ -63,9 +66,6 @@ mod transport;
 mod wake;
 #[cfg(feature = "sockets")]
 mod watched;
-pub mod wires;
-#[cfg(feature = "sockets")]
-mod wiring;
 #[cfg(feature = "sockets")]
 mod worker;
 #[cfg(feature = "sockets")]
@@ -87,6 +87,8 @@ pub use link::{ConnectError, Link, SendError, WaitError, poll_until};
 #[cfg(feature = "sockets")]
 pub use link::{LookupError, unresolved_names};
 #[cfg(feature = "sockets")]
+pub use outbound_driver::{OutboundDriver, OutboundHandler};
+#[cfg(feature = "sockets")]
 pub use polling::PollMode;
 pub use proved::Proved;
 pub use receive::{Batch, Expect};
@@ -96,7 +98,5 @@ pub use service::{Peer, PrefetchStep, Router, Service, Session};
 #[cfg(feature = "sockets")]
 pub use transport::{Transport, TransportError};
 pub use wake::Wake;
-#[cfg(feature = "sockets")]
-pub use wiring::{WireHandler, Wiring};
 #[cfg(feature = "sockets")]
 pub use worker::{WorkerHandle, WorkerPool};

@@ -7,8 +7,8 @@ planted::mutants! {
     HELLO_ANY_CLUSTER = "hello-any-cluster",
     /// Connections: a link between servers is made though one side does not know its cluster.
     HELLO_UNKNOWN_CLUSTER = "hello-unknown-cluster",
-    /// Connections: a wire that has broken is kept.
-    KEEP_BROKEN_WIRE = "keep-broken-wire",
-    /// Connections: callers are not told that their wire has ended.
+    /// Connections: a connection that has broken is kept.
+    KEEP_BROKEN_CONNECTION = "keep-broken-connection",
+    /// Connections: callers are not told that their connection has ended.
     FORGET_LOST_CALLS = "forget-lost-calls",
 }

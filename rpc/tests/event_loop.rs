@@ -13,9 +13,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use common::{Echo, PATIENCE, Raw, Server, Way, enveloped};
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    Peer, PollMode, Router, Session, Transport, Wake, WireHandler, Wiring, WorkerPool, clock,
+    OutboundDriver, OutboundHandler, Peer, PollMode, Router, Session, Transport, Wake, WorkerPool,
+    clock,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
@@ -113,38 +114,38 @@ fn each_wake_of_another_thread_gives_a_turn() {
     }
 }
 
-/// An empty payload when a wire is up, then the payloads, then `None`.
+/// An empty payload when a connection is up, then the payloads, then `None`.
 type Heard = Option<Vec<u8>>;
 
 struct Payloads(Sender<Heard>);
 
-impl WireHandler for Payloads {
-    fn up(&self, _: WireId, _: Party, _: Party, _: ClusterId) {
+impl OutboundHandler for Payloads {
+    fn up(&self, _: OutboundId, _: Party, _: Party, _: ClusterId) {
         self.0.send(Some(Vec::new())).unwrap();
     }
 
-    fn received(&self, _: WireId, envelope: &Envelope<'_>) {
+    fn received(&self, _: OutboundId, envelope: &Envelope<'_>) {
         drop(self.0.send(Some(envelope.payload.to_vec())));
     }
 
-    fn down(&self, _: WireId, _: WireEnd) {
+    fn down(&self, _: OutboundId, _: OutboundEnd) {
         drop(self.0.send(None));
     }
 }
 
-/// A wire on a worker of `pool`: a function that sends a request, and what its handler hears.
-fn wire_to(
+/// A connection on a worker of `pool`: a function that sends a request, and what its handler hears.
+fn connection_to(
     server: &Server,
     pool: &WorkerPool,
     way: Way,
 ) -> (impl Fn(&[u8]) + use<>, Receiver<Heard>) {
-    let wiring = Wiring::on_worker(server.peer_identity(way), &pool.first_worker());
+    let driver = OutboundDriver::on_worker(server.peer_identity(way), &pool.first_worker());
     let (tell, heard) = channel();
-    let (handler, wire) = (Arc::new(Payloads(tell)), WireId { room: 1, number: 1 });
+    let (handler, connection) = (Arc::new(Payloads(tell)), OutboundId { room: 1, number: 1 });
     let (addresses, to) = (vec![server.address.to_string()], Party::NONE);
-    wiring.perform(
-        WireOutput::Connect {
-            wire,
+    driver.perform(
+        OutboundAction::Connect {
+            connection,
             addresses,
             to,
         },
@@ -153,13 +154,13 @@ fn wire_to(
     assert_eq!(heard.recv_timeout(PATIENCE), Ok(Some(Vec::new())));
     let send = move |payload: &[u8]| {
         let bytes = enveloped(Kind::StatusRequest, payload);
-        wiring.perform(WireOutput::Send { wire, bytes }, &handler);
+        driver.perform(OutboundAction::Send { connection, bytes }, &handler);
     };
     (send, heard)
 }
 
 #[test]
-fn a_wire_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_its_peer() {
+fn a_connection_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_its_peer() {
     for (transport, encrypted) in TRANSPORTS
         .into_iter()
         .flat_map(|by| [(by, false), (by, true)])
@@ -170,7 +171,7 @@ fn a_wire_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_its_pe
             transport,
         };
         let (server, pool) = (Server::start(way), WorkerPool::start(1, way.mode).unwrap());
-        let (send, heard) = wire_to(&server, &pool, way);
+        let (send, heard) = connection_to(&server, &pool, way);
         let next = || heard.recv_timeout(PATIENCE).unwrap();
         // More doorbells than a socket holds.
         for number in 0..1_000_u32 {

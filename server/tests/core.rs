@@ -7,8 +7,8 @@ mod stage;
 use std::time::Duration;
 
 use ramkeep_rpc::Batch;
-use ramkeep_rpc::wires::WireEnd;
-use ramkeep_server::core::{RECONNECT, ServerEnd, WirePurpose};
+use ramkeep_rpc::outbound::OutboundEnd;
+use ramkeep_server::core::{OutboundPurpose, RECONNECT, ServerEnd};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::{Refused, Request, Roles, ServerState, Symptom};
@@ -34,8 +34,8 @@ const DEAD: ServerId = ServerId(3);
 const SECOND: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(10);
 
-fn broken() -> WireEnd {
-    WireEnd::Closed("it broke".to_owned())
+fn broken() -> OutboundEnd {
+    OutboundEnd::Closed("it broke".to_owned())
 }
 
 #[test]
@@ -49,11 +49,11 @@ fn a_server_enlists_and_says_who_it_is_on_connections_made_anew() {
     assert_eq!((enlist.roles, enlist.frames), (BOTH, 16));
     assert_eq!(enlist.addresses, ["server-7"]);
     assert_eq!(stage.adopted, [ME]);
-    let [first, second] = &stage.take_connects(WirePurpose::Control)[..] else {
+    let [first, second] = &stage.take_connects(OutboundPurpose::Control)[..] else {
         panic!("one connection before it knew itself, one after");
     };
-    assert_eq!(stage.closed, [first.wire]);
-    assert_ne!(first.wire, second.wire);
+    assert_eq!(stage.closed, [first.connection]);
+    assert_ne!(first.connection, second.connection);
     let backup = stage.core.backup().unwrap().lock();
     assert_eq!(backup.server(), Some(ME));
 }
@@ -63,14 +63,14 @@ fn a_server_whose_coordinators_are_another_clusters_says_so_once_and_does_not_hu
     let other = ClusterId([9; 16]);
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
     stage.strangers = Some(other);
-    let wires: Vec<_> = stage.take_connects(WirePurpose::Control);
-    let wire = wires.last().unwrap().wire;
-    stage.down(wire, &broken());
+    let outbound: Vec<_> = stage.take_connects(OutboundPurpose::Control);
+    let connection = outbound.last().unwrap().connection;
+    stage.down(connection, &broken());
     stage.run(SECOND);
-    stage.take_connects(WirePurpose::Control);
+    stage.take_connects(OutboundPurpose::Control);
     stage.run(10 * SECOND);
     assert_eq!(stage.foreign, [other]);
-    let attempts = stage.take_connects(WirePurpose::Control).len();
+    let attempts = stage.take_connects(OutboundPurpose::Control).len();
     assert!((5..=20).contains(&attempts), "{attempts}");
     assert!(stage.ends.is_empty(), "it waits for its own");
     stage.strangers = None;
@@ -262,8 +262,8 @@ fn a_server_decided_crashed_ends_and_does_nothing_more() {
 #[test]
 fn a_backup_that_says_it_was_decided_crashed_ends_no_server() {
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-    let wire = stage.take_connects(WirePurpose::Links)[0].wire;
-    stage.up(wire, Party::server(OTHER));
+    let connection = stage.take_connects(OutboundPurpose::Links)[0].connection;
+    stage.up(connection, Party::server(OTHER));
     let link = stage.links().remove(0);
     let ack = ReplicateAck {
         segment: SegmentId(1),
@@ -312,43 +312,46 @@ fn reports_are_made_at_the_clusters_pace_or_as_the_lease_needs_them() {
 fn a_master_keeps_one_connection_to_every_living_backup() {
     let servers = [(ME.0, Up), (OTHER.0, Up), (DEAD.0, Crashed), (4, Joining)];
     let mut stage = Stage::enlisted(BOTH, 2, list(1, &servers));
-    let asked = stage.take_connects(WirePurpose::Links);
+    let asked = stage.take_connects(OutboundPurpose::Links);
     let to: Vec<Party> = asked.iter().map(|asked| asked.to).collect();
     assert_eq!(to, [OTHER, ServerId(4)].map(Party::server));
     stage.run(SECOND);
-    assert!(stage.take_connects(WirePurpose::Links).is_empty());
+    assert!(stage.take_connects(OutboundPurpose::Links).is_empty());
     asked
         .iter()
-        .for_each(|asked| stage.up(asked.wire, asked.to));
+        .for_each(|asked| stage.up(asked.connection, asked.to));
     assert_eq!(stage.links().len(), 2);
     // One breaks, and is made again after a rest, under a higher number.
     let first = stage.links().remove(0);
-    stage.down(asked[0].wire, &broken());
+    stage.down(asked[0].connection, &broken());
     assert!(*first.carrier.is_closed.lock());
     stage.run(RECONNECT - TICK);
-    assert!(stage.take_connects(WirePurpose::Links).is_empty());
+    assert!(stage.take_connects(OutboundPurpose::Links).is_empty());
     stage.run(TICK * 3);
-    let again = stage.take_connects(WirePurpose::Links).remove(0);
-    stage.up(again.wire, again.to);
-    assert!(again.wire.number > asked[1].wire.number);
+    let again = stage.take_connects(OutboundPurpose::Links).remove(0);
+    stage.up(again.connection, again.to);
+    assert!(again.connection.number > asked[1].connection.number);
     // Events of the previous connection do not affect the current one.
-    stage.down(asked[0].wire, &broken());
-    stage.up(asked[0].wire, asked[0].to);
+    stage.down(asked[0].connection, &broken());
+    stage.up(asked[0].connection, asked[0].to);
     let numbers: Vec<u64> = stage.links().iter().map(|link| link.number()).collect();
-    assert_eq!(numbers, [asked[1].wire.number, again.wire.number]);
+    assert_eq!(
+        numbers,
+        [asked[1].connection.number, again.connection.number]
+    );
     // Connections to crashed servers are closed.
     stage.list = list(2, &[(ME.0, Up), (OTHER.0, Crashed), (4, Up)]);
     stage.run(SECOND);
     assert_eq!(stage.links().len(), 1);
-    assert!(stage.closed.contains(&again.wire));
+    assert!(stage.closed.contains(&again.connection));
     assert!(*stage.carriers[2].is_closed.lock());
 }
 
 #[test]
 fn messages_of_all_sizes_are_certified() {
     let mut stage = Stage::enlisted(BOTH, 2, list(1, &[(ME.0, Up), (7, Up), (8, Up), (9, Up)]));
-    for asked in stage.take_connects(WirePurpose::Links).iter().rev() {
-        stage.up(asked.wire, asked.to);
+    for asked in stage.take_connects(OutboundPurpose::Links).iter().rev() {
+        stage.up(asked.connection, asked.to);
     }
     let (plane, links) = (stage.core.plane().unwrap().clone(), stage.links());
     let writer = || plane.master().store().writer();
@@ -430,24 +433,27 @@ fn recovering() -> Stage {
 #[test]
 fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
     let ends = [
-        WireEnd::Nobody,
+        OutboundEnd::Nobody,
         broken(),
-        WireEnd::Unclear("slow".to_owned()),
+        OutboundEnd::Unclear("slow".to_owned()),
     ];
     for end in ends {
         let mut stage = recovering();
-        let asked = stage.take_connects(WirePurpose::Fetches);
+        let asked = stage.take_connects(OutboundPurpose::Fetches);
         assert_eq!(asked.len(), 1);
         assert_eq!(asked[0].to, Party::server(OTHER));
-        stage.down(asked[0].wire, &end);
+        stage.down(asked[0].connection, &end);
         stage.run(SECOND);
-        assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
+        assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
     }
     // It hangs: the connection is given up, and made again.
     let mut stage = recovering();
-    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
-    stage.up(asked.wire, asked.to);
-    let request = stage.sent.iter().find(|sent| sent.wire == asked.wire);
+    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
+    stage.up(asked.connection, asked.to);
+    let request = stage
+        .sent
+        .iter()
+        .find(|sent| sent.connection == asked.connection);
     let request: BackupRequest = postcards::decode(&request.unwrap().payload).unwrap();
     let after = None;
     assert_eq!(
@@ -458,32 +464,36 @@ fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
         }
     );
     stage.run(SECOND * 2);
-    assert!(stage.closed.contains(&asked.wire));
-    assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
+    assert!(stage.closed.contains(&asked.connection));
+    assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
 }
 
 #[test]
 fn answers_that_make_no_sense_end_the_connection() {
     let mut stage = recovering();
-    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
-    stage.up(asked.wire, asked.to);
+    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
+    stage.up(asked.connection, asked.to);
     let sent = stage.sent.pop_back().unwrap();
-    stage.receive(asked.wire, sent.header.reply(Kind::BackupResponse), b"?");
-    assert!(stage.closed.contains(&asked.wire));
+    stage.receive(
+        asked.connection,
+        sent.header.reply(Kind::BackupResponse),
+        b"?",
+    );
+    assert!(stage.closed.contains(&asked.connection));
     stage.run(SECOND);
-    assert!(!stage.take_connects(WirePurpose::Fetches).is_empty());
+    assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
 }
 
 #[test]
 fn connections_for_recoveries_go_with_the_last_of_them() {
     let mut stage = recovering();
-    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
-    stage.up(asked.wire, asked.to);
+    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
+    stage.up(asked.connection, asked.to);
     let mut over = list(2, &[(OTHER.0, Up), (DEAD.0, Crashed)]);
     over.servers[1].recovered = true;
     stage.order(5, OrderCommand::UpdateServers(over));
     stage.run(TICK);
-    assert!(stage.closed.contains(&asked.wire));
+    assert!(stage.closed.contains(&asked.connection));
 }
 
 #[test]
@@ -493,7 +503,7 @@ fn what_its_own_backup_holds_is_answered_by_a_call() {
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
     stage.run(SECOND);
-    assert!(stage.take_connects(WirePurpose::Fetches).is_empty());
+    assert!(stage.take_connects(OutboundPurpose::Fetches).is_empty());
     // It has said that it has nothing: there is nobody else.
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
@@ -517,7 +527,7 @@ fn symptoms(stage: &mut Stage) -> Vec<Symptom> {
 /// Runs until somebody is probed over a new connection.
 fn probed(stage: &mut Stage) -> stage::Asked {
     for _ in 0..1_000 {
-        if let Some(asked) = stage.take_connects(WirePurpose::Probes).pop() {
+        if let Some(asked) = stage.take_connects(OutboundPurpose::Probes).pop() {
             assert_eq!(asked.to, Party::server(OTHER));
             return asked;
         }
@@ -530,41 +540,41 @@ fn probed(stage: &mut Stage) -> stage::Asked {
 fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
     let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
     let asked = probed(&mut stage);
-    stage.down(asked.wire, &WireEnd::Nobody);
+    stage.down(asked.connection, &OutboundEnd::Nobody);
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Refused]);
     // An inconclusive failure is noticed only by the timeout.
     let asked = probed(&mut stage);
-    stage.down(asked.wire, &WireEnd::Unclear("slow".to_owned()));
+    stage.down(asked.connection, &OutboundEnd::Unclear("slow".to_owned()));
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), []);
     stage.run(PROBE_INTERVAL / 2);
     assert_eq!(symptoms(&mut stage), [Symptom::Silent]);
     let asked = probed(&mut stage);
-    stage.up(asked.wire, asked.to);
-    stage.down(asked.wire, &broken());
+    stage.up(asked.connection, asked.to);
+    stage.down(asked.connection, &broken());
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
     // A server that answers is not reported, and is probed again on the same connection.
     let asked = probed(&mut stage);
     stage.sent.clear();
-    stage.up(asked.wire, asked.to);
+    stage.up(asked.connection, asked.to);
     for _ in 0..100 {
         stage.run(TICK);
         while let Some(sent) = stage.sent.pop_front() {
-            assert_eq!(sent.wire, asked.wire);
-            stage.receive(sent.wire, sent.header.reply(Kind::ProbeReply), &[]);
+            assert_eq!(sent.connection, asked.connection);
+            stage.receive(sent.connection, sent.header.reply(Kind::ProbeReply), &[]);
         }
     }
     assert_eq!(symptoms(&mut stage), []);
-    assert!(stage.take_connects(WirePurpose::Probes).is_empty());
+    assert!(stage.take_connects(OutboundPurpose::Probes).is_empty());
 }
 
 #[test]
 fn one_that_hangs_is_probed_by_one_probe_at_a_time() {
     let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
     let asked = probed(&mut stage);
-    stage.up(asked.wire, asked.to);
+    stage.up(asked.connection, asked.to);
     stage.run(SECOND / 2);
     assert_eq!(stage.sent.len(), 1);
     let told = symptoms(&mut stage);
@@ -574,10 +584,10 @@ fn one_that_hangs_is_probed_by_one_probe_at_a_time() {
 #[test]
 fn a_lost_link_to_a_backup_is_told_at_once() {
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-    let asked = stage.take_connects(WirePurpose::Links).remove(0);
-    stage.up(asked.wire, asked.to);
+    let asked = stage.take_connects(OutboundPurpose::Links).remove(0);
+    stage.up(asked.connection, asked.to);
     stage.requests.clear();
-    stage.down(asked.wire, &broken());
+    stage.down(asked.connection, &broken());
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
 }
@@ -585,12 +595,12 @@ fn a_lost_link_to_a_backup_is_told_at_once() {
 #[test]
 fn what_a_backup_answers_reaches_the_recovery() {
     let mut stage = recovering();
-    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
-    stage.up(asked.wire, asked.to);
+    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
+    stage.up(asked.connection, asked.to);
     let sent = stage.sent.pop_back().unwrap();
     let nothing = postcards::encode(&BackupResponse::Inventory(Vec::new()));
     stage.receive(
-        asked.wire,
+        asked.connection,
         sent.header.reply(Kind::BackupResponse),
         &nothing,
     );

@@ -6,8 +6,8 @@ mod stage;
 use std::time::Duration;
 
 use planted::Mutant;
-use ramkeep_rpc::wires::WireEnd;
-use ramkeep_server::core::WirePurpose;
+use ramkeep_rpc::outbound::OutboundEnd;
+use ramkeep_server::core::OutboundPurpose;
 use ramkeep_server::mutants;
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::ServerState;
@@ -50,12 +50,12 @@ fn an_order_under_an_old_ballot_is_carried_out() {
 fn a_link_of_an_older_life_is_kept() {
     fn takes_the_place_of_the_next() -> bool {
         let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-        let asked = stage.take_connects(WirePurpose::Links).remove(0);
-        stage.up(asked.wire, asked.to);
-        stage.down(asked.wire, &WireEnd::Closed(String::new()));
+        let asked = stage.take_connects(OutboundPurpose::Links).remove(0);
+        stage.up(asked.connection, asked.to);
+        stage.down(asked.connection, &OutboundEnd::Closed(String::new()));
         stage.run(Duration::from_millis(100));
-        let asked = stage.take_connects(WirePurpose::Links).remove(0);
-        stage.up(asked.wire, asked.to);
+        let asked = stage.take_connects(OutboundPurpose::Links).remove(0);
+        stage.up(asked.connection, asked.to);
         stage.carriers[1].sent.lock().is_empty()
     }
     let found = with_and_without(mutants::KEEP_OLD_LINK, takes_the_place_of_the_next);
@@ -81,10 +81,10 @@ fn waits(time: Duration) -> bool {
     let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
     stage.order(5, OrderCommand::Recover(recovery()));
     stage.run(Duration::from_millis(10));
-    let asked = stage.take_connects(WirePurpose::Fetches).remove(0);
-    stage.down(asked.wire, &WireEnd::Nobody);
+    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
+    stage.down(asked.connection, &OutboundEnd::Nobody);
     stage.run(time);
-    stage.take_connects(WirePurpose::Fetches).is_empty()
+    stage.take_connects(OutboundPurpose::Fetches).is_empty()
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_recovery_waits_for_a_fetch_that_was_lost() {
 }
 
 #[test]
-fn who_called_over_a_wire_that_has_ended_waits_as_long_as_for_an_answer() {
+fn who_called_over_a_connection_that_has_ended_waits_as_long_as_for_an_answer() {
     let found = with_and_without(ramkeep_rpc::mutants::FORGET_LOST_CALLS, || {
         waits(Duration::from_millis(500))
     });
@@ -144,15 +144,15 @@ fn a_server_goes_on_after_it_was_decided_crashed() {
 }
 
 #[test]
-fn a_broken_wire_to_a_backup_is_kept() {
+fn a_broken_connection_to_a_backup_is_kept() {
     fn is_kept() -> bool {
         let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-        let asked = stage.take_connects(WirePurpose::Links).remove(0);
-        stage.up(asked.wire, Party::server(OTHER));
-        stage.down(asked.wire, &WireEnd::Closed(String::new()));
+        let asked = stage.take_connects(OutboundPurpose::Links).remove(0);
+        stage.up(asked.connection, Party::server(OTHER));
+        stage.down(asked.connection, &OutboundEnd::Closed(String::new()));
         stage.run(Duration::from_secs(1));
-        stage.take_connects(WirePurpose::Links).is_empty()
+        stage.take_connects(OutboundPurpose::Links).is_empty()
     }
-    let found = with_and_without(ramkeep_rpc::mutants::KEEP_BROKEN_WIRE, is_kept);
+    let found = with_and_without(ramkeep_rpc::mutants::KEEP_BROKEN_CONNECTION, is_kept);
     assert_eq!(found, (true, false));
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. The waiting calls drive the timers of the conversation.
 //! 2. Dropping a call cancels its request.
-//! 3. Actions on wires run under the conversation's lock, so they keep their order.
+//! 3. Actions on connections run under the conversation's lock, so they keep their order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
-use ramkeep_rpc::{Address, Identity, PollMode, WireHandler, Wiring, clock};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
+use ramkeep_rpc::{Address, Identity, OutboundDriver, OutboundHandler, PollMode, clock};
 use ramkeep_wire::coordinator::{Request, Response};
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::{ClusterId, Micros, Party, ProtocolVersion};
@@ -37,15 +37,15 @@ struct SharedConversation {
     identity: Identity,
     state: Mutex<ConversationState>,
     /// Made by the first call, on its runtime.
-    wiring: OnceLock<Wiring>,
+    driver: OnceLock<OutboundDriver>,
     handler: Arc<ConversationHandler>,
     /// Notified after each input, because the next timeout may have changed.
     moved: Notify,
-    /// Set when the first wire is up.
+    /// Set when the first connection is up.
     has_connected: AtomicBool,
 }
 
-/// Passes the events of wires to the conversation, while that exists.
+/// Passes the events of connections to the conversation, while that exists.
 #[derive(Debug)]
 struct ConversationHandler(Weak<SharedConversation>);
 
@@ -74,7 +74,7 @@ impl Coordinators {
         let shared = Arc::new_cyclic(|shared| SharedConversation {
             identity,
             state: Mutex::new(state),
-            wiring: OnceLock::new(),
+            driver: OnceLock::new(),
             handler: Arc::new(ConversationHandler(shared.clone())),
             moved: Notify::new(),
             has_connected: AtomicBool::new(false),
@@ -201,12 +201,12 @@ impl SharedConversation {
         result
     }
 
-    fn perform(&self, output: WireOutput) {
-        let wiring = self.wiring.get_or_init(|| {
+    fn perform(&self, output: OutboundAction) {
+        let driver = self.driver.get_or_init(|| {
             let identity = self.identity.clone();
-            Wiring::new(identity, PollMode::Never, Handle::current())
+            OutboundDriver::new(identity, PollMode::Never, Handle::current())
         });
-        wiring.perform(output, &self.handler);
+        driver.perform(output, &self.handler);
     }
 }
 
@@ -218,19 +218,23 @@ impl ConversationHandler {
     }
 }
 
-impl WireHandler for ConversationHandler {
-    fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId) {
+impl OutboundHandler for ConversationHandler {
+    fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId) {
         if let Some(shared) = self.0.upgrade() {
             shared.has_connected.store(true, Ordering::Release);
         }
-        self.step(|state, now| state.asking.handle_up(now, wire, (local, peer), cluster));
+        self.step(|state, now| {
+            state
+                .asking
+                .handle_up(now, connection, (local, peer), cluster)
+        });
     }
 
-    fn received(&self, wire: WireId, envelope: &Envelope<'_>) {
-        self.step(|state, now| state.asking.handle_received(now, wire, envelope));
+    fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
+        self.step(|state, now| state.asking.handle_received(now, connection, envelope));
     }
 
-    fn down(&self, wire: WireId, end: WireEnd) {
-        self.step(|state, now| state.asking.handle_down(now, wire, &end));
+    fn down(&self, connection: OutboundId, end: OutboundEnd) {
+        self.step(|state, now| state.asking.handle_down(now, connection, &end));
     }
 }

@@ -23,7 +23,7 @@ const UNDER_WAY: usize = 6;
 const ASKED_AT_ONCE: usize = 100;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Wire {
+enum ConnectionState {
     None,
     Connecting,
     Up,
@@ -42,7 +42,7 @@ struct World {
     talk: Conversation<u64>,
     now: Micros,
     chance: u64,
-    wires: Vec<(Wire, u64)>,
+    connections: Vec<(ConnectionState, u64)>,
     requests: VecDeque<Sent>,
     responses: VecDeque<(usize, u64, u64, Response)>,
     /// The round in which each one led last, and whom it names otherwise.
@@ -90,7 +90,7 @@ impl World {
             talk: Conversation::new(Identity::new(None), Vec::new(), Sequencing::AwaitsLease),
             now: Micros(1_000),
             chance: seed,
-            wires: Vec::new(),
+            connections: Vec::new(),
             requests: VecDeque::new(),
             responses: VecDeque::new(),
             led: Vec::new(),
@@ -110,7 +110,7 @@ impl World {
         let known = 1 + world.below(count);
         let addresses = (0..known).map(|peer| format!("c:{peer}")).collect();
         world.talk = Conversation::new(Identity::new(None), addresses, Sequencing::AwaitsLease);
-        world.wires = vec![(Wire::None, 0); count];
+        world.connections = vec![(ConnectionState::None, 0); count];
         world.led = vec![0; count];
         world.named = vec![0; count];
         world.elect();
@@ -202,15 +202,15 @@ impl World {
     }
 
     fn connect(&mut self) {
-        for peer in 0..self.wires.len() {
-            if self.wires[peer].0 != Wire::Connecting {
+        for peer in 0..self.connections.len() {
+            if self.connections[peer].0 != ConnectionState::Connecting {
                 continue;
             }
             if self.one_in(4) {
-                self.wires[peer].0 = Wire::None;
+                self.connections[peer].0 = ConnectionState::None;
                 self.talk.link_down(self.now, peer, "refused");
             } else {
-                self.wires[peer].0 = Wire::Up;
+                self.connections[peer].0 = ConnectionState::Up;
                 self.talk.link_up(peer, CLUSTER);
             }
         }
@@ -218,9 +218,9 @@ impl World {
 
     /// A connection breaks: answers on it are lost, what was sent may still arrive.
     fn cut(&mut self) {
-        let peer = self.below(self.wires.len());
-        if self.wires[peer].0 == Wire::Up {
-            self.wires[peer] = (Wire::None, self.wires[peer].1 + 1);
+        let peer = self.below(self.connections.len());
+        if self.connections[peer].0 == ConnectionState::Up {
+            self.connections[peer] = (ConnectionState::None, self.connections[peer].1 + 1);
             self.talk.link_down(self.now, peer, "broken");
         }
     }
@@ -230,7 +230,7 @@ impl World {
         let Some(sent) = self.requests.pop_front() else {
             return;
         };
-        let broken = self.wires[sent.peer].1 != sent.life;
+        let broken = self.connections[sent.peer].1 != sent.life;
         if broken && self.one_in(2) {
             return;
         }
@@ -305,7 +305,7 @@ impl World {
         let Some((peer, life, correlation, response)) = self.responses.pop_front() else {
             return;
         };
-        if self.wires[peer].1 == life {
+        if self.connections[peer].1 == life {
             self.talk
                 .handle_response(self.now, peer, correlation, response);
         }
@@ -327,7 +327,7 @@ impl World {
 
     fn drain(&mut self) -> Result<(), String> {
         while let Some(peer) = self.talk.pop_closing() {
-            self.wires[peer] = (Wire::None, self.wires[peer].1 + 1);
+            self.connections[peer] = (ConnectionState::None, self.connections[peer].1 + 1);
             self.talk.link_closed(peer);
         }
         while let Some(answered) = self.talk.pop_answered() {
@@ -335,8 +335,8 @@ impl World {
         }
         while self.talk.pop_forgotten().is_some() {}
         while let Some(peer) = self.talk.ready(self.now) {
-            if self.wires[peer].0 != Wire::Up {
-                self.wires[peer].0 = Wire::Connecting;
+            if self.connections[peer].0 != ConnectionState::Up {
+                self.connections[peer].0 = ConnectionState::Connecting;
                 self.talk.connecting(peer);
                 continue;
             }
@@ -351,7 +351,7 @@ impl World {
         let correlation = filled.ok_or("who is ready has something to say")?;
         self.requests.push_back(Sent {
             peer,
-            life: self.wires[peer].1,
+            life: self.connections[peer].1,
             correlation,
             request: postcards::decode(&payload).unwrap(),
         });

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ramkeep_rpc::wires::{CallRules, Calls, WireRules};
+use ramkeep_rpc::outbound::{CallRules, Calls, OutboundRules};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::order::OrderCommand;
 
-/// The id space of wires to servers.
+/// The id space of connections to servers.
 const ROOM: u8 = 1;
 
 /// Most orders and questions in flight to one server. The core keeps the rest.
@@ -26,7 +26,7 @@ pub(super) enum Errand {
 
 /// An empty table of calls.
 pub(super) fn none() -> Calls<ServerId, Errand> {
-    let wires = WireRules {
+    let outbound = OutboundRules {
         // The core says when a server is probed again.
         rest: Duration::ZERO,
         max_waiting: MAX_IN_FLIGHT,
@@ -35,5 +35,5 @@ pub(super) fn none() -> Calls<ServerId, Errand> {
         patience: PATIENCE,
         max_in_flight: MAX_IN_FLIGHT,
     };
-    Calls::new(ROOM, wires, rules)
+    Calls::new(ROOM, outbound, rules)
 }

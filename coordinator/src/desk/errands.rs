@@ -1,14 +1,14 @@
-//! Orders and questions on their way to servers: one wire to each, made when first needed.
+//! Orders and questions on their way to servers: one connection to each, made when first needed.
 //!
 //! # Invariants
 //! 1. The core learns the outcome of every question, including its loss. Orders may be lost: the
 //!    core repeats them.
-//! 2. The core learns of a wire's end and its cause once, however many calls the wire carried.
-//! 3. There are no wires to servers that are not living.
+//! 2. The core learns of a connection's end and its cause once, however many calls the connection carried.
+//! 3. There are no connections to servers that are not living.
 //! 4. A full queue drops nothing silently. The core learns when an order finds no room, and when
 //!    there is room again.
 
-use ramkeep_rpc::wires::{CallLost, WireEnd, WireId};
+use ramkeep_rpc::outbound::{CallLost, OutboundEnd, OutboundId};
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::order::OrderReply;
@@ -52,9 +52,14 @@ impl Desk {
         }
     }
 
-    /// Handles a server's reply that came on a wire.
-    pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
-        let Some((server, errand)) = self.errands.handle_received(wire, envelope) else {
+    /// Handles a server's reply that came on a connection.
+    pub fn handle_received(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        envelope: &Envelope<'_>,
+    ) {
+        let Some((server, errand)) = self.errands.handle_received(connection, envelope) else {
             return;
         };
         let taken = match &errand {
@@ -76,10 +81,15 @@ impl Desk {
         self.has_room(now, server);
     }
 
-    /// Handles a wire that ended or could not connect. Returns false if it is not a wire to a
+    /// Handles a connection that ended or could not connect. Returns false if it is not a connection to a
     /// server.
-    pub(super) fn errands_ended(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> bool {
-        let Some(ended) = self.errands.handle_down(now, wire, end) else {
+    pub(super) fn errands_ended(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        end: &OutboundEnd,
+    ) -> bool {
+        let Some(ended) = self.errands.handle_down(now, connection, end) else {
             return false;
         };
         tracing::debug!(server = %ended.key, %end, "no connection with a server");
@@ -101,14 +111,14 @@ impl Desk {
         }
     }
 
-    /// Closes the wires to crashed servers. Returns false if the server list has not changed.
+    /// Closes the connections to crashed servers. Returns false if the server list has not changed.
     pub(super) fn forget_the_dead(&mut self, now: Micros) -> bool {
         let version = self.core.state().list_version();
         if std::mem::replace(&mut self.errands_of, version) == version {
             return false;
         }
         let state = self.core.state();
-        let known = self.errands.wires().keys().copied();
+        let known = self.errands.outbound().keys().copied();
         let dead: Vec<ServerId> = known.filter(|id| state.living(*id).is_err()).collect();
         for server in dead {
             self.crowded.remove(&server);

@@ -2,9 +2,9 @@
 //! calls to servers, and the lines to other coordinators.
 //!
 //! ```text
-//!  sessions' envelopes, what becomes of wires, disk, time
+//!  sessions' envelopes, what becomes of connections, disk, time
 //!      │                                         ▲
-//!      ▼                                         │ DeskOutput: persist, wires, replies
+//!      ▼                                         │ DeskOutput: persist, connections, replies
 //!  desk::Desk ──> core::Coordinator ──> Output ──┘
 //! ```
 //! Call any `handle_*`, then drain [`Desk::poll_output`]; call [`Desk::handle_tick`] at
@@ -31,7 +31,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_rpc::Proved;
-use ramkeep_rpc::wires::{Calls, WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{Calls, OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
 use ramkeep_wire::envelope::{Envelope, Kind};
@@ -59,7 +59,7 @@ pub enum DeskOutput {
     /// Write this to disk durably, then call [`Desk::handle_persisted`].
     Persist(DiskJob),
     /// Do this with a connection.
-    Wire(WireOutput),
+    Outbound(OutboundAction),
     /// Send an answer.
     Reply {
         /// The receiver.
@@ -101,7 +101,7 @@ pub struct Desk {
     errands: Calls<ServerId, Errand>,
     /// Servers whose queues had no room for an order.
     crowded: BTreeSet<ServerId>,
-    /// The list version at which wires to crashed servers were last closed.
+    /// The list version at which connections to crashed servers were last closed.
     errands_of: ListVersion,
     peers: PeerLines,
     maps: EncodedMap,
@@ -274,27 +274,27 @@ impl Desk {
         Ok(())
     }
 
-    /// A wire is up, between these parties.
-    pub fn handle_wire_up(&mut self, wire: WireId, local: Party, peer: Party) {
+    /// A connection is up, between these parties.
+    pub fn handle_outbound_up(&mut self, connection: OutboundId, local: Party, peer: Party) {
         if let Some(moved) = &mut self.moved {
-            if moved.is_there(wire, local, peer) {
+            if moved.is_there(connection, local, peer) {
                 self.last = Some(DeskEnd::Copy(moved.address().to_owned()));
             }
-        } else if !self.peers.handle_up(wire, local, peer) {
-            self.errands.handle_up(wire, local, peer);
+        } else if !self.peers.handle_up(connection, local, peer) {
+            self.errands.handle_up(connection, local, peer);
         }
     }
 
-    /// A wire has ended, or could not be made.
-    pub fn handle_wire_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) {
+    /// A connection has ended, or could not be made.
+    pub fn handle_outbound_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
         if let Some(moved) = &mut self.moved {
-            match moved.ended(now, wire, end) {
+            match moved.ended(now, connection, end) {
                 None => {}
                 Some(true) => self.last = Some(DeskEnd::Copy(moved.address().to_owned())),
                 Some(false) => self.finish_move_check(now),
             }
-        } else if !self.errands_ended(now, wire, end)
-            && let Some(gone) = self.peers.handle_down(now, wire, end)
+        } else if !self.errands_ended(now, connection, end)
+            && let Some(gone) = self.peers.handle_down(now, connection, end)
         {
             self.core.handle_peer_gone(now, gone);
         }
@@ -355,7 +355,7 @@ impl Desk {
                 // The check of the old address must connect with this cluster's id.
                 let cluster = self.know_cluster();
                 let moved = self.moved.as_mut();
-                let asks = || Some(DeskOutput::Wire(moved?.poll_output(now)?));
+                let asks = || Some(DeskOutput::Outbound(moved?.poll_output(now)?));
                 return cluster.or_else(asks);
             }
             if let Some(known) = self.know_servers() {
@@ -365,8 +365,8 @@ impl Desk {
             if let Some((session, bytes)) = self.callers.tell_version(self.core.ballot(), version) {
                 return Some(DeskOutput::Reply { session, bytes });
             }
-            if let Some(output) = self.poll_wires() {
-                return Some(DeskOutput::Wire(output));
+            if let Some(output) = self.poll_outbound() {
+                return Some(DeskOutput::Outbound(output));
             }
             match self.core.poll_output() {
                 Some(output) => {
@@ -419,9 +419,9 @@ impl Desk {
         self.core.handle_tick(now);
     }
 
-    fn poll_wires(&mut self) -> Option<WireOutput> {
+    fn poll_outbound(&mut self) -> Option<OutboundAction> {
         let output = self.peers.poll_output();
-        output.or_else(|| self.errands.wires().poll_output())
+        output.or_else(|| self.errands.outbound().poll_output())
     }
 
     fn pass_on(&mut self, now: Micros, output: CoreOutput) -> Option<DeskOutput> {

@@ -7,11 +7,13 @@
 
 use std::time::Duration;
 
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
+use ramkeep_rpc::outbound::{
+    OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
+};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
-/// The id space of the wire.
+/// The id space of the connection.
 const ROOM: u8 = 3;
 /// Without an answer in this time, the original counts as gone.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -21,21 +23,21 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) struct MoveCheck {
     me: PeerId,
     address: String,
-    wires: Wires<()>,
+    outbound: OutboundTable<()>,
     until: Option<Micros>,
 }
 
 impl MoveCheck {
     /// A check of the old `address`.
     pub(super) fn from(me: PeerId, address: String) -> Self {
-        let rules = WireRules {
+        let rules = OutboundRules {
             rest: PATIENCE,
             max_waiting: 0,
         };
         Self {
             me,
             address,
-            wires: Wires::new(ROOM, rules),
+            outbound: OutboundTable::new(ROOM, rules),
             until: None,
         }
     }
@@ -46,14 +48,14 @@ impl MoveCheck {
     }
 
     /// What must happen outside next.
-    pub(super) fn poll_output(&mut self, now: Micros) -> Option<WireOutput> {
+    pub(super) fn poll_output(&mut self, now: Micros) -> Option<OutboundAction> {
         if self.until.is_none() {
             self.until = Some(now + PATIENCE);
             let to = Party::coordinator(self.me);
             let addresses = [self.address.clone()];
-            self.wires.ensure(now, &(), &addresses, to);
+            self.outbound.ensure(now, &(), &addresses, to);
         }
-        self.wires.poll_output()
+        self.outbound.poll_output()
     }
 
     /// The deadline for an answer.
@@ -61,18 +63,23 @@ impl MoveCheck {
         self.until
     }
 
-    /// Whether the wire that came up leads to the original.
-    pub(super) fn is_there(&mut self, wire: WireId, local: Party, peer: Party) -> bool {
-        self.wires.handle_up(wire, local, peer).is_some()
+    /// Whether the connection that came up leads to the original.
+    pub(super) fn is_there(&mut self, connection: OutboundId, local: Party, peer: Party) -> bool {
+        self.outbound.handle_up(connection, local, peer).is_some()
     }
 
-    /// Whether a wire's end shows that the original runs. `None`: the wire is not this check's.
-    pub(super) fn ended(&mut self, now: Micros, wire: WireId, end: &WireEnd) -> Option<bool> {
-        self.wires.handle_down(now, wire)?;
+    /// Whether a connection's end shows that the original runs. `None`: the connection is not this check's.
+    pub(super) fn ended(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        end: &OutboundEnd,
+    ) -> Option<bool> {
+        self.outbound.handle_down(now, connection)?;
         // A process refuses like this only if it is the party that the hello asked for.
         Some(matches!(
             end,
-            WireEnd::Refused(Refusal::Busy | Refusal::Stopping)
+            OutboundEnd::Refused(Refusal::Busy | Refusal::Stopping)
         ))
     }
 }

@@ -11,12 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use paxos::limits::{MAX_BATCH_BYTES, MAX_COMMAND, MAX_IN_FLIGHT, PAGE_BYTES};
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
+use ramkeep_rpc::outbound::{
+    OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
+};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::MAX_PAYLOAD;
 use ramkeep_wire::{Micros, Party, PeerId, postcards};
 
-/// The id space of wires to coordinators.
+/// The id space of connections to coordinators.
 const ROOM: u8 = 2;
 /// Messages that wait while a connection is made; older ones go first.
 pub(super) const MAX_WAITING: usize = 64;
@@ -37,25 +39,25 @@ struct PeerLine {
     addresses: Vec<String>,
     /// When the last message was sent.
     used: Micros,
-    /// When its wire was last made.
+    /// When its connection was last made.
     made: Micros,
 }
 
 /// The lines.
 #[derive(Debug)]
 pub(super) struct PeerLines {
-    wires: Wires<PeerId>,
+    outbound: OutboundTable<PeerId>,
     lines: BTreeMap<PeerId, PeerLine>,
 }
 
 impl PeerLines {
     pub(super) fn new() -> Self {
-        let rules = WireRules {
+        let rules = OutboundRules {
             rest: RETRY,
             max_waiting: MAX_WAITING,
         };
         Self {
-            wires: Wires::new(ROOM, rules),
+            outbound: OutboundTable::new(ROOM, rules),
             lines: BTreeMap::new(),
         }
     }
@@ -71,7 +73,7 @@ impl PeerLines {
         if addresses.is_empty() {
             return tracing::debug!(%to, "a coordinator's address is unknown");
         }
-        // A wire tries the last first.
+        // A connection tries the last first.
         addresses.reverse();
         let made = self.lines.get(&to).map_or(now, |line| line.made);
         let line = PeerLine {
@@ -82,55 +84,55 @@ impl PeerLines {
         self.lines.insert(to, line);
         self.keep(now, to);
         let payload = postcards::encode(message);
-        if !self.wires.send(&to, Kind::Group, 0, &payload) {
+        if !self.outbound.send(&to, Kind::Group, 0, &payload) {
             tracing::debug!(%to, "a message to a coordinator is lost");
         }
     }
 
-    /// Connects a line, unless it has a wire or waits for a retry.
+    /// Connects a line, unless it has a connection or waits for a retry.
     fn keep(&mut self, now: Micros, to: PeerId) {
         let Some(line) = self.lines.get_mut(&to) else {
             return;
         };
-        let before = self.wires.wire(&to);
+        let before = self.outbound.connection(&to);
         let party = Party::coordinator(to);
-        self.wires.ensure(now, &to, &line.addresses, party);
-        if self.wires.wire(&to) != before {
+        self.outbound.ensure(now, &to, &line.addresses, party);
+        if self.outbound.connection(&to) != before {
             line.made = now;
         }
     }
 
-    /// Handles a wire that came up. Returns false if it is not a wire to a coordinator.
-    pub(super) fn handle_up(&mut self, wire: WireId, local: Party, peer: Party) -> bool {
-        self.wires.handle_up(wire, local, peer).is_some()
+    /// Handles a connection that came up. Returns false if it is not a connection to a coordinator.
+    pub(super) fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> bool {
+        self.outbound.handle_up(connection, local, peer).is_some()
     }
 
-    /// Handles a wire that ended or could not connect. Returns the coordinator if it is proved
+    /// Handles a connection that ended or could not connect. Returns the coordinator if it is proved
     /// absent.
     pub(super) fn handle_down(
         &mut self,
         now: Micros,
-        wire: WireId,
-        end: &WireEnd,
+        connection: OutboundId,
+        end: &OutboundEnd,
     ) -> Option<PeerId> {
-        let (to, _) = self.wires.handle_down(now, wire)?;
+        let (to, _) = self.outbound.handle_down(now, connection)?;
         tracing::debug!(%to, %end, "no connection with a coordinator");
         let line = self.lines.get(&to)?;
         if now.since(line.used) > FORGET_AFTER {
             self.lines.remove(&to);
-            self.wires.forget(&to);
+            self.outbound.forget(&to);
         } else if now.since(line.made) >= RETRY {
             // Reconnect at once after a lasting connection broke: that shows whether the process is
             // gone.
-            self.wires.forget(&to);
+            self.outbound.forget(&to);
             self.keep(now, to);
         }
-        (*end == WireEnd::Nobody).then_some(to)
+        (*end == OutboundEnd::Nobody).then_some(to)
     }
 
     /// Whether a line to this coordinator is up.
     pub(super) fn is_up(&self, peer: PeerId) -> bool {
-        self.wires.is_up(&peer)
+        self.outbound.is_up(&peer)
     }
 
     /// Reconnects the lines whose retry is due.
@@ -143,10 +145,10 @@ impl PeerLines {
 
     /// When the next retry is due.
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        self.wires.next_due()
+        self.outbound.next_due()
     }
 
-    pub(super) fn poll_output(&mut self) -> Option<WireOutput> {
-        self.wires.poll_output()
+    pub(super) fn poll_output(&mut self) -> Option<OutboundAction> {
+        self.outbound.poll_output()
     }
 }

@@ -1,4 +1,4 @@
-//! Holds the desk behind a mutex, and passes its outputs to sessions, wires and the journal.
+//! Holds the desk behind a mutex, and passes its outputs to sessions, connections and the journal.
 //!
 //! # Invariants
 //! 1. Outputs are carried out before the mutex is released, so they happen in order.
@@ -11,8 +11,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use ramkeep_rpc::wires::{WireEnd, WireId};
-use ramkeep_rpc::{Batch, Identity, Peer, Wake, WireHandler, Wiring, WorkerHandle, clock};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
+use ramkeep_rpc::{
+    Batch, Identity, OutboundDriver, OutboundHandler, Peer, Wake, WorkerHandle, clock,
+};
 use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
@@ -60,9 +62,9 @@ struct HubState {
 /// The desk with its sockets, timer and journal queue.
 pub(super) struct Hub {
     inner: Mutex<HubState>,
-    /// This hub, for the tasks of wires.
+    /// This hub, for the tasks of connections.
     me: Weak<Self>,
-    wiring: Wiring,
+    driver: OutboundDriver,
     identity: Identity,
     jobs: Sender<JournalJob>,
     closing: AtomicBool,
@@ -91,7 +93,7 @@ impl Hub {
                 ticked: Micros(0),
             }),
             me: me.clone(),
-            wiring: Wiring::on_worker(identity.clone(), worker),
+            driver: OutboundDriver::on_worker(identity.clone(), worker),
             identity,
             jobs: sender,
             closing: AtomicBool::new(false),
@@ -190,9 +192,9 @@ impl Hub {
         while let Some(output) = inner.desk.poll_output(clock::now) {
             match output {
                 DeskOutput::Persist(job) => self.job(JournalJob::Persist(job)),
-                DeskOutput::Wire(output) => {
+                DeskOutput::Outbound(output) => {
                     if let Some(me) = self.me.upgrade() {
-                        self.wiring.perform(output, &me);
+                        self.driver.perform(output, &me);
                     }
                 }
                 DeskOutput::Reply { session, bytes } => inner.reply(session, bytes),
@@ -296,16 +298,16 @@ impl HubState {
     }
 }
 
-impl WireHandler for Hub {
-    fn up(&self, wire: WireId, local: Party, peer: Party, _cluster: ClusterId) {
-        self.input(|desk, _| desk.handle_wire_up(wire, local, peer));
+impl OutboundHandler for Hub {
+    fn up(&self, connection: OutboundId, local: Party, peer: Party, _cluster: ClusterId) {
+        self.input(|desk, _| desk.handle_outbound_up(connection, local, peer));
     }
 
-    fn received(&self, wire: WireId, envelope: &Envelope<'_>) {
-        self.input(|desk, now| desk.handle_received(now, wire, envelope));
+    fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
+        self.input(|desk, now| desk.handle_received(now, connection, envelope));
     }
 
-    fn down(&self, wire: WireId, end: WireEnd) {
-        self.input(|desk, now| desk.handle_wire_down(now, wire, &end));
+    fn down(&self, connection: OutboundId, end: OutboundEnd) {
+        self.input(|desk, now| desk.handle_outbound_down(now, connection, &end));
     }
 }

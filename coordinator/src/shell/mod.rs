@@ -1,7 +1,7 @@
 //! The coordinator process: files, sockets and the clock around the desk.
 //!
 //! One mutex holds the desk. Each source of input (a connection's worker, the journal thread, the
-//! timer, a wire's task) locks it, calls the desk, and carries out the outputs. A separate thread
+//! timer, a connection's task) locks it, calls the desk, and carries out the outputs. A separate thread
 //! syncs the journal, so only answers that depend on the disk wait for it.
 //!
 //! # Invariants

@@ -1,4 +1,4 @@
-//! Worker threads. Each runs one event loop for its connections, wires and timers
+//! Worker threads. Each runs one event loop for its connections, connections and timers
 //! (`docs/design/017-event-loop.md`).
 
 mod alarm;

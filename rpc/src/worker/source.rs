@@ -5,7 +5,7 @@ use ramkeep_wire::Micros;
 use crate::service::PrefetchStep;
 use crate::socket::Socket;
 
-/// A connection, a wire or a timer. Its turn has these steps, none of which may block. The loop
+/// A connection, a connection or a timer. Its turn has these steps, none of which may block. The loop
 /// takes each step for a group of sources before it begins the next.
 pub(crate) trait EventSource: Send {
     /// The socket that the loop watches; always the same.

@@ -8,7 +8,9 @@ use ramkeep_backup::FrameStore;
 use ramkeep_control::Answered;
 use ramkeep_control::limits::MAX_ASKS;
 use ramkeep_master::core::Master;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput, WireRules, Wires};
+use ramkeep_rpc::outbound::{
+    OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
+};
 use ramkeep_wire::coordinator::{
     Answer, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
@@ -18,7 +20,7 @@ use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, ServerId};
 
 use super::fetching::Fetches;
 use super::interface::{
-    Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup, WirePurpose,
+    OutboundPurpose, Outlet, RequestPurpose, ServerConfig, ServerOutput, SharedBackup,
 };
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
@@ -60,7 +62,7 @@ pub(super) struct Enlisted<S, C> {
     /// The server list to whose backups all connections are up.
     connected: Option<ListVersion>,
     pumped: Micros,
-    links: Wires<ServerId>,
+    links: OutboundTable<ServerId>,
     probes: Probes,
     fetches: Fetches,
     /// Whether this server was decided crashed.
@@ -81,7 +83,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let renew = plane
             .as_ref()
             .and_then(|plane| plane.master().renew_every());
-        let links = WireRules {
+        let links = OutboundRules {
             rest: config.reconnect,
             // Nothing is sent before a connection is there.
             max_waiting: 0,
@@ -102,9 +104,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             calm_until: None,
             connected: None,
             pumped: now,
-            links: Wires::new(WirePurpose::Links as u8, links),
-            probes: Probes::new(WirePurpose::Probes as u8, me, config.seed),
-            fetches: Fetches::new(WirePurpose::Fetches as u8, me, config.scrub_every),
+            links: OutboundTable::new(OutboundPurpose::Links as u8, links),
+            probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
+            fetches: Fetches::new(OutboundPurpose::Fetches as u8, me, config.scrub_every),
             is_crashed: false,
         }
     }
@@ -221,8 +223,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let are_up = backups.iter().all(|(server, _)| links.is_up(server));
         self.connected = are_up.then_some(version);
         let is_current = |server: &ServerId, number| {
-            let wire = links.wire(server);
-            wire.is_some_and(|wire| wire.number == number)
+            let connection = links.connection(server);
+            connection.is_some_and(|connection| connection.number == number)
         };
         let is_over = |server, number| !is_current(&server, number);
         plane.links().remove(plane.master(), is_over);
@@ -324,22 +326,26 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn handle_up(
         &mut self,
         outlet: &mut Outlet,
-        room: WirePurpose,
-        wire: WireId,
+        room: OutboundPurpose,
+        connection: OutboundId,
         (local, peer): (Party, Party),
         carrier: impl FnOnce() -> Option<C>,
     ) {
         match room {
-            WirePurpose::Control => {}
-            WirePurpose::Probes => drop(self.probes.calls().handle_up(wire, local, peer)),
-            WirePurpose::Fetches => drop(self.fetches.calls().handle_up(wire, local, peer)),
-            WirePurpose::Links => {
-                let up = self.links.handle_up(wire, local, peer);
+            OutboundPurpose::Control => {}
+            OutboundPurpose::Probes => drop(self.probes.calls().handle_up(connection, local, peer)),
+            OutboundPurpose::Fetches => {
+                drop(self.fetches.calls().handle_up(connection, local, peer))
+            }
+            OutboundPurpose::Links => {
+                let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
                     && let Some(carrier) = carrier()
                 {
                     let master = plane.master();
-                    plane.links().add(master, server, wire.number, carrier);
+                    plane
+                        .links()
+                        .add(master, server, connection.number, carrier);
                     outlet.pump();
                 }
             }
@@ -350,19 +356,19 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: WirePurpose,
-        wire: WireId,
+        room: OutboundPurpose,
+        connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
         match room {
-            WirePurpose::Control | WirePurpose::Links => {}
-            WirePurpose::Probes => self.probes.handle_received(wire, envelope),
-            WirePurpose::Fetches => {
+            OutboundPurpose::Control | OutboundPurpose::Links => {}
+            OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
+            OutboundPurpose::Fetches => {
                 let Some(plane) = self.plane.clone() else {
                     return;
                 };
                 let master = plane.master();
-                let found = (self.fetches).handle_received(now, master, wire, envelope);
+                let found = (self.fetches).handle_received(now, master, connection, envelope);
                 if found {
                     outlet.pump();
                 }
@@ -375,30 +381,36 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: WirePurpose,
-        wire: WireId,
-        end: &WireEnd,
+        room: OutboundPurpose,
+        connection: OutboundId,
+        end: &OutboundEnd,
     ) {
         self.calm_until = None;
         match room {
-            WirePurpose::Control => {}
-            WirePurpose::Probes => self.probes.handle_down(now, wire, end),
-            WirePurpose::Fetches => {
+            OutboundPurpose::Control => {}
+            OutboundPurpose::Probes => self.probes.handle_down(now, connection, end),
+            OutboundPurpose::Fetches => {
                 let Some(plane) = self.plane.clone() else {
                     return;
                 };
                 let master = plane.master();
-                if self.fetches.handle_down(now, master, wire, end) {
+                if self.fetches.handle_down(now, master, connection, end) {
                     outlet.pump();
                 }
                 self.recover(now, master, outlet);
             }
-            WirePurpose::Links => self.backup_lost(outlet, now, wire, end),
+            OutboundPurpose::Links => self.backup_lost(outlet, now, connection, end),
         }
     }
 
-    fn backup_lost(&mut self, outlet: &mut Outlet, now: Micros, wire: WireId, end: &WireEnd) {
-        let Some((server, was_up)) = self.links.handle_down(now, wire) else {
+    fn backup_lost(
+        &mut self,
+        outlet: &mut Outlet,
+        now: Micros,
+        connection: OutboundId,
+        end: &OutboundEnd,
+    ) {
+        let Some((server, was_up)) = self.links.handle_down(now, connection) else {
             return;
         };
         self.connected = None;
@@ -407,16 +419,16 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         tracing::info!(%server, %end, "the connection to a backup broke");
         if let Some(plane) = &self.plane {
-            let is_it = |_, number| number == wire.number;
+            let is_it = |_, number| number == connection.number;
             plane.links().remove(plane.master(), is_it);
         }
         self.probes.handle_closed(server);
         outlet.pump();
     }
 
-    pub(super) fn poll_wire(&mut self) -> Option<WireOutput> {
+    pub(super) fn poll_outbound(&mut self) -> Option<OutboundAction> {
         let links = self.links.poll_output();
-        let probes = links.or_else(|| self.probes.calls().wires().poll_output());
-        probes.or_else(|| self.fetches.calls().wires().poll_output())
+        let probes = links.or_else(|| self.probes.calls().outbound().poll_output());
+        probes.or_else(|| self.fetches.calls().outbound().poll_output())
     }
 }

@@ -18,7 +18,7 @@ use ramkeep_master::recovery::gather::MAX_ASKS;
 use ramkeep_master::recovery::{
     AskId, ExtractName, FetchRequest, MAX_EXTRACTS, MAX_RECOVERIES, OFFER_AGAIN, RecoveryId,
 };
-use ramkeep_rpc::wires::{CallRules, Calls, WireEnd, WireId, WireRules};
+use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
@@ -37,7 +37,7 @@ const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_ASKS + MAX_EXTRACTS) + 1;
 /// Requests to the backup of this server that are answered in one go, of a quarter of a MiB each.
 const OWN_AT_A_TIME: usize = 4;
 /// No pause before reconnecting: a recovery has its own delay before a retry.
-const WIRES: WireRules = WireRules {
+const OUTBOUND: OutboundRules = OutboundRules {
     rest: Duration::ZERO,
     max_waiting: MAX_IN_FLIGHT,
 };
@@ -74,7 +74,7 @@ impl Fetches {
     pub(super) fn new(room: u8, me: ServerId, scrub_every: Duration) -> Self {
         Self {
             me,
-            calls: Calls::new(room, WIRES, CALLS),
+            calls: Calls::new(room, OUTBOUND, CALLS),
             own: VecDeque::new(),
             offer_at: None,
             scrub_every,
@@ -125,7 +125,7 @@ impl Fetches {
             let answered = (answered.response, answered.bytes);
             pump |= self.answer(now, master, by, Some(answered));
         }
-        self.close_idle_wires(master);
+        self.close_idle_connections(master);
         pump
     }
 
@@ -216,10 +216,10 @@ impl Fetches {
         &mut self,
         now: Micros,
         master: &Master,
-        wire: WireId,
+        connection: OutboundId,
         envelope: &Envelope<'_>,
     ) -> bool {
-        let Some((server, by)) = self.calls.handle_received(wire, envelope) else {
+        let Some((server, by)) = self.calls.handle_received(connection, envelope) else {
             return false;
         };
         if let FetchFor::Extract(id, name) = by {
@@ -244,10 +244,10 @@ impl Fetches {
         &mut self,
         now: Micros,
         master: &Master,
-        wire: WireId,
-        end: &WireEnd,
+        connection: OutboundId,
+        end: &OutboundEnd,
     ) -> bool {
-        let Some(ended) = self.calls.handle_down(now, wire, end) else {
+        let Some(ended) = self.calls.handle_down(now, connection, end) else {
             return false;
         };
         if !ended.calls.is_empty() {
@@ -289,10 +289,10 @@ impl Fetches {
     }
 
     /// Without a recovery only the connection that scrubbing used last is kept.
-    fn close_idle_wires(&mut self, master: &Master) {
+    fn close_idle_connections(&mut self, master: &Master) {
         if master.recoveries().is_idle() && self.own.is_empty() {
             let (calls, kept) = (&mut self.calls, self.scrubbed);
-            let idle: Vec<ServerId> = calls.wires().keys().copied().collect();
+            let idle: Vec<ServerId> = calls.outbound().keys().copied().collect();
             for server in idle.into_iter().filter(|server| *server != kept) {
                 // Open requests belong to a recovery that has ended.
                 calls.forget(&server);

@@ -9,7 +9,7 @@ use ramkeep_backup::{Backup, FramesError};
 use ramkeep_control::Asking;
 use ramkeep_master::recovery::{RecoveryId, Replayer};
 use ramkeep_master::store::StoreError;
-use ramkeep_rpc::wires::{WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundId};
 use ramkeep_wire::coordinator::{Refused, Roles};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{BootId, ClusterId, ServerId};
@@ -46,10 +46,10 @@ pub fn serves(roles: Roles) -> &'static [Kind] {
     &SERVES[..DATA_KINDS.len() + CONTROL_KINDS.len() + with_backup]
 }
 
-/// The purpose of a wire. Its number is the `room` of the wire's id.
+/// The purpose of a connection. Its number is the `room` of the connection's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum WirePurpose {
+pub enum OutboundPurpose {
     /// To coordinators.
     Control,
     /// For replication. Received envelopes go to [`BackupLinks`](super::BackupLinks).
@@ -60,13 +60,15 @@ pub enum WirePurpose {
     Fetches,
 }
 
-impl WirePurpose {
+impl OutboundPurpose {
     const ALL: [Self; 4] = [Self::Control, Self::Links, Self::Probes, Self::Fetches];
 
-    /// The purpose of one of this core's wires.
+    /// The purpose of one of this core's connections.
     #[must_use]
-    pub fn of(wire: WireId) -> Option<Self> {
-        Self::ALL.into_iter().find(|room| *room as u8 == wire.room)
+    pub fn of(connection: OutboundId) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|room| *room as u8 == connection.room)
     }
 }
 
@@ -94,8 +96,8 @@ pub struct ServerConfig {
 /// An action that the caller must perform.
 #[derive(Debug)]
 pub enum ServerOutput {
-    /// Act on a wire. Sends on [`WirePurpose::Links`] bypass this and use the carrier.
-    Wire(WireOutput),
+    /// Act on a connection. Sends on [`OutboundPurpose::Links`] bypass this and use the carrier.
+    Outbound(OutboundAction),
     /// Tell the operator that another cluster's coordinators answer at the configured addresses.
     /// The server waits for its own.
     Foreign {

@@ -30,7 +30,7 @@ use crate::mutants;
 /// segment's memory. Below, copying and summing again is cheaper.
 const SHARED_FROM: usize = 4 << 10;
 
-/// The transport to one backup: a socket, or a wire of the simulator. Clones share the connection.
+/// The transport to one backup: a socket, or a connection of the simulator. Clones share the connection.
 pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;
@@ -196,7 +196,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
 }
 
 impl<C> BackupLink<C> {
-    /// The number of the connection's wire.
+    /// The number of the connection's connection.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number

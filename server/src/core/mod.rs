@@ -12,7 +12,7 @@
 //! 2. Orders below the highest known ballot are refused, with or without a master.
 //! 3. The backup fences the crashed servers of a list before this server confirms the list (SAFETY
 //!    5).
-//! 4. Events of a replaced connection are ignored: wire numbers are never reused.
+//! 4. Events of a replaced connection are ignored: connection numbers are never reused.
 //! 5. Lock order: this core, then the backup, then the master.
 
 mod data;
@@ -29,8 +29,8 @@ mod server;
 
 pub use data::DataLine;
 pub use interface::{
-    CONTROL_KINDS, DATA_KINDS, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd, ServerOutput,
-    WirePurpose, serves,
+    CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd,
+    ServerOutput, serves,
 };
 pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use plane::DataPlane;

@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use ramkeep_rpc::wires::{CallLost, CallRules, Calls, EndedCalls, WireEnd, WireId, WireRules};
+use ramkeep_rpc::outbound::{
+    CallLost, CallRules, Calls, EndedCalls, OutboundEnd, OutboundId, OutboundRules,
+};
 use ramkeep_wire::coordinator::{Request, ServerList, Symptom};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, Party, ServerId};
@@ -17,7 +19,7 @@ use super::prober::{ProbeStep, Prober};
 /// A probe without an answer is abandoned after this time, long after [`Prober`] has noticed.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// At most one waiting probe for each server, and no pause before reconnecting.
-const WIRES: WireRules = WireRules {
+const OUTBOUND: OutboundRules = OutboundRules {
     rest: Duration::ZERO,
     max_waiting: 1,
 };
@@ -37,7 +39,7 @@ impl Probes {
     pub(super) fn new(room: u8, me: ServerId, seed: u64) -> Self {
         Self {
             prober: Prober::new(me, seed),
-            calls: Calls::new(room, WIRES, CALLS),
+            calls: Calls::new(room, OUTBOUND, CALLS),
         }
     }
 
@@ -52,7 +54,7 @@ impl Probes {
     /// Stops probing the servers that the list does not name as living.
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.prober.take_list(list);
-        let known: Vec<ServerId> = self.calls.wires().keys().copied().collect();
+        let known: Vec<ServerId> = self.calls.outbound().keys().copied().collect();
         for server in known {
             if !self.prober.knows(server) {
                 // The prober has forgotten these calls.
@@ -86,14 +88,14 @@ impl Probes {
         let _ = (self.calls).call(now, &server, addresses, to, Kind::Probe, &[], number);
     }
 
-    pub(super) fn handle_received(&mut self, wire: WireId, envelope: &Envelope<'_>) {
-        if let Some((_, number)) = self.calls.handle_received(wire, envelope) {
+    pub(super) fn handle_received(&mut self, connection: OutboundId, envelope: &Envelope<'_>) {
+        if let Some((_, number)) = self.calls.handle_received(connection, envelope) {
             self.prober.handle_answer(number);
         }
     }
 
-    pub(super) fn handle_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) {
-        let Some(ended) = self.calls.handle_down(now, wire, end) else {
+    pub(super) fn handle_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
+        let Some(ended) = self.calls.handle_down(now, connection, end) else {
             return;
         };
         if let Some(symptom) = symptom(&ended) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ramkeep_backup::FrameStore;
 use ramkeep_control::{Answered, Asking, Sequencing};
 use ramkeep_master::core::Master;
-use ramkeep_rpc::wires::{WireEnd, WireId};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{Identity, Proved, Wake};
 use ramkeep_wire::coordinator::{ServerEntry, ServerList};
 use ramkeep_wire::envelope::Envelope;
@@ -16,7 +16,7 @@ use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 use super::data::DataLine;
 use super::enlisted::Enlisted;
 use super::interface::{
-    Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup, WirePurpose,
+    OutboundPurpose, Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup,
 };
 use super::joining::{self, Joining};
 use super::links::LinkCarrier;
@@ -60,7 +60,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         if let Some(cluster) = backup.as_ref().and_then(of_frames) {
             identity.join(cluster);
         }
-        let (control, coordinators) = (WirePurpose::Control as u8, config.coordinators.clone());
+        let (control, coordinators) = (OutboundPurpose::Control as u8, config.coordinators.clone());
         let asking = Asking::new(control, identity.clone(), coordinators, Sequencing::AsGiven);
         Self {
             outlet: Outlet {
@@ -92,51 +92,58 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.handle_tick(now);
     }
 
-    /// Handles a wire that has connected. For a replication wire, `carrier` supplies the transport;
-    /// without one the wire is not used.
+    /// Handles a connection that has connected. For a replication connection, `carrier` supplies the transport;
+    /// without one the connection is not used.
     pub fn handle_up(
         &mut self,
         now: Micros,
-        wire: WireId,
+        connection: OutboundId,
         (local, peer): (Party, Party),
         cluster: ClusterId,
         carrier: impl FnOnce() -> Option<C>,
     ) {
-        match (WirePurpose::of(wire), &mut self.life) {
-            (Some(WirePurpose::Control), _) => {
+        match (OutboundPurpose::of(connection), &mut self.life) {
+            (Some(OutboundPurpose::Control), _) => {
                 let asking = &mut self.outlet.asking;
-                asking.handle_up(now, wire, (local, peer), cluster);
+                asking.handle_up(now, connection, (local, peer), cluster);
             }
             (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_up(&mut self.outlet, room, wire, (local, peer), carrier);
+                enlisted.handle_up(&mut self.outlet, room, connection, (local, peer), carrier);
             }
             _ => {}
         }
         self.finish_input(now);
     }
 
-    /// An envelope came on a wire that is not in [`WirePurpose::Links`].
-    pub fn handle_received(&mut self, now: Micros, wire: WireId, envelope: &Envelope<'_>) {
-        match (WirePurpose::of(wire), &mut self.life) {
-            (Some(WirePurpose::Control), _) => {
-                self.outlet.asking.handle_received(now, wire, envelope);
+    /// An envelope came on a connection that is not in [`OutboundPurpose::Links`].
+    pub fn handle_received(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        envelope: &Envelope<'_>,
+    ) {
+        match (OutboundPurpose::of(connection), &mut self.life) {
+            (Some(OutboundPurpose::Control), _) => {
+                self.outlet
+                    .asking
+                    .handle_received(now, connection, envelope);
             }
             (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_received(&mut self.outlet, now, room, wire, envelope);
+                enlisted.handle_received(&mut self.outlet, now, room, connection, envelope);
             }
             _ => {}
         }
         self.finish_input(now);
     }
 
-    /// A wire has ended, or could not be made.
-    pub fn handle_down(&mut self, now: Micros, wire: WireId, end: &WireEnd) {
-        match (WirePurpose::of(wire), &mut self.life) {
-            (Some(WirePurpose::Control), _) => {
-                self.outlet.asking.handle_down(now, wire, end);
+    /// A connection has ended, or could not be made.
+    pub fn handle_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
+        match (OutboundPurpose::of(connection), &mut self.life) {
+            (Some(OutboundPurpose::Control), _) => {
+                self.outlet.asking.handle_down(now, connection, end);
             }
             (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_down(&mut self.outlet, now, room, wire, end);
+                enlisted.handle_down(&mut self.outlet, now, room, connection, end);
             }
             _ => {}
         }
@@ -195,12 +202,12 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             return Some(output);
         }
         let asking = &mut self.outlet.asking;
-        let wire = match &mut self.life {
+        let connection = match &mut self.life {
             Life::Unborn | Life::Ended(_) => None,
             Life::Joining(_) => asking.poll_output(),
-            Life::Enlisted(enlisted) => asking.poll_output().or_else(|| enlisted.poll_wire()),
+            Life::Enlisted(enlisted) => asking.poll_output().or_else(|| enlisted.poll_outbound()),
         };
-        wire.map(ServerOutput::Wire)
+        connection.map(ServerOutput::Outbound)
     }
 
     /// This server, once it is enlisted.

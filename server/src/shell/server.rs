@@ -10,8 +10,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
-use ramkeep_rpc::wires::{WireEnd, WireId};
-use ramkeep_rpc::{Identity, Link, Proved, Wake, WireHandler, Wiring, WorkerHandle, clock};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
+use ramkeep_rpc::{
+    Identity, Link, OutboundDriver, OutboundHandler, Proved, Wake, WorkerHandle, clock,
+};
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
@@ -21,8 +23,8 @@ use tokio::sync::{SetOnce, mpsc};
 use super::threads::{Background, Threads};
 use super::{cleaning, memory};
 use crate::core::{
-    DataLine, DataPlane, LinkCarrier, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
-    ServerOutput, WirePurpose,
+    DataLine, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig,
+    ServerCore, ServerEnd, ServerOutput,
 };
 
 /// How often the resident memory of the process is measured.
@@ -52,7 +54,7 @@ pub enum BeginError {
     Random(getrandom::Error),
 }
 
-/// A server process, shared by its workers, its wires and its timer.
+/// A server process, shared by its workers, its connections and its timer.
 pub struct ServerShell {
     me: Weak<Self>,
     core: Mutex<ServerCore<MappedStore, Link>>,
@@ -60,7 +62,7 @@ pub struct ServerShell {
     plane: OnceLock<Arc<DataPlane<Link>>>,
     pub(super) backup: Option<BackupService>,
     pub(super) identity: Identity,
-    wiring: Wiring,
+    driver: OutboundDriver,
     worker: WorkerHandle,
     pub(super) background: Background,
     pub(super) threads: Arc<Threads>,
@@ -130,7 +132,7 @@ impl ServerShell {
             core: Mutex::new(core),
             plane: OnceLock::new(),
             backup,
-            wiring: Wiring::on_worker(identity.clone(), &worker),
+            driver: OutboundDriver::on_worker(identity.clone(), &worker),
             worker,
             identity,
             background: Background::default(),
@@ -240,7 +242,7 @@ impl ServerShell {
             return false;
         };
         match output {
-            ServerOutput::Wire(output) => self.wiring.perform(output, &me),
+            ServerOutput::Outbound(output) => self.driver.perform(output, &me),
             ServerOutput::Foreign { ours, theirs } => tracing::error!(
                 "the coordinators of this server's cluster {ours} are not there: those at their \
                  addresses are of cluster {theirs}. This server takes no part in that one and waits for \
@@ -298,20 +300,20 @@ impl ServerShell {
     }
 }
 
-impl WireHandler for ServerShell {
-    fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId) {
-        let carrier = || self.wiring.link(wire);
+impl OutboundHandler for ServerShell {
+    fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId) {
+        let carrier = || self.driver.link(connection);
         self.with_core(|core, now| {
-            core.handle_up(now, wire, (local, peer), cluster, carrier);
+            core.handle_up(now, connection, (local, peer), cluster, carrier);
         });
     }
 
-    fn received(&self, wire: WireId, envelope: &Envelope<'_>) {
-        if WirePurpose::of(wire) != Some(WirePurpose::Links) {
-            return self.with_core(|core, now| core.handle_received(now, wire, envelope));
+    fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
+        if OutboundPurpose::of(connection) != Some(OutboundPurpose::Links) {
+            return self.with_core(|core, now| core.handle_received(now, connection, envelope));
         }
         if let Some(plane) = self.plane.get()
-            && plane.handle_received(clock::now(), wire.number, envelope)
+            && plane.handle_received(clock::now(), connection.number, envelope)
         {
             self.acknowledged.store(true, Ordering::Relaxed);
         }
@@ -325,8 +327,8 @@ impl WireHandler for ServerShell {
         }
     }
 
-    fn down(&self, wire: WireId, end: WireEnd) {
-        self.with_core(|core, now| core.handle_down(now, wire, &end));
+    fn down(&self, connection: OutboundId, end: OutboundEnd) {
+        self.with_core(|core, now| core.handle_down(now, connection, &end));
     }
 }
 

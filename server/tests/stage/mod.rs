@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
 use ramkeep_rpc::Batch;
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_server::core::{
-    BackupLink, LinkCarrier, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore, ServerEnd,
-    ServerOutput, WirePurpose,
+    BackupLink, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore,
+    ServerEnd, ServerOutput,
 };
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
@@ -46,7 +46,7 @@ pub(crate) const ONLY_BACKUP: Roles = Roles {
 /// Notes what a master sends to a backup.
 #[derive(Clone, Debug)]
 pub(crate) struct Notes {
-    pub(crate) wire: WireId,
+    pub(crate) connection: OutboundId,
     pub(crate) sent: Arc<Mutex<VecDeque<Vec<u8>>>>,
     pub(crate) is_closed: Arc<Mutex<bool>>,
 }
@@ -67,15 +67,15 @@ impl LinkCarrier for Notes {
 /// A connection that the server asked for.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
-    pub(crate) room: WirePurpose,
-    pub(crate) wire: WireId,
+    pub(crate) room: OutboundPurpose,
+    pub(crate) connection: OutboundId,
     pub(crate) to: Party,
 }
 
 /// An envelope that the server sent, other than replication.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
-    pub(crate) wire: WireId,
+    pub(crate) connection: OutboundId,
     pub(crate) header: Header,
     pub(crate) payload: Vec<u8>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Stage {
     pub(crate) requests: Vec<Request>,
     pub(crate) connects: Vec<Asked>,
     pub(crate) sent: VecDeque<Sent>,
-    pub(crate) closed: Vec<WireId>,
+    pub(crate) closed: Vec<OutboundId>,
     pub(crate) adopted: Vec<ServerId>,
     /// The coordinators' cluster, if it is not the server's.
     pub(crate) strangers: Option<ClusterId>,
@@ -209,7 +209,7 @@ impl Stage {
     pub(crate) fn drain(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
-                ServerOutput::Wire(output) => self.handle_wire(output),
+                ServerOutput::Outbound(output) => self.handle_outbound(output),
                 ServerOutput::Foreign { theirs, .. } => self.foreign.push(theirs),
                 ServerOutput::Adopt { server } => self.adopted.push(server),
                 ServerOutput::Pump => {
@@ -222,31 +222,38 @@ impl Stage {
         }
     }
 
-    fn handle_wire(&mut self, output: WireOutput) {
+    fn handle_outbound(&mut self, output: OutboundAction) {
         match output {
-            WireOutput::Connect { wire, to, .. } => {
-                let room = WirePurpose::of(wire).unwrap();
-                self.connects.push(Asked { room, wire, to });
+            OutboundAction::Connect { connection, to, .. } => {
+                let room = OutboundPurpose::of(connection).unwrap();
+                self.connects.push(Asked {
+                    room,
+                    connection,
+                    to,
+                });
                 match self.strangers {
-                    _ if room != WirePurpose::Control => {}
-                    None => self.up(wire, LEADER),
+                    _ if room != OutboundPurpose::Control => {}
+                    None => self.up(connection, LEADER),
                     Some(cluster) => {
-                        let end = WireEnd::Refused(Refusal::Cluster(cluster));
-                        self.core.handle_down(self.now, wire, &end);
+                        let end = OutboundEnd::Refused(Refusal::Cluster(cluster));
+                        self.core.handle_down(self.now, connection, &end);
                     }
                 }
             }
-            WireOutput::Close { wire } => self.closed.push(wire),
-            WireOutput::Send { wire, bytes } => {
-                assert_ne!(WirePurpose::of(wire), Some(WirePurpose::Links));
+            OutboundAction::Close { connection } => self.closed.push(connection),
+            OutboundAction::Send { connection, bytes } => {
+                assert_ne!(
+                    OutboundPurpose::of(connection),
+                    Some(OutboundPurpose::Links)
+                );
                 let mut rest = &bytes[..];
                 while let Some((envelope, len)) = envelope::parse(rest).unwrap() {
                     let (header, payload) = (envelope.header, envelope.payload.to_vec());
                     rest = &rest[len..];
                     match header.kind {
-                        Kind::CoordinatorRequest => self.lead(wire, header, &payload),
+                        Kind::CoordinatorRequest => self.lead(connection, header, &payload),
                         _ => self.sent.push_back(Sent {
-                            wire,
+                            connection,
                             header,
                             payload,
                         }),
@@ -256,7 +263,7 @@ impl Stage {
         }
     }
 
-    fn lead(&mut self, wire: WireId, header: Header, payload: &[u8]) {
+    fn lead(&mut self, connection: OutboundId, header: Header, payload: &[u8]) {
         let request: Request = postcards::decode(payload).unwrap();
         let answer = match (&self.refuses, &request) {
             (Some(refused), _) => Answer::Refused(refused.clone()),
@@ -280,7 +287,11 @@ impl Stage {
         self.requests.push(request);
         let ballot = self.ballot;
         let payload = postcards::encode(&Response::new(ballot, answer));
-        self.receive(wire, header.reply(Kind::CoordinatorResponse), &payload);
+        self.receive(
+            connection,
+            header.reply(Kind::CoordinatorResponse),
+            &payload,
+        );
     }
 
     fn me(&self) -> Party {
@@ -288,33 +299,34 @@ impl Stage {
     }
 
     /// A connection is there.
-    pub(crate) fn up(&mut self, wire: WireId, peer: Party) {
+    pub(crate) fn up(&mut self, connection: OutboundId, peer: Party) {
         let carrier = Notes {
-            wire,
+            connection,
             sent: Arc::default(),
             is_closed: Arc::default(),
         };
         let (now, me) = (self.now, self.me());
         let mut taken = None;
-        self.core.handle_up(now, wire, (me, peer), CLUSTER, || {
-            taken = Some(carrier.clone());
-            Some(carrier)
-        });
+        self.core
+            .handle_up(now, connection, (me, peer), CLUSTER, || {
+                taken = Some(carrier.clone());
+                Some(carrier)
+            });
         self.carriers.extend(taken);
         self.drain();
     }
 
     /// A connection has ended, or could not be made.
-    pub(crate) fn down(&mut self, wire: WireId, end: &WireEnd) {
-        self.core.handle_down(self.now, wire, end);
+    pub(crate) fn down(&mut self, connection: OutboundId, end: &OutboundEnd) {
+        self.core.handle_down(self.now, connection, end);
         self.drain();
     }
 
-    pub(crate) fn receive(&mut self, wire: WireId, header: Header, payload: &[u8]) {
+    pub(crate) fn receive(&mut self, connection: OutboundId, header: Header, payload: &[u8]) {
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, header, payload);
         let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
-        self.core.handle_received(self.now, wire, &envelope);
+        self.core.handle_received(self.now, connection, &envelope);
         self.drain();
     }
 
@@ -347,7 +359,7 @@ impl Stage {
     }
 
     /// The connections with this purpose that were requested since the last call.
-    pub(crate) fn take_connects(&mut self, room: WirePurpose) -> Vec<Asked> {
+    pub(crate) fn take_connects(&mut self, room: OutboundPurpose) -> Vec<Asked> {
         let (taken, left) = std::mem::take(&mut self.connects)
             .into_iter()
             .partition(|asked| asked.room == room);

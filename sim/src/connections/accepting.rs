@@ -16,7 +16,7 @@ impl Connections {
     pub fn peer(&self, inbound: ConnectionId) -> Option<Party> {
         match self.ends.get(&inbound)? {
             Endpoint::Inbound { peer } => Some(*peer),
-            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Wire { .. } => None,
+            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Outbound { .. } => None,
         }
     }
 

@@ -5,46 +5,51 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ramkeep_rpc::wires::{WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundId};
 use ramkeep_server::core::LinkCarrier;
 
-/// Carries envelopes over a wire.
+/// Carries envelopes over a connection.
 #[derive(Clone, Debug)]
-pub struct WireCarrier {
-    wire: WireId,
+pub struct OutboundCarrier {
+    outbound: OutboundId,
     carried: Carried,
 }
 
 /// Sends and closes that the process has not performed yet. Clones share the queue.
 #[derive(Clone, Debug, Default)]
-pub struct Carried(Arc<Mutex<VecDeque<WireOutput>>>);
+pub struct Carried(Arc<Mutex<VecDeque<OutboundAction>>>);
 
 impl Carried {
-    /// A carrier for a wire that is up.
+    /// A carrier for a connection that is up.
     #[must_use]
-    pub fn over(&self, wire: WireId) -> WireCarrier {
+    pub fn over(&self, outbound: OutboundId) -> OutboundCarrier {
         let carried = self.clone();
-        WireCarrier { wire, carried }
+        OutboundCarrier { outbound, carried }
     }
 
     /// Takes the next queued action.
     #[must_use]
-    pub fn pop(&self) -> Option<WireOutput> {
+    pub fn pop(&self) -> Option<OutboundAction> {
         self.0.lock().pop_front()
     }
 }
 
-impl LinkCarrier for WireCarrier {
+impl LinkCarrier for OutboundCarrier {
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let (wire, mut bytes) = (self.wire, Vec::new());
+        let (outbound, mut bytes) = (self.outbound, Vec::new());
         build(&mut bytes);
-        let send = WireOutput::Send { wire, bytes };
+        let send = OutboundAction::Send {
+            connection: outbound,
+            bytes,
+        };
         self.carried.0.lock().push_back(send);
         true
     }
 
     fn close(&self) {
-        let close = WireOutput::Close { wire: self.wire };
+        let close = OutboundAction::Close {
+            connection: self.outbound,
+        };
         self.carried.0.lock().push_back(close);
     }
 }

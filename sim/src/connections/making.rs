@@ -1,6 +1,6 @@
-//! Wires: the connections that a process makes.
+//! The connections that a process makes.
 
-use ramkeep_rpc::wires::{Attempt, Reach, WireEnd, WireId};
+use ramkeep_rpc::outbound::{Attempt, OutboundEnd, OutboundId, Reach};
 use ramkeep_rpc::{Batch, Closed, Expect, Handshake, Opened, Proved, hand_over};
 use ramkeep_wire::Party;
 
@@ -9,91 +9,101 @@ use super::table::Connections;
 use crate::context::Context;
 use crate::network::{ConnectionId, Unmade};
 
-/// The [`WireId::room`] of the wires that [`Connections::connect`] makes.
+/// The [`OutboundId::room`] of the connections that [`Connections::connect`] makes.
 const PLAIN_ROOM: u8 = u8::MAX;
 
 impl Connections {
-    /// Connects to `to` (`NONE`: any peer) at one of these addresses. The wire belongs to no wire
+    /// Connects to `to` (`NONE`: any peer) at one of these addresses. The connection belongs to no outbound
     /// table.
     pub fn connect(
         &mut self,
         context: &mut Context<'_>,
         addresses: Vec<String>,
         to: Party,
-    ) -> WireId {
+    ) -> OutboundId {
         self.last_plain += 1;
-        let wire = WireId {
+        let outbound = OutboundId {
             room: PLAIN_ROOM,
             number: self.last_plain,
         };
-        self.make(context, wire, addresses, to);
-        wire
+        self.make(context, outbound, addresses, to);
+        outbound
     }
 
     pub(super) fn make(
         &mut self,
         context: &mut Context<'_>,
-        wire: WireId,
+        outbound: OutboundId,
         addresses: Vec<String>,
         to: Party,
     ) {
-        assert!(!self.wires.contains_key(&wire), "no wire is made twice");
-        self.try_next(context, wire, Reach::new(addresses, to), to);
+        assert!(
+            !self.made.contains_key(&outbound),
+            "no connection is made twice"
+        );
+        self.try_next(context, outbound, Reach::new(addresses, to), to);
     }
 
-    /// Sends envelopes on a wire that is up.
-    pub fn send(&mut self, context: &mut Context<'_>, wire: WireId, bytes: &[u8]) {
-        if let Some(connection) = self.connection(wire) {
+    /// Sends envelopes on a connection that is up.
+    pub fn send(&mut self, context: &mut Context<'_>, outbound: OutboundId, bytes: &[u8]) {
+        if let Some(connection) = self.connection(outbound) {
             context.send(connection, bytes);
         }
     }
 
-    /// Closes a wire, or stops making it.
-    pub fn close(&mut self, context: &mut Context<'_>, wire: WireId) {
-        if let Some(Making { connection, .. }) = self.wires.remove(&wire) {
+    /// Closes a connection, or stops making it.
+    pub fn close(&mut self, context: &mut Context<'_>, outbound: OutboundId) {
+        if let Some(Making { connection, .. }) = self.made.remove(&outbound) {
             self.take_end(connection);
             context.close(connection);
         }
-        // Drop a `Down` event that is still queued for this wire.
-        self.news
-            .retain(|news| !matches!(news, Happening::Down { wire: down, .. } if *down == wire));
+        // Drop a `Down` event that is still queued for this connection.
+        self.news.retain(
+            |news| !matches!(news, Happening::Down { outbound: down, .. } if *down == outbound),
+        );
     }
 
-    /// The connection under a wire that is up.
+    /// The network connection under an outbound connection that is up.
     #[must_use]
-    pub fn connection(&self, wire: WireId) -> Option<ConnectionId> {
-        let connection = self.wires.get(&wire)?.connection;
+    pub fn connection(&self, outbound: OutboundId) -> Option<ConnectionId> {
+        let connection = self.made.get(&outbound)?.connection;
         match self.ends.get(&connection)? {
-            Endpoint::Wire { .. } => Some(connection),
+            Endpoint::Outbound { .. } => Some(connection),
             Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Inbound { .. } => None,
         }
     }
 
-    fn try_next(&mut self, context: &mut Context<'_>, wire: WireId, mut reach: Reach, to: Party) {
+    fn try_next(
+        &mut self,
+        context: &mut Context<'_>,
+        outbound: OutboundId,
+        mut reach: Reach,
+        to: Party,
+    ) {
         match reach.next_address() {
             Ok(address) => {
                 let connection = context.connect(&address);
-                self.ends.insert(connection, Endpoint::Asked(wire));
+                self.ends.insert(connection, Endpoint::Asked(outbound));
                 let making = Making {
                     reach,
                     to,
                     connection,
                 };
-                self.wires.insert(wire, making);
+                self.made.insert(outbound, making);
             }
-            Err(end) => self.news.push(Happening::Down { wire, end }),
+            Err(end) => self.news.push(Happening::Down { outbound, end }),
         }
     }
 
     pub(super) fn attempt_failed(
         &mut self,
         context: &mut Context<'_>,
-        wire: WireId,
+        outbound: OutboundId,
         attempt: Attempt,
     ) {
-        if let Some(Making { mut reach, to, .. }) = self.wires.remove(&wire) {
+        if let Some(Making { mut reach, to, .. }) = self.made.remove(&outbound) {
             reach.failed(attempt);
-            self.try_next(context, wire, reach, to);
+            self.try_next(context, outbound, reach, to);
         }
     }
 
@@ -103,39 +113,47 @@ impl Connections {
         connection: ConnectionId,
         why: Unmade,
     ) {
-        if let Some(Endpoint::Asked(wire)) = self.take_end(connection) {
+        if let Some(Endpoint::Asked(outbound)) = self.take_end(connection) {
             let attempt = match why {
                 Unmade::PortRefuses => Attempt::NobodyListens("connection refused".to_owned()),
                 Unmade::NoAnswer => Attempt::Failed("no answer".to_owned()),
             };
-            self.attempt_failed(context, wire, attempt);
+            self.attempt_failed(context, outbound, attempt);
         }
     }
 
     /// The network has made a connection: this process says hello.
     pub(super) fn network_answered(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
-        let Some(Endpoint::Asked(wire)) = self.ends.get(&connection) else {
+        let Some(Endpoint::Asked(outbound)) = self.ends.get(&connection) else {
             return;
         };
-        let wire = *wire;
-        let to = self.wires.get(&wire).map_or(Party::NONE, |wire| wire.to);
+        let outbound = *outbound;
+        let to = self
+            .made
+            .get(&outbound)
+            .map_or(Party::NONE, |outbound| outbound.to);
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
         let handshake = Handshake::connect(&self.identity, Proved::Trusted, to, nonce, &mut out);
         context.send(connection, &out);
         self.shake(
             context,
             connection,
-            HandshakeSide::Connecting(wire),
+            HandshakeSide::Connecting(outbound),
             handshake,
         );
     }
 
-    pub(super) fn is_up(&mut self, connection: ConnectionId, wire: WireId, opened: &Opened) {
+    pub(super) fn is_up(
+        &mut self,
+        connection: ConnectionId,
+        outbound: OutboundId,
+        opened: &Opened,
+    ) {
         let expect = Expect::made(opened.local, opened.peer);
         self.ends
-            .insert(connection, Endpoint::Wire { wire, expect });
+            .insert(connection, Endpoint::Outbound { outbound, expect });
         self.news.push(Happening::Up {
-            wire,
+            outbound,
             local: opened.local,
             peer: opened.peer,
             cluster: opened.cluster,
@@ -146,7 +164,7 @@ impl Connections {
         &mut self,
         context: &mut Context<'_>,
         connection: ConnectionId,
-        wire: WireId,
+        outbound: OutboundId,
         expect: Expect,
         bytes: &[u8],
     ) {
@@ -155,7 +173,7 @@ impl Connections {
         assert!(count <= 1, "the network carries one envelope");
         if count == 1 {
             let bytes = bytes.to_vec();
-            self.news.push(Happening::Received { wire, bytes });
+            self.news.push(Happening::Received { outbound, bytes });
         }
         if let Some(end) = end {
             if let Some(refusal) = end.farewell() {
@@ -165,14 +183,14 @@ impl Connections {
             }
             context.close(connection);
             self.take_end(connection);
-            self.is_down(wire, &end);
+            self.is_down(outbound, &end);
         }
     }
 
-    /// Reports the end of a wire that was up.
-    pub(super) fn is_down(&mut self, wire: WireId, why: &Closed) {
-        self.wires.remove(&wire);
-        let end = WireEnd::Closed(why.to_string());
-        self.news.push(Happening::Down { wire, end });
+    /// Reports the end of a connection that was up.
+    pub(super) fn is_down(&mut self, outbound: OutboundId, why: &Closed) {
+        self.made.remove(&outbound);
+        let end = OutboundEnd::Closed(why.to_string());
+        self.news.push(Happening::Down { outbound, end });
     }
 }

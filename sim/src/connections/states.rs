@@ -1,6 +1,6 @@
 //! The events and states of connections.
 
-use ramkeep_rpc::wires::{Reach, WireEnd, WireId};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId, Reach};
 use ramkeep_rpc::{Expect, Handshake};
 use ramkeep_wire::{ClusterId, Micros, Party, ProtocolVersion};
 
@@ -9,10 +9,10 @@ use crate::network::ConnectionId;
 /// An event on one of a process's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happening {
-    /// A wire has finished its handshake.
+    /// A connection has finished its handshake.
     Up {
-        /// The wire.
-        wire: WireId,
+        /// The connection.
+        outbound: OutboundId,
         /// This process, as it said hello.
         local: Party,
         /// The peer.
@@ -20,19 +20,19 @@ pub enum Happening {
         /// The cluster, as either side knew it; zero if neither did.
         cluster: ClusterId,
     },
-    /// An envelope came on a wire.
+    /// An envelope came on a connection.
     Received {
-        /// The wire.
-        wire: WireId,
+        /// The connection.
+        outbound: OutboundId,
         /// The envelope.
         bytes: Vec<u8>,
     },
-    /// A wire has ended, or could not be made.
+    /// A connection has ended, or could not be made.
     Down {
-        /// The wire.
-        wire: WireId,
+        /// The connection.
+        outbound: OutboundId,
         /// Why.
-        end: WireEnd,
+        end: OutboundEnd,
     },
     /// A peer has connected and finished its handshake.
     Accepted {
@@ -65,7 +65,7 @@ pub enum Happening {
 #[derive(Debug)]
 pub(super) enum Endpoint {
     /// The network has not answered yet.
-    Asked(WireId),
+    Asked(OutboundId),
     /// The handshake is under way.
     Shaking {
         side: HandshakeSide,
@@ -73,7 +73,10 @@ pub(super) enum Endpoint {
         until: Micros,
     },
     /// Made by this process, and open.
-    Wire { wire: WireId, expect: Expect },
+    Outbound {
+        outbound: OutboundId,
+        expect: Expect,
+    },
     /// Accepted, from a known peer.
     Inbound { peer: Party },
 }
@@ -81,11 +84,11 @@ pub(super) enum Endpoint {
 /// Which side of a handshake this process is.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum HandshakeSide {
-    Connecting(WireId),
+    Connecting(OutboundId),
     Accepting,
 }
 
-/// A wire that is connecting or up.
+/// A connection that is connecting or up.
 #[derive(Debug)]
 pub(super) struct Making {
     pub(super) reach: Reach,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_rpc::hello::HANDSHAKE_DEADLINE;
-use ramkeep_rpc::wires::{Attempt, WireId, WireOutput};
+use ramkeep_rpc::outbound::{Attempt, OutboundAction, OutboundId};
 use ramkeep_rpc::{Closed, Handshake, HelloError, Identity, Opened};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
@@ -18,8 +18,8 @@ use crate::network::{ConnectionId, NetEvent};
 pub struct Connections {
     pub(super) identity: Identity,
     pub(super) serves: &'static [Kind],
-    /// Wires that are being made or up.
-    pub(super) wires: BTreeMap<WireId, Making>,
+    /// Outbound connections that are being made or up.
+    pub(super) made: BTreeMap<OutboundId, Making>,
     pub(super) ends: BTreeMap<ConnectionId, Endpoint>,
     /// When handshakes are given up.
     deadlines: BTreeSet<(Micros, ConnectionId)>,
@@ -36,7 +36,7 @@ impl Connections {
         Self {
             identity,
             serves,
-            wires: BTreeMap::new(),
+            made: BTreeMap::new(),
             ends: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             news: Vec::new(),
@@ -51,15 +51,20 @@ impl Connections {
     }
 
     /// Performs a core's request to connect, send or close.
-    pub fn perform(&mut self, context: &mut Context<'_>, output: WireOutput) {
+    pub fn perform(&mut self, context: &mut Context<'_>, output: OutboundAction) {
         match output {
-            WireOutput::Connect {
-                wire,
+            OutboundAction::Connect {
+                connection: outbound,
                 addresses,
                 to,
-            } => self.make(context, wire, addresses, to),
-            WireOutput::Send { wire, bytes } => self.send(context, wire, &bytes),
-            WireOutput::Close { wire } => self.close(context, wire),
+            } => self.make(context, outbound, addresses, to),
+            OutboundAction::Send {
+                connection: outbound,
+                bytes,
+            } => self.send(context, outbound, &bytes),
+            OutboundAction::Close {
+                connection: outbound,
+            } => self.close(context, outbound),
         }
     }
 
@@ -107,8 +112,8 @@ impl Connections {
 
     /// Closes all connections. Accepted peers are told that the process stops.
     pub fn stop(&mut self, context: &mut Context<'_>) {
-        for wire in self.wires.keys().copied().collect::<Vec<_>>() {
-            self.close(context, wire);
+        for outbound in self.made.keys().copied().collect::<Vec<_>>() {
+            self.close(context, outbound);
         }
         for connection in self.ends.keys().copied().collect::<Vec<_>>() {
             self.refuse_inbound(context, connection, &Refusal::Stopping);
@@ -155,9 +160,9 @@ impl Connections {
                     Err(error) => self.handshake_failed(context, connection, side, &error),
                 }
             }
-            Some(Endpoint::Wire { wire, expect }) => {
-                let (wire, expect) = (*wire, *expect);
-                self.received(context, connection, wire, expect, bytes);
+            Some(Endpoint::Outbound { outbound, expect }) => {
+                let (outbound, expect) = (*outbound, *expect);
+                self.received(context, connection, outbound, expect, bytes);
             }
             Some(Endpoint::Inbound { peer }) => {
                 let peer = *peer;
@@ -171,7 +176,7 @@ impl Connections {
         assert!(opened.rest.is_empty(), "the network carries one envelope");
         self.take_end(connection);
         match side {
-            HandshakeSide::Connecting(wire) => self.is_up(connection, wire, opened),
+            HandshakeSide::Connecting(outbound) => self.is_up(connection, outbound, opened),
             HandshakeSide::Accepting => self.is_accepted(connection, opened),
         }
     }
@@ -192,7 +197,7 @@ impl Connections {
     /// Handles a connection that failed before it opened.
     fn not_opened(&mut self, context: &mut Context<'_>, side: HandshakeSide, attempt: Attempt) {
         match side {
-            HandshakeSide::Connecting(wire) => self.attempt_failed(context, wire, attempt),
+            HandshakeSide::Connecting(outbound) => self.attempt_failed(context, outbound, attempt),
             HandshakeSide::Accepting => {}
         }
     }
@@ -203,11 +208,11 @@ impl Connections {
                 let why = "the connection broke during the handshake".to_owned();
                 self.not_opened(context, side, Attempt::Failed(why));
             }
-            Some(Endpoint::Asked(wire)) => {
+            Some(Endpoint::Asked(outbound)) => {
                 let why = "the connection broke before it was made".to_owned();
-                self.attempt_failed(context, wire, Attempt::Failed(why));
+                self.attempt_failed(context, outbound, Attempt::Failed(why));
             }
-            Some(Endpoint::Wire { wire, .. }) => self.is_down(wire, &Closed::ByPeer),
+            Some(Endpoint::Outbound { outbound, .. }) => self.is_down(outbound, &Closed::ByPeer),
             Some(Endpoint::Inbound { peer }) => {
                 let inbound = connection;
                 self.news.push(Happening::Gone { inbound, peer });

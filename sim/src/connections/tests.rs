@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::hello::HANDSHAKE_DEADLINE;
-use ramkeep_rpc::wires::{CallRules, Calls, WireEnd, WireRules};
+use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundRules};
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, postcards};
@@ -26,7 +26,7 @@ fn closed(heard: &[Happening]) -> &str {
     match heard {
         [
             Happening::Down {
-                end: WireEnd::Closed(why),
+                end: OutboundEnd::Closed(why),
                 ..
             },
         ] => why,
@@ -37,9 +37,9 @@ fn closed(heard: &[Happening]) -> &str {
 #[test]
 fn both_sides_hear_of_a_connection_and_of_what_comes_on_it() {
     let (mut toys, one, two) = pair(1);
-    let wire = toys.connect(one, &[2], server(2));
+    let outbound = toys.connect(one, &[2], server(2));
     let up = Happening::Up {
-        wire,
+        outbound,
         local: server(1),
         peer: server(2),
         cluster: OURS,
@@ -51,13 +51,15 @@ fn both_sides_hear_of_a_connection_and_of_what_comes_on_it() {
     assert_eq!(peer, server(1));
 
     let bytes = enveloped(Kind::Order, server(2), server(1));
-    toys.send(one, wire, &bytes);
+    toys.send(one, outbound, &bytes);
     assert_eq!(toys.heard(two), [Happening::Request { inbound, bytes }]);
     let bytes = enveloped(Kind::OrderReply, server(1), server(2));
     toys.send_inbound(two, inbound, &bytes);
-    assert_eq!(toys.heard(one), [Happening::Received { wire, bytes }]);
+    assert_eq!(toys.heard(one), [Happening::Received { outbound, bytes }]);
 
-    toys.with(one, |connections, context| connections.close(context, wire));
+    toys.with(one, |connections, context| {
+        connections.close(context, outbound)
+    });
     toys.pass(MOMENT);
     assert_eq!(toys.heard(one), []);
     let peer = server(1);
@@ -69,16 +71,19 @@ fn addresses_are_tried_in_turn() {
     let (mut toys, one, two) = pair(1);
     toys.add(3, ours(3));
     // Nobody is at 9, another is at 3; the last address is tried first.
-    let wire = toys.connect(one, &[2, 3, 9], server(2));
-    assert!(matches!(toys.heard(one)[..], [Happening::Up { wire: up, .. }] if up == wire));
+    let outbound = toys.connect(one, &[2, 3, 9], server(2));
+    assert!(matches!(toys.heard(one)[..], [Happening::Up { outbound: up, .. }] if up == outbound));
     assert_eq!(toys.heard(two).len(), 1);
     assert_eq!(toys.heard(ProcessId(3)), [], "a refused peer is no news");
-    assert_eq!(toys.end(one, &[9, 3], server(2)), WireEnd::Nobody);
-    assert!(matches!(toys.end(one, &[], server(2)), WireEnd::Unclear(_)));
+    assert_eq!(toys.end(one, &[9, 3], server(2)), OutboundEnd::Nobody);
+    assert!(matches!(
+        toys.end(one, &[], server(2)),
+        OutboundEnd::Unclear(_)
+    ));
 }
 
 #[test]
-fn who_is_at_an_address_decides_how_a_wire_ends() {
+fn who_is_at_an_address_decides_how_a_connection_ends() {
     let (mut toys, one, two) = pair(1);
     toys.add(3, Identity::new(None).with_cluster(OURS));
     let stranger = Identity::new(None)
@@ -86,11 +91,11 @@ fn who_is_at_an_address_decides_how_a_wire_ends() {
         .with_party(server(2));
     toys.add(4, stranger);
     // An older life of the one that is looked for.
-    assert_eq!(toys.end(one, &[2], server(5)), WireEnd::Nobody);
+    assert_eq!(toys.end(one, &[2], server(5)), OutboundEnd::Nobody);
     // One that has no id yet may be about to learn it.
-    let nameless = WireEnd::Refused(Refusal::Party(Party::NONE));
+    let nameless = OutboundEnd::Refused(Refusal::Party(Party::NONE));
     assert_eq!(toys.end(one, &[3], server(5)), nameless);
-    let other = WireEnd::Refused(Refusal::Cluster(OTHER));
+    let other = OutboundEnd::Refused(Refusal::Cluster(OTHER));
     assert_eq!(toys.end(one, &[4], server(2)), other);
     assert_eq!(toys.heard(two), []);
     assert_eq!(toys.heard(ProcessId(4)), []);
@@ -102,22 +107,22 @@ fn a_connect_that_is_swallowed_proves_nothing() {
     let until = toys.now() + Duration::from_secs(1);
     toys.network
         .cut(&mut toys.events, one, two, Direction::Both, until);
-    let wire = toys.connect(one, &[2], server(2));
+    let outbound = toys.connect(one, &[2], server(2));
     assert_eq!(toys.heard(one), []);
     toys.pass(Duration::from_millis(200));
-    let unclear = WireEnd::Unclear("no answer".to_owned());
-    let down = |wire| Happening::Down {
-        wire,
+    let unclear = OutboundEnd::Unclear("no answer".to_owned());
+    let down = |outbound| Happening::Down {
+        outbound,
         end: unclear.clone(),
     };
-    assert_eq!(toys.heard(one), [down(wire)]);
+    assert_eq!(toys.heard(one), [down(outbound)]);
     // Nor does a listener whose backlog is full.
     let until = toys.now() + Duration::from_secs(2);
     toys.network.heal(&mut toys.events);
     toys.network.fill_backlog(two, until);
-    let wire = toys.connect(one, &[2], server(2));
+    let outbound = toys.connect(one, &[2], server(2));
     toys.pass(Duration::from_millis(200));
-    assert_eq!(toys.heard(one), [down(wire)]);
+    assert_eq!(toys.heard(one), [down(outbound)]);
 }
 
 #[test]
@@ -125,13 +130,13 @@ fn who_says_nothing_is_given_up() {
     let (mut toys, one, _) = pair(1);
     let silent = toys.add_raw(3);
     let connection = toys.raw_connect(silent, one);
-    let wire = toys.connect(one, &[3], server(3));
+    let outbound = toys.connect(one, &[3], server(3));
     toys.pass(HANDSHAKE_DEADLINE - MOMENT * 2);
     assert_eq!(toys.heard(one), []);
     toys.pass(MOMENT * 3);
     let heard = toys.heard(one);
     assert!(
-        matches!(&heard[..], [Happening::Down { wire: down, end: WireEnd::Unclear(_) }] if *down == wire),
+        matches!(&heard[..], [Happening::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound),
         "{heard:?}"
     );
     assert!(toys.raw.contains(&NetEvent::Broken {
@@ -145,14 +150,14 @@ fn who_says_nothing_is_given_up() {
 fn a_handshake_that_breaks_off_proves_nothing() {
     let (mut toys, one, _) = pair(1);
     let abrupt = toys.add_raw(3);
-    let wire = toys.connect(one, &[3], server(3));
+    let outbound = toys.connect(one, &[3], server(3));
     for connection in toys.network.connections_of(abrupt) {
         toys.network.close(&mut toys.events, connection, abrupt);
     }
     toys.pass(MOMENT);
     assert!(matches!(
         &toys.heard(one)[..],
-        [Happening::Down { wire: down, end: WireEnd::Unclear(_) }] if *down == wire
+        [Happening::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound
     ));
 }
 
@@ -160,8 +165,8 @@ fn a_handshake_that_breaks_off_proves_nothing() {
 fn what_is_not_served_is_refused_and_both_hear_of_the_end() {
     let (mut toys, one, two) = pair(1);
     for kind in [Kind::DataRequest, Kind::Hello, Kind::OrderReply] {
-        let (wire, inbound) = toys.joined(one, two);
-        toys.send(one, wire, &enveloped(kind, server(2), server(1)));
+        let (outbound, inbound) = toys.joined(one, two);
+        toys.send(one, outbound, &enveloped(kind, server(2), server(1)));
         let peer = server(1);
         assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
         let heard = toys.heard(one);
@@ -177,8 +182,8 @@ fn envelopes_for_or_from_others_end_the_connection_on_either_side() {
         (server(2), server(9)),
         (server(2), Party::NONE),
     ] {
-        let (wire, inbound) = toys.joined(one, two);
-        toys.send(one, wire, &enveloped(Kind::Order, to, from));
+        let (outbound, inbound) = toys.joined(one, two);
+        toys.send(one, outbound, &enveloped(Kind::Order, to, from));
         let peer = server(1);
         assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
         assert!(closed(&toys.heard(one)).contains("refused"));
@@ -197,16 +202,16 @@ fn a_process_that_enlists_after_a_connection_was_made_is_heard_on_it() {
     let mut toys = Toys::new(1);
     let late = Identity::new(None).with_cluster(OURS);
     let (one, two) = (toys.add(1, ours(1)), toys.add(2, late.clone()));
-    let (wire, inbound) = toys.joined(one, two);
+    let (outbound, inbound) = toys.joined(one, two);
     late.set_party(server(2));
     for to in [Party::NONE, server(2)] {
         let bytes = enveloped(Kind::Order, to, server(1));
-        toys.send(one, wire, &bytes);
+        toys.send(one, outbound, &bytes);
         assert_eq!(toys.heard(two), [Happening::Request { inbound, bytes }]);
     }
     let bytes = enveloped(Kind::OrderReply, server(1), Party::NONE);
     toys.send_inbound(two, inbound, &bytes);
-    assert_eq!(toys.heard(one), [Happening::Received { wire, bytes }]);
+    assert_eq!(toys.heard(one), [Happening::Received { outbound, bytes }]);
 }
 
 #[test]
@@ -236,16 +241,18 @@ fn a_refusal_reaches_the_peer_before_the_close() {
 }
 
 #[test]
-fn a_wire_that_is_closed_while_it_is_made_is_not_heard_of() {
+fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
     for moments in 0..8 {
         let (mut toys, one, two) = pair(moments);
         let addresses = vec!["2".to_owned()];
-        let wire = toys.with(one, |connections, context| {
+        let outbound = toys.with(one, |connections, context| {
             connections.connect(context, addresses, server(2))
         });
         toys.pass(Duration::from_micros(60 * moments));
         let before = toys.heard(one);
-        toys.with(one, |connections, context| connections.close(context, wire));
+        toys.with(one, |connections, context| {
+            connections.close(context, outbound)
+        });
         toys.pass(MOMENT);
         assert_eq!(toys.heard(one), [], "after {before:?}");
         // Whoever accepted it hears that it is gone.
@@ -255,8 +262,8 @@ fn a_wire_that_is_closed_while_it_is_made_is_not_heard_of() {
             [] | [Happening::Accepted { .. }, Happening::Gone { .. }]
         ));
         let nowhere = toys.with(one, |connections, context| {
-            let wire = connections.connect(context, Vec::new(), server(2));
-            connections.close(context, wire);
+            let outbound = connections.connect(context, Vec::new(), server(2));
+            connections.close(context, outbound);
             connections.next_timeout()
         });
         assert_eq!(nowhere, None);
@@ -266,12 +273,14 @@ fn a_wire_that_is_closed_while_it_is_made_is_not_heard_of() {
 #[test]
 fn bytes_on_a_half_open_connection_are_swallowed_until_the_notice() {
     let (mut toys, one, two) = pair(1);
-    let (wire, inbound) = toys.joined(one, two);
+    let (outbound, inbound) = toys.joined(one, two);
     let notice = toys.now() + Duration::from_secs(20);
-    let connection = toys.with(one, |connections, _| connections.connection(wire).unwrap());
+    let connection = toys.with(one, |connections, _| {
+        connections.connection(outbound).unwrap()
+    });
     toys.network
         .leave_half_open(&mut toys.events, connection, two, notice);
-    toys.send(one, wire, &enveloped(Kind::Order, server(2), server(1)));
+    toys.send(one, outbound, &enveloped(Kind::Order, server(2), server(1)));
     let peer = server(1);
     assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
     toys.pass(Duration::from_secs(19));
@@ -287,7 +296,7 @@ fn a_process_that_serves_nothing_closes_what_connects() {
     let client = toys.add(2, ours(2));
     toys.toys.get_mut(&client).unwrap().connections = super::Connections::new(ours(2), &[]);
     let end = toys.end(one, &[2], server(2));
-    assert!(matches!(end, WireEnd::Unclear(_)));
+    assert!(matches!(end, OutboundEnd::Unclear(_)));
     assert_eq!(toys.heard(client), []);
 }
 
@@ -306,7 +315,7 @@ const ANSWERS: ProcessId = ProcessId(2);
 
 impl Asking {
     fn new(seed: u64) -> Self {
-        let wires = WireRules {
+        let made = OutboundRules {
             rest: Duration::from_millis(5),
             max_waiting: 4,
         };
@@ -316,7 +325,7 @@ impl Asking {
         };
         Self {
             toys: pair(seed).0,
-            calls: Calls::new(3, wires, rules),
+            calls: Calls::new(3, made, rules),
             open: BTreeSet::new(),
             answered: 0,
             lost: 0,
@@ -336,7 +345,7 @@ impl Asking {
         if began.is_ok() {
             self.open.insert(tag);
         }
-        while let Some(output) = self.calls.wires().poll_output() {
+        while let Some(output) = self.calls.made().poll_output() {
             self.toys.with(ASKS, |connections, context| {
                 connections.perform(context, output);
             });
@@ -366,20 +375,23 @@ impl Asking {
             let now = self.now();
             match happening {
                 Happening::Up {
-                    wire, local, peer, ..
+                    outbound,
+                    local,
+                    peer,
+                    ..
                 } => {
-                    self.calls.handle_up(wire, local, peer);
+                    self.calls.handle_up(outbound, local, peer);
                 }
-                Happening::Received { wire, bytes } => {
+                Happening::Received { outbound, bytes } => {
                     let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
-                    if let Some((_, tag)) = self.calls.handle_received(wire, &envelope) {
+                    if let Some((_, tag)) = self.calls.handle_received(outbound, &envelope) {
                         assert_eq!(postcards::decode(envelope.payload), Ok(tag));
                         self.answered += 1;
                         self.ended(tag);
                     }
                 }
-                Happening::Down { wire, end } => {
-                    let ended = self.calls.handle_down(now, wire, &end);
+                Happening::Down { outbound, end } => {
+                    let ended = self.calls.handle_down(now, outbound, &end);
                     for tag in ended.into_iter().flat_map(|ended| ended.calls) {
                         self.lost += 1;
                         self.ended(tag);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::{WireEnd, WireId};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 
@@ -246,43 +246,48 @@ impl Toys {
         std::mem::take(&mut toy.heard)
     }
 
-    /// Has `from` make a wire to addresses, and lets time pass.
-    pub(crate) fn connect(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> WireId {
+    /// Has `from` make a connection to addresses, and lets time pass.
+    pub(crate) fn connect(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> OutboundId {
         let addresses = addresses.iter().map(u32::to_string).collect();
-        let wire = self.with(from, |connections, context| {
+        let outbound = self.with(from, |connections, context| {
             connections.connect(context, addresses, to)
         });
         self.pass(Duration::from_millis(50));
-        wire
+        outbound
     }
 
     /// Returns why a connection to these addresses fails.
-    pub(crate) fn end(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> WireEnd {
-        let wire = self.connect(from, addresses, to);
+    pub(crate) fn end(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> OutboundEnd {
+        let outbound = self.connect(from, addresses, to);
         match &self.heard(from)[..] {
-            [Happening::Down { wire: down, end }] if *down == wire => end.clone(),
+            [
+                Happening::Down {
+                    outbound: down,
+                    end,
+                },
+            ] if *down == outbound => end.clone(),
             other => panic!("expected its end, heard {other:?}"),
         }
     }
 
-    /// A wire that is up, and its other end.
-    pub(crate) fn joined(&mut self, from: ProcessId, to: ProcessId) -> (WireId, ConnectionId) {
+    /// A connection that is up, and its other end.
+    pub(crate) fn joined(&mut self, from: ProcessId, to: ProcessId) -> (OutboundId, ConnectionId) {
         let party = self.toys[&to].connections.identity().party();
-        let wire = self.connect(from, &[to.0], party);
+        let outbound = self.connect(from, &[to.0], party);
         let heard = self.heard(from);
         assert!(
-            matches!(&heard[..], [Happening::Up { wire: up, .. }] if *up == wire),
+            matches!(&heard[..], [Happening::Up { outbound: up, .. }] if *up == outbound),
             "{heard:?}"
         );
         match &self.heard(to)[..] {
-            [Happening::Accepted { inbound, .. }] => (wire, *inbound),
+            [Happening::Accepted { inbound, .. }] => (outbound, *inbound),
             other => panic!("expected a connection, heard {other:?}"),
         }
     }
 
-    pub(crate) fn send(&mut self, from: ProcessId, wire: WireId, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, from: ProcessId, outbound: OutboundId, bytes: &[u8]) {
         self.with(from, |connections, context| {
-            connections.send(context, wire, bytes);
+            connections.send(context, outbound, bytes);
         });
         self.pass(Duration::from_millis(20));
     }

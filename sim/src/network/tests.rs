@@ -23,12 +23,12 @@ fn correlation(bytes: &[u8]) -> u64 {
         .correlation
 }
 
-struct Wire {
+struct Pair {
     network: Network,
     events: Events<NetEvent>,
 }
 
-impl Wire {
+impl Pair {
     fn new(seed: u64) -> Self {
         Self {
             network: Network::new(Rng::new(seed), Delays::default()),
@@ -72,12 +72,12 @@ impl Wire {
 #[test]
 fn a_connection_keeps_its_order() {
     for seed in 0..20 {
-        let mut wire = Wire::new(seed);
-        let connection = wire.connect();
+        let mut pair = Pair::new(seed);
+        let connection = pair.connect();
         for number in 0..50 {
-            wire.send(connection, A, number);
+            pair.send(connection, A, number);
         }
-        assert_eq!(wire.delivered_to(B), (0..50).collect::<Vec<_>>());
+        assert_eq!(pair.delivered_to(B), (0..50).collect::<Vec<_>>());
     }
 }
 
@@ -85,17 +85,17 @@ fn a_connection_keeps_its_order() {
 fn a_break_loses_a_suffix_and_tells_both_ends() {
     let (mut lost, mut kept) = (false, false);
     for seed in 0..50 {
-        let mut wire = Wire::new(seed);
-        let connection = wire.connect();
+        let mut pair = Pair::new(seed);
+        let connection = pair.connect();
         for number in 0..10 {
-            wire.send(connection, A, number);
+            pair.send(connection, A, number);
         }
-        wire.network
-            .sever(&mut wire.events, connection, (10_000, 10_000));
-        wire.send(connection, A, 99);
+        pair.network
+            .sever(&mut pair.events, connection, (10_000, 10_000));
+        pair.send(connection, A, 99);
         let mut told = Vec::new();
         let mut seen = Vec::new();
-        while let Some(event) = wire.next() {
+        while let Some(event) = pair.next() {
             match event {
                 NetEvent::Deliver { bytes, .. } => seen.push(correlation(&bytes)),
                 NetEvent::Broken { at, .. } => told.push(at),
@@ -114,30 +114,30 @@ fn a_break_loses_a_suffix_and_tells_both_ends() {
 #[test]
 fn bytes_of_an_old_connection_can_come_after_those_of_a_new_one() {
     let reordered = (0..200).any(|seed| {
-        let mut wire = Wire::new(seed);
-        let old = wire.connect();
-        wire.send(old, A, 1);
-        wire.network.sever(&mut wire.events, old, (0, 20_000));
-        let new = wire.connect();
-        wire.send(new, A, 2);
-        wire.delivered_to(B) == [2, 1]
+        let mut pair = Pair::new(seed);
+        let old = pair.connect();
+        pair.send(old, A, 1);
+        pair.network.sever(&mut pair.events, old, (0, 20_000));
+        let new = pair.connect();
+        pair.send(new, A, 2);
+        pair.delivered_to(B) == [2, 1]
     });
     assert!(reordered);
 }
 
 #[test]
 fn a_cut_in_one_direction_holds_only_that_direction_back() {
-    let mut wire = Wire::new(1);
-    let connection = wire.connect();
-    while wire.next().is_some() {}
-    wire.network
-        .cut(&mut wire.events, A, B, Direction::OneWay, Micros(1_000_000));
-    wire.send(connection, A, 1);
-    wire.send(connection, B, 2);
+    let mut pair = Pair::new(1);
+    let connection = pair.connect();
+    while pair.next().is_some() {}
+    pair.network
+        .cut(&mut pair.events, A, B, Direction::OneWay, Micros(1_000_000));
+    pair.send(connection, A, 1);
+    pair.send(connection, B, 2);
     let mut seen = Vec::new();
-    while let Some(event) = wire.next() {
+    while let Some(event) = pair.next() {
         if let NetEvent::Deliver { bytes, .. } = event {
-            seen.push((correlation(&bytes), wire.events.now() > Micros(1_000_000)));
+            seen.push((correlation(&bytes), pair.events.now() > Micros(1_000_000)));
         }
     }
     assert_eq!(seen, [(2, false), (1, true)]);
@@ -145,10 +145,10 @@ fn a_cut_in_one_direction_holds_only_that_direction_back() {
 
 #[test]
 fn nobody_listening_fails_the_connect() {
-    let mut wire = Wire::new(1);
-    wire.network.connect(&mut wire.events, A, None);
+    let mut pair = Pair::new(1);
+    pair.network.connect(&mut pair.events, A, None);
     assert_eq!(
-        wire.next().and_then(|event| unmade(&event)),
+        pair.next().and_then(|event| unmade(&event)),
         Some(Unmade::PortRefuses)
     );
 }
@@ -162,85 +162,85 @@ fn unmade(event: &NetEvent) -> Option<Unmade> {
 
 #[test]
 fn a_full_backlog_answers_no_connect_until_it_is_served() {
-    let mut wire = Wire::new(1);
-    wire.network.fill_backlog(B, Micros(300_000));
-    wire.connect();
+    let mut pair = Pair::new(1);
+    pair.network.fill_backlog(B, Micros(300_000));
+    pair.connect();
     assert_eq!(
-        wire.next().and_then(|event| unmade(&event)),
+        pair.next().and_then(|event| unmade(&event)),
         Some(Unmade::NoAnswer)
     );
-    assert_eq!(wire.next(), None, "the process hears nothing of it");
-    wire.network.connect(&mut wire.events, B, Some(A));
-    let events: Vec<_> = std::iter::from_fn(|| wire.next()).collect();
+    assert_eq!(pair.next(), None, "the process hears nothing of it");
+    pair.network.connect(&mut pair.events, B, Some(A));
+    let events: Vec<_> = std::iter::from_fn(|| pair.next()).collect();
     assert!(matches!(events[0], NetEvent::Accepted { at: A, .. }));
     assert!(matches!(events[1], NetEvent::Opened { at: B, .. }));
-    wire.events.at(
+    pair.events.at(
         Micros(300_000),
         NetEvent::Broken {
             connection: ConnectionId(99),
             at: A,
         },
     );
-    assert_eq!(wire.next(), None);
-    let served = wire.connect();
+    assert_eq!(pair.next(), None);
+    let served = pair.connect();
     let accepted = NetEvent::Accepted {
         connection: served,
         at: B,
     };
-    assert_eq!(wire.next(), Some(accepted));
+    assert_eq!(pair.next(), Some(accepted));
 }
 
 #[test]
 fn a_connect_that_a_cut_swallows_is_not_answered() {
-    let mut wire = Wire::new(1);
-    wire.network
-        .cut(&mut wire.events, A, B, Direction::Both, Micros(1_000_000));
-    wire.connect();
+    let mut pair = Pair::new(1);
+    pair.network
+        .cut(&mut pair.events, A, B, Direction::Both, Micros(1_000_000));
+    pair.connect();
     assert_eq!(
-        wire.next().and_then(|event| unmade(&event)),
+        pair.next().and_then(|event| unmade(&event)),
         Some(Unmade::NoAnswer)
     );
-    assert_eq!(wire.events.now(), Micros(0) + CONNECT_TIMEOUT);
+    assert_eq!(pair.events.now(), Micros(0) + CONNECT_TIMEOUT);
 }
 
 #[test]
 fn the_other_end_of_a_half_open_connection_learns_of_it_late() {
     for seed in 0..20 {
-        let mut wire = Wire::new(seed);
-        let connection = wire.connect();
-        while wire.next().is_some() {}
+        let mut pair = Pair::new(seed);
+        let connection = pair.connect();
+        while pair.next().is_some() {}
         let (now, notice) = (
-            wire.events.now(),
-            wire.events.now() + Duration::from_secs(30),
+            pair.events.now(),
+            pair.events.now() + Duration::from_secs(30),
         );
         for number in 0..3 {
-            wire.send(connection, A, number);
-            wire.send(connection, B, number);
+            pair.send(connection, A, number);
+            pair.send(connection, B, number);
         }
-        wire.network
-            .leave_half_open(&mut wire.events, connection, B, notice);
+        pair.network
+            .leave_half_open(&mut pair.events, connection, B, notice);
         let mut heard = Vec::new();
-        while let Some(event) = wire.next() {
-            heard.push((wire.events.now(), event));
-            wire.send(connection, A, 9);
+        while let Some(event) = pair.next() {
+            heard.push((pair.events.now(), event));
+            pair.send(connection, A, 9);
         }
         let broken = |at| NetEvent::Broken { connection, at };
         assert_eq!(heard, [(now, broken(B)), (notice, broken(A))]);
-        assert!(wire.network.connections_of(A).is_empty());
+        assert!(pair.network.connections_of(A).is_empty());
     }
 }
 
 #[test]
 fn mending_tells_of_a_half_open_connection() {
-    let mut wire = Wire::new(1);
-    let connection = wire.connect();
-    while wire.next().is_some() {}
+    let mut pair = Pair::new(1);
+    let connection = pair.connect();
+    while pair.next().is_some() {}
     let never = Micros(u64::MAX);
-    wire.network
-        .leave_half_open(&mut wire.events, connection, A, never);
-    wire.network.heal(&mut wire.events);
-    let told = std::iter::from_fn(|| wire.next()).take(2);
+    pair.network
+        .leave_half_open(&mut pair.events, connection, A, never);
+    pair.network.heal(&mut pair.events);
+    let told = std::iter::from_fn(|| pair.next()).take(2);
     let told = told.map(|event| event.at());
     assert_eq!(told.collect::<Vec<_>>(), [A, B]);
-    assert!(wire.events.now() < Micros(1_000_000));
+    assert!(pair.events.now() < Micros(1_000_000));
 }

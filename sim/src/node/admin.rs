@@ -10,7 +10,7 @@ use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::tables::{Admin, TableBooks};
 
-/// The room in the ids of this process's wires.
+/// The room in the ids of this process's connections.
 const ROOM: u8 = 0;
 
 /// A process that makes and drops tables.
@@ -70,18 +70,19 @@ impl AdminNode {
         for happening in news {
             match happening {
                 Happening::Up {
-                    wire,
+                    outbound,
                     local,
                     peer,
                     cluster,
                 } => {
-                    self.asking.handle_up(now, wire, (local, peer), cluster);
+                    self.asking.handle_up(now, outbound, (local, peer), cluster);
                 }
-                Happening::Received { wire, bytes } => {
-                    self.asking.handle_received(now, wire, &delivered(&bytes));
+                Happening::Received { outbound, bytes } => {
+                    self.asking
+                        .handle_received(now, outbound, &delivered(&bytes));
                 }
-                Happening::Down { wire, end } => {
-                    self.asking.handle_down(now, wire, &end);
+                Happening::Down { outbound, end } => {
+                    self.asking.handle_down(now, outbound, &end);
                 }
                 _ => {}
             }

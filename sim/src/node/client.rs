@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ramkeep_client::limits::MAX_LINK_UNSENT;
 use ramkeep_client::session::{ClientSession, Target};
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::{WireEnd, WireId};
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use crate::connections::{Connections, Happening};
@@ -16,9 +16,9 @@ use crate::workload::client::ClientBooks;
 /// A client process.
 #[derive(Debug)]
 pub struct ClientNode {
-    sessions: Vec<ClientSession<WireId>>,
-    /// For each wire: its session, target and connection number.
-    wires: BTreeMap<WireId, (usize, Target, u64)>,
+    sessions: Vec<ClientSession<OutboundId>>,
+    /// For each connection: its session, target and connection number.
+    made: BTreeMap<OutboundId, (usize, Target, u64)>,
     connections: Connections,
     /// The workload and its results.
     pub books: ClientBooks,
@@ -38,7 +38,7 @@ impl ClientNode {
             |nonce: &[u8; 16]| ClientSession::new(identity.clone(), coordinators.to_vec(), *nonce);
         Self {
             sessions: nonces.iter().map(session).collect(),
-            wires: BTreeMap::new(),
+            made: BTreeMap::new(),
             connections: Connections::new(identity, &[]),
             books,
         }
@@ -46,8 +46,8 @@ impl ClientNode {
 
     /// Sends farewells and closes all connections.
     pub fn leave(&mut self, context: &mut Context<'_>) {
-        for (wire, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
-            self.connections.send(context, wire, &bytes);
+        for (outbound, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
+            self.connections.send(context, outbound, &bytes);
         }
         self.connections.stop(context);
     }
@@ -79,29 +79,29 @@ impl ClientNode {
     }
 
     fn hear(&mut self, now: Micros, happening: Happening) {
-        let (Happening::Up { wire, .. }
-        | Happening::Received { wire, .. }
-        | Happening::Down { wire, .. }) = happening
+        let (Happening::Up { outbound, .. }
+        | Happening::Received { outbound, .. }
+        | Happening::Down { outbound, .. }) = happening
         else {
             return;
         };
-        let Some((session, target, number)) = self.wires.get(&wire).copied() else {
+        let Some((session, target, number)) = self.made.get(&outbound).copied() else {
             return;
         };
         let session = &mut self.sessions[session];
         match happening {
             Happening::Up { cluster, .. } => {
-                session.connected(target, number, wire, cluster);
+                session.connected(target, number, outbound, cluster);
             }
             Happening::Received { bytes, .. } => {
                 // On an error, the session closes the connection itself.
                 let _ = session.receive(now, target, number, &delivered(&bytes));
             }
             Happening::Down { end, .. } => {
-                self.wires.remove(&wire);
+                self.made.remove(&outbound);
                 let why = end.to_string();
                 match end {
-                    WireEnd::Refused(refusal) if refusal.is_final() => {
+                    OutboundEnd::Refused(refusal) if refusal.is_final() => {
                         session.refused(now, target, number, &why);
                     }
                     _ => session.lost(now, target, number, &why),
@@ -128,12 +128,12 @@ impl ClientNode {
             }
             while let Some(wish) = session.poll_connect() {
                 let (to, addresses) = (wish.party(), wish.addresses);
-                let wire = self.connections.connect(context, addresses, to);
-                self.wires.insert(wire, (at, wish.target, wish.number));
+                let outbound = self.connections.connect(context, addresses, to);
+                self.made.insert(outbound, (at, wish.target, wish.number));
             }
-            while let Some(wire) = session.pop_closed() {
-                self.wires.remove(&wire);
-                self.connections.close(context, wire);
+            while let Some(outbound) = session.pop_closed() {
+                self.made.remove(&outbound);
+                self.connections.close(context, outbound);
             }
         }
     }

@@ -171,14 +171,17 @@ impl CoordinatorNode {
         for happening in happenings {
             match happening {
                 Happening::Up {
-                    wire, local, peer, ..
-                } => self.desk.handle_wire_up(wire, local, peer),
-                Happening::Received { wire, bytes } => {
+                    outbound,
+                    local,
+                    peer,
+                    ..
+                } => self.desk.handle_outbound_up(outbound, local, peer),
+                Happening::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);
-                    self.desk.handle_received(context.now, wire, &envelope);
+                    self.desk.handle_received(context.now, outbound, &envelope);
                 }
-                Happening::Down { wire, end } => {
-                    self.desk.handle_wire_down(context.now, wire, &end);
+                Happening::Down { outbound, end } => {
+                    self.desk.handle_outbound_down(context.now, outbound, &end);
                 }
                 Happening::Accepted {
                     inbound,
@@ -239,7 +242,7 @@ impl CoordinatorNode {
                     self.disk.hand_out(job);
                     self.begin_sync(context);
                 }
-                DeskOutput::Wire(output) => self.connections.perform(context, output),
+                DeskOutput::Outbound(output) => self.connections.perform(context, output),
                 DeskOutput::Reply { session, bytes } => {
                     let inbound = ConnectionId(session.0);
                     context.group.answers(&delivered(&bytes));

@@ -15,18 +15,18 @@ use ramkeep_backup::{Backup, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer};
 use ramkeep_master::store::{Cleaned, WallClock};
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{Batch, Identity, Proved, Wake};
 use ramkeep_server::core::{
-    CONTROL_KINDS, DATA_KINDS, DataLine, ServerConfig, ServerCore, ServerEnd, ServerOutput,
-    WirePurpose, serves,
+    CONTROL_KINDS, DATA_KINDS, DataLine, OutboundPurpose, ServerConfig, ServerCore, ServerEnd,
+    ServerOutput, serves,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::{Liar, Lie};
-use crate::connections::{Carried, Connections, Happening, WireCarrier};
+use crate::connections::{Carried, Connections, Happening, OutboundCarrier};
 use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
 use crate::rng::Rng;
@@ -46,7 +46,7 @@ const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
 /// A connection with data requests.
 #[derive(Debug)]
 struct DataConnection {
-    data: DataLine<WireCarrier>,
+    data: DataLine<OutboundCarrier>,
     wake: Wake,
 }
 
@@ -79,7 +79,7 @@ struct Cleaning {
 pub struct ServerNode {
     address: String,
     /// The server itself.
-    pub core: ServerCore<MemoryStore, WireCarrier>,
+    pub core: ServerCore<MemoryStore, OutboundCarrier>,
     connections: Connections,
     lines: BTreeMap<ConnectionId, DataConnection>,
     replays: ReplayThreads,
@@ -217,16 +217,16 @@ impl ServerNode {
         let now = context.now;
         match happening {
             Happening::Up {
-                wire,
+                outbound,
                 local,
                 peer,
                 cluster,
             } => {
-                let carrier = || Some(self.carried.over(wire));
-                (self.core).handle_up(now, wire, (local, peer), cluster, carrier);
+                let carrier = || Some(self.carried.over(outbound));
+                (self.core).handle_up(now, outbound, (local, peer), cluster, carrier);
             }
-            Happening::Received { wire, bytes } => self.receive(now, wire, &bytes),
-            Happening::Down { wire, end } => self.core.handle_down(now, wire, &end),
+            Happening::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
+            Happening::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
             Happening::Accepted { .. } => {}
             Happening::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             Happening::Gone { inbound, .. } => self.gone(inbound),
@@ -238,15 +238,15 @@ impl ServerNode {
         self.watch.gone(inbound);
     }
 
-    fn receive(&mut self, now: Micros, wire: WireId, bytes: &[u8]) {
+    fn receive(&mut self, now: Micros, outbound: OutboundId, bytes: &[u8]) {
         let envelope = delivered(bytes);
         match self.core.plane() {
-            Some(plane) if WirePurpose::of(wire) == Some(WirePurpose::Links) => {
-                if plane.handle_received(now, wire.number, &envelope) {
+            Some(plane) if OutboundPurpose::of(outbound) == Some(OutboundPurpose::Links) => {
+                if plane.handle_received(now, outbound.number, &envelope) {
                     plane.pump(now);
                 }
             }
-            _ => self.core.handle_received(now, wire, &envelope),
+            _ => self.core.handle_received(now, outbound, &envelope),
         }
         self.look_at_frames(true);
     }
@@ -345,9 +345,12 @@ impl ServerNode {
             let Some(carried) = self.carried.pop() else {
                 break;
             };
-            if let WireOutput::Close { wire } = carried {
-                let end = WireEnd::Closed("it was closed here".to_owned());
-                self.core.handle_down(context.now, wire, &end);
+            if let OutboundAction::Close {
+                connection: outbound,
+            } = carried
+            {
+                let end = OutboundEnd::Closed("it was closed here".to_owned());
+                self.core.handle_down(context.now, outbound, &end);
             }
             self.connections.perform(context, carried);
         }
@@ -369,7 +372,7 @@ impl ServerNode {
     fn perform_all(&mut self, context: &mut Context<'_>) {
         while let Some(output) = self.core.poll_output() {
             match output {
-                ServerOutput::Wire(output) => self.connections.perform(context, output),
+                ServerOutput::Outbound(output) => self.connections.perform(context, output),
                 ServerOutput::Foreign { ours, theirs } => {
                     context.say(format_args!("met {theirs} instead of {ours}"));
                 }

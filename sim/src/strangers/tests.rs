@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_rpc::Identity;
-use ramkeep_rpc::wires::WireEnd;
+use ramkeep_rpc::outbound::OutboundEnd;
 use ramkeep_wire::hello::{Refusal, SharedKey};
 use ramkeep_wire::{ClientId, Party, PeerId};
 
@@ -117,8 +117,8 @@ fn a_stranger_at_an_address_is_not_taken_for_the_one_looked_for() {
         .with_cluster(OTHER)
         .with_party(server(4));
     let ends = [
-        (older, WireEnd::Nobody),
-        (other, WireEnd::Refused(Refusal::Cluster(OTHER))),
+        (older, OutboundEnd::Nobody),
+        (other, OutboundEnd::Refused(Refusal::Cluster(OTHER))),
     ];
     for (identity, expected) in ends {
         let mut toys = Toys::new(3);
@@ -140,10 +140,14 @@ fn answers_of_wrong_kinds_reach_who_asked_for_whoever_is_there() {
     let mut config = config(ours(3), Manner::WrongKinds);
     config.visits.clear();
     toys.add_stranger(config);
-    let wire = toys.connect(VICTIM, &[STRANGER.0], Party::NONE);
+    let outbound = toys.connect(VICTIM, &[STRANGER.0], Party::NONE);
     let up = toys.heard(VICTIM);
     assert!(matches!(up[..], [Happening::Up { peer, .. }] if peer == server(3)));
-    toys.send(VICTIM, wire, &enveloped(Kind::Order, server(3), server(1)));
+    toys.send(
+        VICTIM,
+        outbound,
+        &enveloped(Kind::Order, server(3), server(1)),
+    );
     let [Happening::Received { bytes, .. }] = &toys.heard(VICTIM)[..] else {
         panic!("it answers")
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use paxos::Stored;
 use paxos::limits::Timing;
 use ramkeep_rpc::Proved;
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::coordinator::{Answer, Enlist, GroupFacts, Heartbeat, Request, Response};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -72,8 +72,8 @@ pub(super) fn core_from(
 /// A server that the test plays.
 #[derive(Default)]
 pub(super) struct Played {
-    /// The wire to it.
-    pub(super) wire: Option<WireId>,
+    /// The connection to it.
+    pub(super) connection: Option<OutboundId>,
     /// What it was sent and has not answered.
     pub(super) unanswered: Vec<Vec<u8>>,
     /// No process is there.
@@ -86,8 +86,8 @@ pub(super) struct Lab {
     pub(super) desks: Vec<Desk>,
     /// Coordinators that nobody can connect to.
     pub(super) away: BTreeSet<u32>,
-    /// Of wires between coordinators, by who made them: the session at the other end.
-    lines: BTreeMap<(usize, WireId), (usize, SessionId)>,
+    /// Of connections between coordinators, by who made them: the session at the other end.
+    lines: BTreeMap<(usize, OutboundId), (usize, SessionId)>,
     pub(super) servers: BTreeMap<ServerId, Played>,
     /// What sessions were answered.
     pub(super) replies: Vec<(SessionId, u64, Response)>,
@@ -184,10 +184,14 @@ impl Lab {
                     self.desks[at].handle_persisted(self.now, job.seq);
                 }
             }
-            DeskOutput::Wire(WireOutput::Connect { wire, to, .. }) => self.connect(at, wire, to),
-            DeskOutput::Wire(WireOutput::Send { wire, bytes }) => self.carry(at, wire, &bytes),
-            DeskOutput::Wire(WireOutput::Close { wire }) => {
-                if let Some((to, session)) = self.lines.remove(&(at, wire)) {
+            DeskOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
+                self.connect(at, connection, to)
+            }
+            DeskOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
+                self.carry(at, connection, &bytes)
+            }
+            DeskOutput::Outbound(OutboundAction::Close { connection }) => {
+                if let Some((to, session)) = self.lines.remove(&(at, connection)) {
                     self.desks[to].close_session(self.now, session);
                 }
             }
@@ -201,12 +205,12 @@ impl Lab {
         }
     }
 
-    fn connect(&mut self, at: usize, wire: WireId, to: Party) {
+    fn connect(&mut self, at: usize, connection: OutboundId, to: Party) {
         let me = Party::coordinator(PeerId(u32::try_from(at).unwrap() + 1));
         let mut up = true;
         if let Some(server) = to.as_server() {
             let server = self.servers.entry(server).or_default();
-            server.wire = Some(wire);
+            server.connection = Some(connection);
             server.unanswered.clear();
             up = !server.dead;
         } else {
@@ -223,40 +227,40 @@ impl Lab {
                         cluster,
                         ProtocolVersion::NEWEST,
                     );
-                    self.lines.insert((at, wire), (other, session));
+                    self.lines.insert((at, connection), (other, session));
                 }
                 None => up = false,
             }
         }
         if up {
-            self.desks[at].handle_wire_up(wire, me, to);
+            self.desks[at].handle_outbound_up(connection, me, to);
         } else {
-            self.desks[at].handle_wire_down(self.now, wire, &WireEnd::Nobody);
+            self.desks[at].handle_outbound_down(self.now, connection, &OutboundEnd::Nobody);
         }
     }
 
-    fn carry(&mut self, at: usize, wire: WireId, bytes: &[u8]) {
-        if let Some((to, session)) = self.lines.get(&(at, wire)).copied() {
+    fn carry(&mut self, at: usize, connection: OutboundId, bytes: &[u8]) {
+        if let Some((to, session)) = self.lines.get(&(at, connection)).copied() {
             let envelope = parsed(bytes);
             let heard = self.desks[to].handle_envelope(self.now, session, &envelope);
             return heard.unwrap();
         }
         let mut servers = self.servers.values_mut();
-        if let Some(server) = servers.find(|server| server.wire == Some(wire)) {
+        if let Some(server) = servers.find(|server| server.connection == Some(connection)) {
             server.unanswered.push(bytes.to_vec());
         }
     }
 
-    /// Ends the wires between two coordinators, as their sockets do.
+    /// Ends the connections between two coordinators, as their sockets do.
     pub(super) fn part(&mut self, one: usize, two: usize) {
         let ours = |(at, to): (usize, usize)| (at, to) == (one, two) || (at, to) == (two, one);
         let over = self
             .lines
             .extract_if(.., |(at, _), (to, _)| ours((*at, *to)));
         let over: Vec<_> = over.collect();
-        let end = WireEnd::Closed("reset".into());
-        for ((at, wire), (to, session)) in over {
-            self.desks[at].handle_wire_down(self.now, wire, &end);
+        let end = OutboundEnd::Closed("reset".into());
+        for ((at, connection), (to, session)) in over {
+            self.desks[at].handle_outbound_down(self.now, connection, &end);
             self.desks[to].close_session(self.now, session);
         }
         self.settle();
@@ -335,17 +339,17 @@ impl Lab {
     /// A server answers the orders that it was given; the rest stays unanswered.
     pub(super) fn obey(&mut self, server: ServerId) {
         let played = self.servers.get_mut(&server).unwrap();
-        let wire = played.wire.unwrap();
+        let connection = played.connection.unwrap();
         let is_order = |bytes: &mut Vec<u8>| parsed(bytes).header.kind == Kind::Order;
         let orders: Vec<Vec<u8>> = played.unanswered.extract_if(.., is_order).collect();
         for bytes in orders {
-            self.reply_to(wire, &bytes);
+            self.reply_to(connection, &bytes);
         }
         self.settle();
     }
 
-    /// Answers an order on a wire.
-    pub(super) fn reply_to(&mut self, wire: WireId, order: &[u8]) {
+    /// Answers an order on a connection.
+    pub(super) fn reply_to(&mut self, connection: OutboundId, order: &[u8]) {
         let order = parsed(order);
         let given: Order = postcards::decode(order.payload).unwrap();
         let reply = match given.command {
@@ -358,14 +362,15 @@ impl Lab {
         let header = order.header.reply(Kind::OrderReply);
         envelope::append(&mut bytes, header, &postcards::encode(&reply));
         let now = self.now;
-        self.leads().handle_received(now, wire, &parsed(&bytes));
+        self.leads()
+            .handle_received(now, connection, &parsed(&bytes));
     }
 
-    /// The wire to a server ends.
-    pub(super) fn end_wire(&mut self, server: ServerId, end: &WireEnd) {
-        let wire = self.servers[&server].wire.unwrap();
+    /// The connection to a server ends.
+    pub(super) fn end_connection(&mut self, server: ServerId, end: &OutboundEnd) {
+        let connection = self.servers[&server].connection.unwrap();
         let now = self.now;
-        self.leads().handle_wire_down(now, wire, end);
+        self.leads().handle_outbound_down(now, connection, end);
         self.settle();
     }
 

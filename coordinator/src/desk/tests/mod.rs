@@ -1,4 +1,4 @@
-//! The desk, driven by hand: sessions by bytes, wires by their events.
+//! The desk, driven by hand: sessions by bytes, connections by their events.
 
 mod lab;
 mod moved;
@@ -7,7 +7,7 @@ mod peers;
 use std::time::Duration;
 
 use paxos::{Body, Incarnation};
-use ramkeep_rpc::wires::WireEnd;
+use ramkeep_rpc::outbound::OutboundEnd;
 use ramkeep_rpc::{Batch, Proved};
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::coordinator::{Answer, Heartbeat, Refused, Request, Response};
@@ -430,17 +430,17 @@ fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_reply_on_a_wire_of_an_older_life_is_not_looked_at() {
+fn a_reply_on_a_connection_of_an_older_life_is_not_looked_at() {
     let mut lab = Lab::new(1);
     let server = lab.join(1);
     let session = lab.session(Party::NONE);
     let created = lab.ask(session, &create());
     lab.until(|lab| take_order(lab, server).is_some());
-    let old = lab.servers[&server].wire.unwrap();
+    let old = lab.servers[&server].connection.unwrap();
     let given = take_order(&lab, server).unwrap();
-    lab.end_wire(server, &WireEnd::Closed("reset".into()));
+    lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
     lab.until(|lab| take_order(lab, server).is_some());
-    let new = lab.servers[&server].wire.unwrap();
+    let new = lab.servers[&server].connection.unwrap();
     let again = take_order(&lab, server).unwrap();
     assert_ne!(old, new);
 
@@ -468,7 +468,7 @@ fn a_closed_connection_of_a_server_has_it_probed_from_whichever_side_it_was_open
     lab.settle();
     assert_eq!(probed(&lab), 1);
     lab.obey(server);
-    lab.end_wire(server, &WireEnd::Closed("reset".into()));
+    lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
     assert_eq!(probed(&lab), 2);
     lab.obey(server);
     // It said hello as a server, and has not reported here.
@@ -508,19 +508,19 @@ fn a_question_that_is_lost_is_asked_again() {
     let backup = lab.join(2);
     lab.servers.get_mut(&dead).unwrap().dead = true;
     lab.until(|lab| lab.servers.contains_key(&backup));
-    lab.end_wire(dead, &WireEnd::Closed("reset".into()));
+    lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
     until_asked(&mut lab, dead, backup);
     let state = lab.leads_ref().core().state();
     assert!(state.living(dead).is_err());
 
-    // Its wire breaks: the new one has no question yet.
-    lab.end_wire(backup, &WireEnd::Closed("reset".into()));
+    // Its connection breaks: the new one has no question yet.
+    lab.end_connection(backup, &OutboundEnd::Closed("reset".into()));
     until_asked(&mut lab, dead, backup);
     // It does not answer in time.
     lab.servers.get_mut(&backup).unwrap().unanswered.clear();
     until_asked(&mut lab, dead, backup);
     // So much is on its way to it that there is no place for the question.
-    lab.end_wire(backup, &WireEnd::Closed("reset".into()));
+    lab.end_connection(backup, &OutboundEnd::Closed("reset".into()));
     crowd(&mut lab, backup);
     for _ in 0..40 {
         lab.step();
@@ -607,18 +607,18 @@ fn an_order_without_room_leaves_as_soon_as_there_is_room() {
     lab.obey(server);
     assert!(matches!(lab.answer(created), Some((_, Answer::Table(_)))));
 
-    // Room comes, too, when what is on its way is late, or its wire ends.
+    // Room comes, too, when what is on its way is late, or its connection ends.
     for late in [true, false] {
         crowd(&mut lab, server);
         let name = format!("late: {late}");
         lab.ask(session, &Request::CreateTable { name, once: None });
         assert!(take_order(&lab, server).is_none());
         if late {
-            let wire = lab.servers[&server].wire;
+            let connection = lab.servers[&server].connection;
             lab.until(|lab| take_order(lab, server).is_some());
-            assert_eq!(lab.servers[&server].wire, wire);
+            assert_eq!(lab.servers[&server].connection, connection);
         } else {
-            lab.end_wire(server, &WireEnd::Closed("reset".into()));
+            lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
             assert!(take_order(&lab, server).is_some());
         }
         lab.obey(server);
@@ -626,25 +626,25 @@ fn an_order_without_room_leaves_as_soon_as_there_is_room() {
 }
 
 #[test]
-fn there_is_no_wire_to_a_server_that_is_decided_crashed() {
+fn there_is_no_connection_to_a_server_that_is_decided_crashed() {
     let mut lab = Lab::new(1);
     let (dead, other) = (lab.join(1), lab.join(2));
     lab.until(|lab| lab.servers.len() == 2);
     let mut desk_keys = lab
         .leads()
         .errands
-        .wires()
+        .outbound()
         .keys()
         .copied()
         .collect::<Vec<_>>();
     assert_eq!(desk_keys, [dead, other]);
     lab.servers.get_mut(&dead).unwrap().dead = true;
-    lab.end_wire(dead, &WireEnd::Closed("reset".into()));
+    lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
     for _ in 0..100 {
         lab.step();
         lab.obey(other);
     }
-    desk_keys = lab.leads().errands.wires().keys().copied().collect();
+    desk_keys = lab.leads().errands.outbound().keys().copied().collect();
     assert_eq!(desk_keys, [other]);
 }
 

@@ -1,7 +1,7 @@
 //! Copies of a coordinator's directory, and directories that were moved.
 
 use paxos::{Body, Incarnation, Stored};
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
@@ -39,14 +39,14 @@ fn outputs(desk: &mut Desk, now: Micros) -> Vec<DeskOutput> {
     std::iter::from_fn(|| desk.poll_output(|| now)).collect()
 }
 
-/// One with that directory at another address; the wire over which it asks where it was.
-fn elsewhere() -> (Desk, WireId) {
+/// One with that directory at another address; the connection over which it asks where it was.
+fn elsewhere() -> (Desk, OutboundId) {
     let mut desk = Desk::new(core_from(1, 1, false, "elsewhere", stored()));
     let mut asks = outputs(&mut desk, NOW);
     asks.retain(|output| !matches!(output, DeskOutput::KnowCluster(_)));
     let [
-        DeskOutput::Wire(WireOutput::Connect {
-            wire,
+        DeskOutput::Outbound(OutboundAction::Connect {
+            connection,
             addresses,
             to,
         }),
@@ -58,7 +58,7 @@ fn elsewhere() -> (Desk, WireId) {
         (&addresses[..], *to),
         (&["coordinator-1".to_owned()][..], me())
     );
-    (desk, *wire)
+    (desk, *connection)
 }
 
 fn takes_part(desk: &mut Desk, now: Micros) -> bool {
@@ -76,8 +76,8 @@ fn takes_part(desk: &mut Desk, now: Micros) -> bool {
 
 #[test]
 pub(super) fn a_copy_beside_its_original_takes_part_in_nothing() {
-    let (mut desk, wire) = elsewhere();
-    desk.handle_wire_up(wire, me(), me());
+    let (mut desk, connection) = elsewhere();
+    desk.handle_outbound_up(connection, me(), me());
     let end = DeskOutput::End(DeskEnd::Copy("coordinator-1".to_owned()));
     assert_eq!(outputs(&mut desk, NOW), [end]);
     assert_eq!(desk.next_timeout(), None);
@@ -85,8 +85,8 @@ pub(super) fn a_copy_beside_its_original_takes_part_in_nothing() {
 
 #[test]
 fn a_copy_of_a_coordinators_directory_ends_while_its_original_answers() {
-    let (mut desk, wire) = elsewhere();
-    desk.handle_wire_down(NOW, wire, &WireEnd::Refused(Refusal::Busy));
+    let (mut desk, connection) = elsewhere();
+    desk.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
     let ends = outputs(&mut desk, NOW);
     assert!(matches!(ends[..], [DeskOutput::End(DeskEnd::Copy(_))]));
 }
@@ -95,12 +95,12 @@ fn a_copy_of_a_coordinators_directory_ends_while_its_original_answers() {
 fn a_coordinator_whose_directory_was_moved_goes_on() {
     let other = Party::coordinator(PeerId(2));
     for end in [
-        WireEnd::Nobody,
-        WireEnd::Unclear("no route".to_owned()),
-        WireEnd::Refused(Refusal::Party(other)),
+        OutboundEnd::Nobody,
+        OutboundEnd::Unclear("no route".to_owned()),
+        OutboundEnd::Refused(Refusal::Party(other)),
     ] {
-        let (mut desk, wire) = elsewhere();
-        desk.handle_wire_down(NOW, wire, &end);
+        let (mut desk, connection) = elsewhere();
+        desk.handle_outbound_down(NOW, connection, &end);
         assert!(takes_part(&mut desk, NOW), "{end:?}");
     }
     let (mut desk, _) = elsewhere();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use paxos::{Body, Incarnation};
-use ramkeep_rpc::wires::{WireEnd, WireId, WireOutput};
+use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{Micros, Party, PeerId, postcards};
 
@@ -31,18 +31,18 @@ fn at(address: &str) -> Vec<String> {
     vec![address.to_owned()]
 }
 
-/// The wires that are to be made now.
-fn connects(lines: &mut PeerLines) -> Vec<WireId> {
+/// The connections that are to be made now.
+fn connects(lines: &mut PeerLines) -> Vec<OutboundId> {
     let outputs = std::iter::from_fn(|| lines.poll_output());
     let connect = |output| match output {
-        WireOutput::Connect { wire, .. } => Some(wire),
+        OutboundAction::Connect { connection, .. } => Some(connection),
         _ => None,
     };
     outputs.filter_map(connect).collect()
 }
 
-fn nobody(lines: &mut PeerLines, now: Micros, wire: WireId) -> Option<PeerId> {
-    lines.handle_down(now, wire, &WireEnd::Nobody)
+fn nobody(lines: &mut PeerLines, now: Micros, connection: OutboundId) -> Option<PeerId> {
+    lines.handle_down(now, connection, &OutboundEnd::Nobody)
 }
 
 #[test]
@@ -56,16 +56,16 @@ fn one_who_is_never_there_is_forgotten() {
     let mut now = NOW;
     while now <= NOW + FORGET_AFTER {
         assert_eq!(all.len(), 33, "each is tried until then");
-        for wire in all {
-            assert!(nobody(&mut lines, now, wire).is_some());
+        for connection in all {
+            assert!(nobody(&mut lines, now, connection).is_some());
         }
         assert_eq!(lines.next_timeout(), Some(now + RETRY));
         now = now + RETRY;
         lines.handle_tick(now);
         all = connects(&mut lines);
     }
-    for wire in all {
-        nobody(&mut lines, now, wire);
+    for connection in all {
+        nobody(&mut lines, now, connection);
     }
     assert_eq!(lines.next_timeout(), None);
     lines.handle_tick(now + FORGET_AFTER);
@@ -88,12 +88,15 @@ fn what_waits_for_a_connection_is_bounded() {
     for mark in 0..1_000 {
         lines.send(NOW, at("there"), &message(7, mark));
     }
-    let wire = connects(&mut lines)[0];
+    let connection = connects(&mut lines)[0];
     let peer = Party::coordinator(PeerId(7));
-    assert!(lines.handle_up(wire, ME, peer));
+    assert!(lines.handle_up(connection, ME, peer));
     let sent: Vec<paxos::Envelope> = std::iter::from_fn(|| lines.poll_output())
         .map(|output| match output {
-            WireOutput::Send { wire: on, bytes } if on == wire => {
+            OutboundAction::Send {
+                connection: on,
+                bytes,
+            } if on == connection => {
                 let envelope = parsed(&bytes);
                 let header = envelope.header;
                 assert_eq!((header.kind, header.to), (Kind::Group, peer));
@@ -121,7 +124,7 @@ fn a_line_rests_between_two_attempts_but_one_that_had_lasted_is_made_at_once() {
     lines.handle_tick(made);
     let second = connects(&mut lines)[0];
     assert!(lines.handle_up(second, ME, Party::coordinator(PeerId(7))));
-    let reset = WireEnd::Closed("reset".into());
+    let reset = OutboundEnd::Closed("reset".into());
     assert_eq!(lines.handle_down(made + RETRY, second, &reset), None);
     let third = connects(&mut lines)[0];
     assert_ne!(second, third);
@@ -137,10 +140,14 @@ fn a_line_rests_between_two_attempts_but_one_that_had_lasted_is_made_at_once() {
 fn only_who_is_at_none_of_its_addresses_is_gone() {
     let mut lines = PeerLines::new();
     lines.send(NOW, at("there"), &message(7, 0));
-    let wire = connects(&mut lines)[0];
-    let unclear = WireEnd::Unclear("slow".into());
-    assert_eq!(lines.handle_down(NOW, wire, &unclear), None);
-    assert_eq!(nobody(&mut lines, NOW, wire), None, "of an older life");
+    let connection = connects(&mut lines)[0];
+    let unclear = OutboundEnd::Unclear("slow".into());
+    assert_eq!(lines.handle_down(NOW, connection, &unclear), None);
+    assert_eq!(
+        nobody(&mut lines, NOW, connection),
+        None,
+        "of an older life"
+    );
 }
 
 #[test]
@@ -149,24 +156,27 @@ fn a_coordinator_at_another_address_gets_another_line() {
     let both = vec!["likely".to_owned(), "less so".to_owned()];
     lines.send(NOW, both.clone(), &message(7, 0));
     let connect = lines.poll_output();
-    let Some(WireOutput::Connect {
-        wire,
+    let Some(OutboundAction::Connect {
+        connection,
         addresses,
         to,
     }) = connect
     else {
         panic!("{connect:?}");
     };
-    // A wire tries the last first.
+    // A connection tries the last first.
     assert_eq!(addresses, ["less so", "likely"]);
     assert_eq!(to, Party::coordinator(PeerId(7)));
     lines.send(NOW, both, &message(7, 1));
     assert_eq!(lines.poll_output(), None);
 
     lines.send(NOW + Duration::from_millis(1), at("moved"), &message(7, 2));
-    assert_eq!(lines.poll_output(), Some(WireOutput::Close { wire }));
+    assert_eq!(
+        lines.poll_output(),
+        Some(OutboundAction::Close { connection })
+    );
     assert_eq!(connects(&mut lines).len(), 1);
-    assert!(!lines.handle_up(wire, ME, to));
+    assert!(!lines.handle_up(connection, ME, to));
 
     lines.send(NOW, Vec::new(), &message(8, 0));
     assert_eq!(lines.poll_output(), None, "nobody knows where it is");

@@ -1,4 +1,4 @@
-//! A table of wires by key, with their queued envelopes and pending outputs.
+//! A table of connections by key, with their queued envelopes and pending outputs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::{Micros, Party};
 
-use super::types::{WireId, WireOutput};
+use super::types::{OutboundAction, OutboundId};
 use crate::mutants;
 
-/// How a table treats its wires.
+/// How a table treats its connections.
 #[derive(Clone, Copy, Debug)]
-pub struct WireRules {
+pub struct OutboundRules {
     /// The pause before reconnecting. The key "rests" during it.
     pub rest: Duration,
     /// Envelopes that wait for a connection.
@@ -19,12 +19,12 @@ pub struct WireRules {
 }
 
 #[derive(Debug)]
-enum WireState {
+enum OutboundState {
     /// Connecting, with the queued envelopes.
-    Connecting(WireId, VecDeque<QueuedEnvelope>),
+    Connecting(OutboundId, VecDeque<QueuedEnvelope>),
     /// Connected.
     Up {
-        wire: WireId,
+        connection: OutboundId,
         local: Party,
         peer: Party,
     },
@@ -32,7 +32,7 @@ enum WireState {
     Resting(Micros),
 }
 
-/// A queued envelope. Its sender and addressee are known only when the wire is up.
+/// A queued envelope. Its sender and addressee are known only when the connection is up.
 #[derive(Debug)]
 struct QueuedEnvelope {
     kind: Kind,
@@ -41,26 +41,26 @@ struct QueuedEnvelope {
 }
 
 #[derive(Debug)]
-struct WireEntry {
+struct OutboundEntry {
     addresses: Vec<String>,
-    state: WireState,
+    state: OutboundState,
 }
 
-/// Wires by key.
+/// Outbound connections by key.
 #[derive(Debug)]
-pub struct Wires<K> {
+pub struct OutboundTable<K> {
     room: u8,
-    rules: WireRules,
-    entries: BTreeMap<K, WireEntry>,
-    keys: BTreeMap<WireId, K>,
+    rules: OutboundRules,
+    entries: BTreeMap<K, OutboundEntry>,
+    keys: BTreeMap<OutboundId, K>,
     last: u64,
-    outputs: VecDeque<WireOutput>,
+    outputs: VecDeque<OutboundAction>,
 }
 
-impl<K: Ord + Clone> Wires<K> {
+impl<K: Ord + Clone> OutboundTable<K> {
     /// An empty table. `room` must be unique among the tables of a process.
     #[must_use]
-    pub fn new(room: u8, rules: WireRules) -> Self {
+    pub fn new(room: u8, rules: OutboundRules) -> Self {
         Self {
             room,
             rules,
@@ -71,7 +71,7 @@ impl<K: Ord + Clone> Wires<K> {
         }
     }
 
-    /// Starts a wire to `to` at these addresses unless there is one. Replaces a wire to other
+    /// Starts a connection to `to` at these addresses unless there is one. Replaces a connection to other
     /// addresses. Returns false while the key rests.
     pub fn ensure(&mut self, now: Micros, key: &K, addresses: &[String], to: Party) -> bool {
         let known = self.entries.get(key);
@@ -79,46 +79,46 @@ impl<K: Ord + Clone> Wires<K> {
             self.forget(key);
         }
         match self.entries.get(key).map(|entry| &entry.state) {
-            Some(WireState::Connecting(..) | WireState::Up { .. }) => return true,
-            Some(WireState::Resting(until)) if *until > now => return false,
-            Some(WireState::Resting(_)) | None => {}
+            Some(OutboundState::Connecting(..) | OutboundState::Up { .. }) => return true,
+            Some(OutboundState::Resting(until)) if *until > now => return false,
+            Some(OutboundState::Resting(_)) | None => {}
         }
         self.last += 1;
-        let wire = WireId {
+        let connection = OutboundId {
             room: self.room,
             number: self.last,
         };
-        let entry = WireEntry {
+        let entry = OutboundEntry {
             addresses: addresses.to_vec(),
-            state: WireState::Connecting(wire, VecDeque::new()),
+            state: OutboundState::Connecting(connection, VecDeque::new()),
         };
         self.entries.insert(key.clone(), entry);
-        self.keys.insert(wire, key.clone());
-        self.outputs.push_back(WireOutput::Connect {
-            wire,
+        self.keys.insert(connection, key.clone());
+        self.outputs.push_back(OutboundAction::Connect {
+            connection,
             addresses: addresses.to_vec(),
             to,
         });
         true
     }
 
-    /// Closes a key's wire and drops its queue. The key may reconnect at once.
+    /// Closes a key's connection and drops its queue. The key may reconnect at once.
     pub fn forget(&mut self, key: &K) {
-        if let Some(wire) = self.wire(key) {
-            self.keys.remove(&wire);
-            self.outputs.push_back(WireOutput::Close { wire });
+        if let Some(connection) = self.connection(key) {
+            self.keys.remove(&connection);
+            self.outputs.push_back(OutboundAction::Close { connection });
         }
         self.entries.remove(key);
     }
 
-    /// Closes the wire to a key; the key rests as after any end.
+    /// Closes the connection to a key; the key rests as after any end.
     pub fn close(&mut self, now: Micros, key: &K) {
         let addresses = self.entries.get(key).map(|entry| entry.addresses.clone());
         self.forget(key);
         if let Some(addresses) = addresses {
-            let state = WireState::Resting(now + self.rules.rest);
+            let state = OutboundState::Resting(now + self.rules.rest);
             self.entries
-                .insert(key.clone(), WireEntry { addresses, state });
+                .insert(key.clone(), OutboundEntry { addresses, state });
         }
     }
 
@@ -128,46 +128,53 @@ impl<K: Ord + Clone> Wires<K> {
         over.iter().for_each(|key| self.forget(key));
     }
 
-    /// All keys that have a wire, or had one and rest.
+    /// All keys that have a connection, or had one and rest.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.entries.keys()
     }
 
-    /// Whether a key's wire is connected.
+    /// Whether a key's connection is connected.
     #[must_use]
     pub fn is_up(&self, key: &K) -> bool {
         let state = self.entries.get(key).map(|entry| &entry.state);
-        matches!(state, Some(WireState::Up { .. }))
+        matches!(state, Some(OutboundState::Up { .. }))
     }
 
-    /// The key of a wire. `None`: the wire id is stale.
+    /// The key of a connection. `None`: the connection id is stale.
     #[must_use]
-    pub fn key(&self, wire: WireId) -> Option<&K> {
-        self.keys.get(&wire)
+    pub fn key(&self, connection: OutboundId) -> Option<&K> {
+        self.keys.get(&connection)
     }
 
-    /// The wire to a key, up or being made.
+    /// The connection to a key, up or being made.
     #[must_use]
-    pub fn wire(&self, key: &K) -> Option<WireId> {
+    pub fn connection(&self, key: &K) -> Option<OutboundId> {
         match &self.entries.get(key)?.state {
-            WireState::Connecting(wire, _) | WireState::Up { wire, .. } => Some(*wire),
-            WireState::Resting(_) => None,
+            OutboundState::Connecting(connection, _) | OutboundState::Up { connection, .. } => {
+                Some(*connection)
+            }
+            OutboundState::Resting(_) => None,
         }
     }
 
-    /// Sends an envelope, or queues it until the wire is up. False: there is no wire, and the
+    /// Sends an envelope, or queues it until the connection is up. False: there is no connection, and the
     /// envelope is dropped.
     pub fn send(&mut self, key: &K, kind: Kind, correlation: u64, payload: &[u8]) -> bool {
         match self.entries.get_mut(key).map(|entry| &mut entry.state) {
-            Some(WireState::Up { wire, local, peer }) => {
+            Some(OutboundState::Up {
+                connection,
+                local,
+                peer,
+            }) => {
                 let header = Header::new(kind, correlation, *peer, *local);
                 let mut bytes = Vec::with_capacity(envelope::HEADER_LEN + payload.len());
                 envelope::append(&mut bytes, header, payload);
-                let wire = *wire;
-                self.outputs.push_back(WireOutput::Send { wire, bytes });
+                let connection = *connection;
+                self.outputs
+                    .push_back(OutboundAction::Send { connection, bytes });
                 true
             }
-            Some(WireState::Connecting(_, waiting)) => {
+            Some(OutboundState::Connecting(_, waiting)) => {
                 if waiting.len() >= self.rules.max_waiting {
                     waiting.pop_front();
                 }
@@ -179,16 +186,20 @@ impl<K: Ord + Clone> Wires<K> {
                 });
                 true
             }
-            Some(WireState::Resting(_)) | None => false,
+            Some(OutboundState::Resting(_)) | None => false,
         }
     }
 
-    /// Marks a wire as up and sends its queue. Returns its key; `None`: the wire id is stale.
-    pub fn handle_up(&mut self, wire: WireId, local: Party, peer: Party) -> Option<K> {
-        let key = self.keys.get(&wire)?.clone();
-        let state = WireState::Up { wire, local, peer };
+    /// Marks a connection as up and sends its queue. Returns its key; `None`: the connection id is stale.
+    pub fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> Option<K> {
+        let key = self.keys.get(&connection)?.clone();
+        let state = OutboundState::Up {
+            connection,
+            local,
+            peer,
+        };
         let before = std::mem::replace(&mut self.entries.get_mut(&key)?.state, state);
-        if let WireState::Connecting(_, waiting) = before {
+        if let OutboundState::Connecting(_, waiting) = before {
             for queued in waiting {
                 self.send(&key, queued.kind, queued.correlation, &queued.payload);
             }
@@ -196,16 +207,16 @@ impl<K: Ord + Clone> Wires<K> {
         Some(key)
     }
 
-    /// Marks a wire as ended. Returns its key and whether it was up; `None`: the wire id is stale.
-    pub fn handle_down(&mut self, now: Micros, wire: WireId) -> Option<(K, bool)> {
-        let key = self.keys.get(&wire)?.clone();
+    /// Marks a connection as ended. Returns its key and whether it was up; `None`: the connection id is stale.
+    pub fn handle_down(&mut self, now: Micros, connection: OutboundId) -> Option<(K, bool)> {
+        let key = self.keys.get(&connection)?.clone();
         let entry = self.entries.get_mut(&key)?;
-        let was_up = matches!(entry.state, WireState::Up { .. });
-        if was_up && mutants::KEEP_BROKEN_WIRE.is_planted() {
+        let was_up = matches!(entry.state, OutboundState::Up { .. });
+        if was_up && mutants::KEEP_BROKEN_CONNECTION.is_planted() {
             return Some((key, was_up));
         }
-        self.keys.remove(&wire);
-        entry.state = WireState::Resting(now + self.rules.rest);
+        self.keys.remove(&connection);
+        entry.state = OutboundState::Resting(now + self.rules.rest);
         Some((key, was_up))
     }
 
@@ -214,14 +225,14 @@ impl<K: Ord + Clone> Wires<K> {
     pub fn next_due(&self) -> Option<Micros> {
         let states = self.entries.values().map(|entry| &entry.state);
         let resting = states.filter_map(|state| match state {
-            WireState::Resting(until) => Some(*until),
-            WireState::Connecting(..) | WireState::Up { .. } => None,
+            OutboundState::Resting(until) => Some(*until),
+            OutboundState::Connecting(..) | OutboundState::Up { .. } => None,
         });
         resting.min()
     }
 
     /// What is to be done next.
-    pub fn poll_output(&mut self) -> Option<WireOutput> {
+    pub fn poll_output(&mut self) -> Option<OutboundAction> {
         self.outputs.pop_front()
     }
 }

@@ -1,8 +1,8 @@
-//! Calls over wires: a request, and the answer that repeats its correlation.
+//! Calls over connections: a request, and the answer that repeats its correlation.
 //!
 //! # Invariants
-//! 1. Every call that began ends once: answered, not answered in time, or with its wire.
-//! 2. An answer counts only on the wire that its request left on, and only if it is of the kind
+//! 1. Every call that began ends once: answered, not answered in time, or with its connection.
+//! 2. An answer counts only on the connection that its request left on, and only if it is of the kind
 //!    that belongs to the request.
 //! 3. At most [`CallRules::max_in_flight`] calls to one key are under way.
 
@@ -12,8 +12,8 @@ use std::time::Duration;
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, Party};
 
-use super::table::{WireRules, Wires};
-use super::types::{WireEnd, WireId};
+use super::table::{OutboundRules, OutboundTable};
+use super::types::{OutboundEnd, OutboundId};
 use crate::mutants;
 
 /// How a table treats its calls.
@@ -30,7 +30,7 @@ pub struct CallRules {
 pub enum CallLost {
     /// No process of that identity is at its addresses.
     Nobody,
-    /// The wire was up, and closed.
+    /// The connection was up, and closed.
     Closed,
     /// There was no answer in time.
     Late,
@@ -38,22 +38,22 @@ pub enum CallLost {
     Unclear,
 }
 
-impl From<&WireEnd> for CallLost {
-    fn from(end: &WireEnd) -> Self {
+impl From<&OutboundEnd> for CallLost {
+    fn from(end: &OutboundEnd) -> Self {
         match end {
-            WireEnd::Nobody => Self::Nobody,
-            WireEnd::Closed(_) => Self::Closed,
-            WireEnd::Refused(_) | WireEnd::Unclear(_) => Self::Unclear,
+            OutboundEnd::Nobody => Self::Nobody,
+            OutboundEnd::Closed(_) => Self::Closed,
+            OutboundEnd::Refused(_) | OutboundEnd::Unclear(_) => Self::Unclear,
         }
     }
 }
 
-/// A wire that ended, with its calls.
+/// A connection that ended, with its calls.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EndedCalls<K, T> {
-    /// The wire's key.
+    /// The connection's key.
     pub key: K,
-    /// The wire had been connected.
+    /// The connection had been connected.
     pub was_up: bool,
     /// What became of its calls.
     pub lost: CallLost,
@@ -62,38 +62,38 @@ pub struct EndedCalls<K, T> {
 }
 
 #[derive(Debug)]
-struct WireCall<K, T> {
+struct OutboundCall<K, T> {
     key: K,
     kind: Kind,
     until: Micros,
     tag: T,
 }
 
-/// Wires with the calls on them. `T` says what each call is for.
+/// Outbound connections with the calls on them. `T` says what each call is for.
 #[derive(Debug)]
 pub struct Calls<K, T> {
-    wires: Wires<K>,
+    outbound: OutboundTable<K>,
     rules: CallRules,
     /// By correlation, which only grows.
-    under_way: BTreeMap<u64, WireCall<K, T>>,
+    under_way: BTreeMap<u64, OutboundCall<K, T>>,
     last: u64,
 }
 
 impl<K: Ord + Clone, T> Calls<K, T> {
-    /// A table without wires or calls.
+    /// A table without connections or calls.
     #[must_use]
-    pub fn new(room: u8, wires: WireRules, rules: CallRules) -> Self {
+    pub fn new(room: u8, outbound: OutboundRules, rules: CallRules) -> Self {
         Self {
-            wires: Wires::new(room, wires),
+            outbound: OutboundTable::new(room, outbound),
             rules,
             under_way: BTreeMap::new(),
             last: 0,
         }
     }
 
-    /// The underlying table of wires.
-    pub fn wires(&mut self) -> &mut Wires<K> {
-        &mut self.wires
+    /// The underlying table of connections.
+    pub fn outbound(&mut self) -> &mut OutboundTable<K> {
+        &mut self.outbound
     }
 
     /// Whether nothing is under way.
@@ -102,7 +102,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         self.under_way.is_empty()
     }
 
-    /// Asks `to`, at these addresses, over the wire to it, which is made if there is none.
+    /// Asks `to`, at these addresses, over the connection to it, which is made if there is none.
     ///
     /// # Errors
     /// Returns the tag when too many calls are in flight, or it is too early to reconnect.
@@ -119,12 +119,12 @@ impl<K: Ord + Clone, T> Calls<K, T> {
     ) -> Result<(), T> {
         let in_flight = self.under_way.values().filter(|call| call.key == *key);
         let crowded = in_flight.count() >= self.rules.max_in_flight;
-        if crowded || !self.wires.ensure(now, key, addresses, to) {
+        if crowded || !self.outbound.ensure(now, key, addresses, to) {
             return Err(tag);
         }
         self.last += 1;
-        self.wires.send(key, kind, self.last, payload);
-        let call = WireCall {
+        self.outbound.send(key, kind, self.last, payload);
+        let call = OutboundCall {
             key: key.clone(),
             kind,
             until: now + self.rules.patience,
@@ -134,14 +134,18 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         Ok(())
     }
 
-    /// A wire is up.
-    pub fn handle_up(&mut self, wire: WireId, local: Party, peer: Party) -> Option<K> {
-        self.wires.handle_up(wire, local, peer)
+    /// A connection is up.
+    pub fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> Option<K> {
+        self.outbound.handle_up(connection, local, peer)
     }
 
     /// Ends and returns the call that this envelope answers.
-    pub fn handle_received(&mut self, wire: WireId, envelope: &Envelope<'_>) -> Option<(K, T)> {
-        let key = self.wires.key(wire)?;
+    pub fn handle_received(
+        &mut self,
+        connection: OutboundId,
+        envelope: &Envelope<'_>,
+    ) -> Option<(K, T)> {
+        let key = self.outbound.key(connection)?;
         let correlation = envelope.header.correlation;
         let call = self.under_way.get(&correlation)?;
         if call.key != *key || envelope.header.kind.answers() != Some(call.kind) {
@@ -151,14 +155,14 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         Some((call.key, call.tag))
     }
 
-    /// Ends a wire and its calls. `None`: the wire id is stale.
+    /// Ends a connection and its calls. `None`: the connection id is stale.
     pub fn handle_down(
         &mut self,
         now: Micros,
-        wire: WireId,
-        end: &WireEnd,
+        connection: OutboundId,
+        end: &OutboundEnd,
     ) -> Option<EndedCalls<K, T>> {
-        let (key, was_up) = self.wires.handle_down(now, wire)?;
+        let (key, was_up) = self.outbound.handle_down(now, connection)?;
         let calls = if mutants::FORGET_LOST_CALLS.is_planted() {
             Vec::new()
         } else {
@@ -172,9 +176,9 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         })
     }
 
-    /// Closes the wire to a key and ends its calls, which are returned.
+    /// Closes the connection to a key and ends its calls, which are returned.
     pub fn forget(&mut self, key: &K) -> Vec<T> {
-        self.wires.forget(key);
+        self.outbound.forget(key);
         self.end_calls(key)
     }
 

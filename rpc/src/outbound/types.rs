@@ -1,47 +1,47 @@
-//! The ids, outputs and ends of wires, shared by cores and the code that does their IO.
+//! The ids, outputs and ends of connections, shared by cores and the code that does their IO.
 
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
 /// Identifies one outgoing connection, from the request to connect until its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WireId {
+pub struct OutboundId {
     /// Which of the process's tables made it.
     pub room: u8,
     /// Its number there.
     pub number: u64,
 }
 
-/// An action on a wire. Actions must be carried out in order.
+/// An action on a connection. Actions must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WireOutput {
+pub enum OutboundAction {
     /// Connect to a party at one of its addresses; see [`Reach`](super::Reach). Ends with an up or
     /// a down.
     Connect {
-        /// The new wire.
-        wire: WireId,
+        /// The new connection.
+        connection: OutboundId,
         /// The party's addresses.
         addresses: Vec<String>,
         /// The expected party; `NONE`: any.
         to: Party,
     },
-    /// Send whole envelopes on a wire that is up.
+    /// Send whole envelopes on a connection that is up.
     Send {
-        /// The wire.
-        wire: WireId,
+        /// The connection.
+        connection: OutboundId,
         /// The envelopes.
         bytes: Vec<u8>,
     },
-    /// Close the wire, or stop connecting. No event follows.
+    /// Close the connection, or stop connecting. No event follows.
     Close {
-        /// The wire.
-        wire: WireId,
+        /// The connection.
+        connection: OutboundId,
     },
 }
 
-/// Why a wire ended or could not connect.
+/// Why a connection ended or could not connect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WireEnd {
+pub enum OutboundEnd {
     /// No process of that identity is at any of the addresses.
     #[error("no process of this identity listens there")]
     Nobody,

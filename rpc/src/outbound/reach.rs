@@ -3,7 +3,7 @@
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
-use super::types::WireEnd;
+use super::types::OutboundEnd;
 use crate::hello::HelloError;
 
 /// Why connecting to one address failed.
@@ -31,7 +31,7 @@ pub struct Reach {
     left: Vec<String>,
     /// Each address so far has proved that the party is not there.
     nobody: bool,
-    end: WireEnd,
+    end: OutboundEnd,
 }
 
 impl Reach {
@@ -42,7 +42,7 @@ impl Reach {
             to,
             nobody: !addresses.is_empty(),
             left: addresses,
-            end: WireEnd::Unclear("it has no address".to_owned()),
+            end: OutboundEnd::Unclear("it has no address".to_owned()),
         }
     }
 
@@ -50,11 +50,11 @@ impl Reach {
     ///
     /// # Errors
     /// When all addresses have failed; the error sums up the attempts.
-    pub fn next_address(&mut self) -> Result<String, WireEnd> {
+    pub fn next_address(&mut self) -> Result<String, OutboundEnd> {
         self.left.pop().ok_or_else(|| {
             // If any party would have done, the last failure is more informative.
             if self.nobody && self.to != Party::NONE {
-                WireEnd::Nobody
+                OutboundEnd::Nobody
             } else {
                 self.end.clone()
             }
@@ -65,8 +65,8 @@ impl Reach {
     pub fn failed(&mut self, attempt: Attempt) {
         self.nobody &= self.proves_absence(&attempt);
         self.end = match attempt {
-            Attempt::Refused(refusal) => WireEnd::Refused(refusal),
-            Attempt::NobodyListens(why) | Attempt::Failed(why) => WireEnd::Unclear(why),
+            Attempt::Refused(refusal) => OutboundEnd::Refused(refusal),
+            Attempt::NobodyListens(why) | Attempt::Failed(why) => OutboundEnd::Unclear(why),
         };
     }
 
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    fn reach(attempts: &[Attempt]) -> WireEnd {
+    fn reach(attempts: &[Attempt]) -> OutboundEnd {
         let to = Party::server(ServerId(7));
         let addresses = (0..attempts.len()).map(|at| at.to_string()).collect();
         let mut reach = Reach::new(addresses, to);
@@ -110,12 +110,15 @@ mod tests {
 
     #[test]
     fn absence_is_proved_only_if_every_address_proves_it() {
-        assert_eq!(reach(&[nobody(), party(8)]), WireEnd::Nobody);
+        assert_eq!(reach(&[nobody(), party(8)]), OutboundEnd::Nobody);
         let failed = Attempt::Failed("slow".to_owned());
-        assert!(matches!(reach(&[nobody(), failed]), WireEnd::Unclear(_)));
+        assert!(matches!(
+            reach(&[nobody(), failed]),
+            OutboundEnd::Unclear(_)
+        ));
         let nameless = Attempt::Refused(Refusal::Party(Party::NONE));
-        assert!(matches!(reach(&[nameless]), WireEnd::Refused(_)));
-        assert!(matches!(reach(&[party(7)]), WireEnd::Refused(_)));
-        assert!(matches!(reach(&[]), WireEnd::Unclear(_)));
+        assert!(matches!(reach(&[nameless]), OutboundEnd::Refused(_)));
+        assert!(matches!(reach(&[party(7)]), OutboundEnd::Refused(_)));
+        assert!(matches!(reach(&[]), OutboundEnd::Unclear(_)));
     }
 }

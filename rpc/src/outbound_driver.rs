@@ -1,9 +1,9 @@
-//! Carries out a core's [`WireOutput`]s on sockets. Each wire has a task that connects, receives
+//! Carries out a core's [`OutboundAction`]s on sockets. Each connection has a task that connects, receives
 //! and reports the end. In a process with workers, one of them receives.
 //!
 //! # Invariants
 //! 1. A handler gets `up` before any envelope, and `down` once and last. After the core closes a
-//!    wire, only a delivery that is under way still reaches the handler.
+//!    connection, only a delivery that is under way still reaches the handler.
 //! 2. No lock of this file is held while a handler is called.
 
 use std::collections::BTreeMap;
@@ -20,41 +20,41 @@ use tokio::task::AbortHandle;
 use crate::address::Address;
 use crate::identity::Identity;
 use crate::link::{ConnectError, Link};
+use crate::outbound::{Attempt, OutboundAction, OutboundEnd, OutboundId, Reach};
 use crate::polling::PollMode;
 use crate::socket::Socket;
-use crate::wires::{Attempt, Reach, WireEnd, WireId, WireOutput};
 use crate::worker::{EventSource, NextTurn, WorkerHandle};
 
-/// Receives the events of wires: on any thread, but never concurrently for one wire.
-pub trait WireHandler: Send + Sync + 'static {
-    /// A wire is up. The arguments are both parties and the peer's cluster, from the handshake.
-    fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId);
+/// Receives the events of connections: on any thread, but never concurrently for one connection.
+pub trait OutboundHandler: Send + Sync + 'static {
+    /// A connection is up. The arguments are both parties and the peer's cluster, from the handshake.
+    fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId);
     /// An envelope came.
-    fn received(&self, wire: WireId, envelope: &Envelope<'_>);
+    fn received(&self, connection: OutboundId, envelope: &Envelope<'_>);
     /// All available envelopes were passed to `received`.
     fn received_all(&self) {}
-    /// A wire has ended, or could not be made.
-    fn down(&self, wire: WireId, end: WireEnd);
+    /// A connection has ended, or could not be made.
+    fn down(&self, connection: OutboundId, end: OutboundEnd);
 }
 
-/// The wires of a process, with the sockets under them. Clones share them.
+/// The connections of a process, with the sockets under them. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Wiring {
+pub struct OutboundDriver {
     identity: Identity,
     mode: PollMode,
     runtime: Handle,
     worker: Option<WorkerHandle>,
-    wires: Arc<Mutex<BTreeMap<WireId, Wire>>>,
+    outbound: Arc<Mutex<BTreeMap<OutboundId, Outbound>>>,
 }
 
 #[derive(Debug)]
-enum Wire {
+enum Outbound {
     Connecting(AbortHandle),
     Up(Link),
 }
 
-impl Wiring {
-    /// No wires yet. Their tasks run on `runtime`.
+impl OutboundDriver {
+    /// No connections yet. Their tasks run on `runtime`.
     #[must_use]
     pub fn new(identity: Identity, mode: PollMode, runtime: Handle) -> Self {
         Self {
@@ -62,11 +62,11 @@ impl Wiring {
             mode,
             runtime,
             worker: None,
-            wires: Arc::default(),
+            outbound: Arc::default(),
         }
     }
 
-    /// No wires yet. Their envelopes are handled on `worker`, so that they wake no other thread.
+    /// No connections yet. Their envelopes are handled on `worker`, so that they wake no other thread.
     #[must_use]
     pub fn on_worker(identity: Identity, worker: &WorkerHandle) -> Self {
         Self {
@@ -76,75 +76,83 @@ impl Wiring {
     }
 
     /// Carries out one output of a core.
-    pub fn perform(&self, output: WireOutput, handler: &Arc<impl WireHandler>) {
+    pub fn perform(&self, output: OutboundAction, handler: &Arc<impl OutboundHandler>) {
         match output {
-            WireOutput::Connect {
-                wire,
+            OutboundAction::Connect {
+                connection,
                 addresses,
                 to,
-            } => self.connect(wire, addresses, to, handler.clone()),
-            WireOutput::Send { wire, bytes } => self.send(wire, &bytes),
-            WireOutput::Close { wire } => self.close(wire),
+            } => self.connect(connection, addresses, to, handler.clone()),
+            OutboundAction::Send { connection, bytes } => self.send(connection, &bytes),
+            OutboundAction::Close { connection } => self.close(connection),
         }
     }
 
-    /// The link under a wire that is up.
+    /// The link under a connection that is up.
     #[must_use]
-    pub fn link(&self, wire: WireId) -> Option<Link> {
-        match self.wires.lock().get(&wire)? {
-            Wire::Up(link) => Some(link.clone()),
-            Wire::Connecting(_) => None,
+    pub fn link(&self, connection: OutboundId) -> Option<Link> {
+        match self.outbound.lock().get(&connection)? {
+            Outbound::Up(link) => Some(link.clone()),
+            Outbound::Connecting(_) => None,
         }
     }
 
     fn connect(
         &self,
-        wire: WireId,
+        connection: OutboundId,
         addresses: Vec<String>,
         to: Party,
-        handler: Arc<impl WireHandler>,
+        handler: Arc<impl OutboundHandler>,
     ) {
-        // Hold the lock until the wire is in the table, because the task may start at once.
-        let mut wires = self.wires.lock();
+        // Hold the lock until the connection is in the table, because the task may start at once.
+        let mut outbound = self.outbound.lock();
         let reach = Reach::new(addresses, to);
         let task = self
             .runtime
-            .spawn(self.clone().run(wire, reach, to, handler));
-        wires.insert(wire, Wire::Connecting(task.abort_handle()));
+            .spawn(self.clone().run(connection, reach, to, handler));
+        outbound.insert(connection, Outbound::Connecting(task.abort_handle()));
     }
 
-    fn send(&self, wire: WireId, bytes: &[u8]) {
-        let Some(link) = self.link(wire) else { return };
-        // The wire's task reports a closed link. A full link shows as a missing answer.
+    fn send(&self, connection: OutboundId, bytes: &[u8]) {
+        let Some(link) = self.link(connection) else {
+            return;
+        };
+        // The connection's task reports a closed link. A full link shows as a missing answer.
         if let Err(error) = link.send_parts(&[], bytes) {
             tracing::debug!(peer = ?link.peer(), %error, "an envelope is lost");
         }
     }
 
-    fn close(&self, wire: WireId) {
-        let closed = self.wires.lock().remove(&wire);
+    fn close(&self, connection: OutboundId) {
+        let closed = self.outbound.lock().remove(&connection);
         match closed {
-            Some(Wire::Connecting(task)) => task.abort(),
-            Some(Wire::Up(link)) => link.close(),
+            Some(Outbound::Connecting(task)) => task.abort(),
+            Some(Outbound::Up(link)) => link.close(),
             None => {}
         }
     }
 
-    /// Connects one wire and receives until it ends.
-    async fn run(self, wire: WireId, reach: Reach, to: Party, handler: Arc<impl WireHandler>) {
+    /// Connects one connection and receives until it ends.
+    async fn run(
+        self,
+        connection: OutboundId,
+        reach: Reach,
+        to: Party,
+        handler: Arc<impl OutboundHandler>,
+    ) {
         let end = match self.reach(reach, to).await {
             Ok(link) => {
                 let worker = self
                     .worker
                     .as_ref()
                     .map(|on| (on, link.take_over_flushing()));
-                if !self.is_up(wire, &link) {
+                if !self.is_up(connection, &link) {
                     return;
                 }
-                handler.up(wire, link.local(), link.peer(), link.cluster());
+                handler.up(connection, link.local(), link.peer(), link.cluster());
                 let (_open, closed) = oneshot::channel();
-                let receiver = WireReceiver {
-                    wire,
+                let receiver = OutboundReceiver {
+                    connection,
                     link: link.clone(),
                     handler: handler.clone(),
                     _open,
@@ -155,24 +163,26 @@ impl Wiring {
                 }
                 let _dropped = closed.await;
                 let why = link.closed_reason();
-                WireEnd::Closed(why.map_or_else(String::new, |why| why.to_string()))
+                OutboundEnd::Closed(why.map_or_else(String::new, |why| why.to_string()))
             }
             Err(end) => end,
         };
-        let known = self.wires.lock().remove(&wire).is_some();
+        let known = self.outbound.lock().remove(&connection).is_some();
         if known {
-            handler.down(wire, end);
+            handler.down(connection, end);
         }
     }
 
-    /// Notes the link under a wire. False: it was closed meanwhile.
-    fn is_up(&self, wire: WireId, link: &Link) -> bool {
-        let mut wires = self.wires.lock();
-        let known = wires.get_mut(&wire);
-        known.map(|known| *known = Wire::Up(link.clone())).is_some()
+    /// Notes the link under a connection. False: it was closed meanwhile.
+    fn is_up(&self, connection: OutboundId, link: &Link) -> bool {
+        let mut outbound = self.outbound.lock();
+        let known = outbound.get_mut(&connection);
+        known
+            .map(|known| *known = Outbound::Up(link.clone()))
+            .is_some()
     }
 
-    async fn reach(&self, mut reach: Reach, to: Party) -> Result<Link, WireEnd> {
+    async fn reach(&self, mut reach: Reach, to: Party) -> Result<Link, OutboundEnd> {
         loop {
             let text = reach.next_address()?;
             match self.try_address(&text, to).await {
@@ -195,17 +205,18 @@ impl Wiring {
 }
 
 /// Passes envelopes to the handler until the link is closed.
-struct WireReceiver<H> {
-    wire: WireId,
+struct OutboundReceiver<H> {
+    connection: OutboundId,
     link: Link,
     handler: Arc<H>,
-    /// Dropping this lets the wire's task report the end.
+    /// Dropping this lets the connection's task report the end.
     _open: oneshot::Sender<()>,
 }
 
-impl<H: WireHandler> WireReceiver<H> {
+impl<H: OutboundHandler> OutboundReceiver<H> {
     fn deliver(&self) {
-        let mut hand_over = |envelope: Envelope<'_>| self.handler.received(self.wire, &envelope);
+        let mut hand_over =
+            |envelope: Envelope<'_>| self.handler.received(self.connection, &envelope);
         if self.link.try_receive(&mut hand_over) > 0 {
             self.handler.received_all();
         }
@@ -222,7 +233,7 @@ impl<H: WireHandler> WireReceiver<H> {
     }
 }
 
-impl<H: WireHandler> EventSource for WireReceiver<H> {
+impl<H: OutboundHandler> EventSource for OutboundReceiver<H> {
     fn socket(&self) -> Option<&Socket> {
         Some(self.link.socket())
     }

@@ -1,4 +1,4 @@
-//! The events that a core gets from wires over real sockets.
+//! The events that a core gets from connections over real sockets.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use common::{PATIENCE, echo_router, loopback, server_identity};
 use parking_lot::Mutex;
-use ramkeep_rpc::wires::{CallLost, CallRules, Calls, WireEnd, WireId, WireRules};
-use ramkeep_rpc::{PollMode, WireHandler, Wiring, WorkerPool};
+use ramkeep_rpc::outbound::{CallLost, CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
+use ramkeep_rpc::{OutboundDriver, OutboundHandler, PollMode, WorkerPool};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{ClusterId, Party, ServerId};
 use tokio::runtime::Handle;
@@ -22,7 +22,7 @@ const SERVER: ServerId = ServerId(7);
 /// Calls over sockets, and what came of them.
 struct Caller {
     calls: Mutex<Calls<ServerId, u32>>,
-    wiring: Wiring,
+    driver: OutboundDriver,
     heard: UnboundedSender<Heard>,
 }
 
@@ -30,13 +30,13 @@ struct Caller {
 enum Heard {
     Up(ClusterId),
     Answered(u32, Vec<u8>),
-    Down(WireEnd, CallLost, Vec<u32>),
+    Down(OutboundEnd, CallLost, Vec<u32>),
 }
 
 impl Caller {
     fn new() -> (Arc<Self>, UnboundedReceiver<Heard>) {
         let (heard, hears) = unbounded_channel();
-        let wires = WireRules {
+        let outbound = OutboundRules {
             rest: Duration::ZERO,
             max_waiting: 8,
         };
@@ -45,14 +45,14 @@ impl Caller {
             max_in_flight: 8,
         };
         let caller = Self {
-            calls: Mutex::new(Calls::new(1, wires, rules)),
-            wiring: Wiring::new(common::member(None), PollMode::Never, Handle::current()),
+            calls: Mutex::new(Calls::new(1, outbound, rules)),
+            driver: OutboundDriver::new(common::member(None), PollMode::Never, Handle::current()),
             heard,
         };
         (Arc::new(caller), hears)
     }
 
-    fn call(self: &Arc<Self>, address: &str, tag: u32, payload: &[u8]) -> WireId {
+    fn call(self: &Arc<Self>, address: &str, tag: u32, payload: &[u8]) -> OutboundId {
         let to = Party::server(SERVER);
         let mut calls = self.calls.lock();
         let addresses = [address.to_owned()];
@@ -68,12 +68,12 @@ impl Caller {
         );
         began.unwrap();
         self.perform(&mut calls);
-        calls.wires().wire(&SERVER).unwrap()
+        calls.outbound().connection(&SERVER).unwrap()
     }
 
     fn perform(self: &Arc<Self>, calls: &mut Calls<ServerId, u32>) {
-        while let Some(output) = calls.wires().poll_output() {
-            self.wiring.perform(output, &Arc::new(Ear(self.clone())));
+        while let Some(output) = calls.outbound().poll_output() {
+            self.driver.perform(output, &Arc::new(Ear(self.clone())));
         }
     }
 }
@@ -81,25 +81,25 @@ impl Caller {
 /// Receives the wiring's events.
 struct Ear(Arc<Caller>);
 
-impl WireHandler for Ear {
-    fn up(&self, wire: WireId, local: Party, peer: Party, cluster: ClusterId) {
+impl OutboundHandler for Ear {
+    fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId) {
         let mut calls = self.0.calls.lock();
-        if calls.handle_up(wire, local, peer).is_some() {
+        if calls.handle_up(connection, local, peer).is_some() {
             self.0.heard.send(Heard::Up(cluster)).unwrap();
         }
         self.0.perform(&mut calls);
     }
 
-    fn received(&self, wire: WireId, envelope: &Envelope<'_>) {
-        if let Some((_, tag)) = self.0.calls.lock().handle_received(wire, envelope) {
+    fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
+        if let Some((_, tag)) = self.0.calls.lock().handle_received(connection, envelope) {
             let answered = Heard::Answered(tag, envelope.payload.to_vec());
             self.0.heard.send(answered).unwrap();
         }
     }
 
-    fn down(&self, wire: WireId, end: WireEnd) {
+    fn down(&self, connection: OutboundId, end: OutboundEnd) {
         let now = ramkeep_rpc::clock::now();
-        if let Some(ended) = self.0.calls.lock().handle_down(now, wire, &end) {
+        if let Some(ended) = self.0.calls.lock().handle_down(now, connection, &end) {
             let down = Heard::Down(end, ended.lost, ended.calls);
             self.0.heard.send(down).unwrap();
         }
@@ -107,7 +107,7 @@ impl WireHandler for Ear {
 }
 
 #[tokio::test]
-async fn a_wire_is_made_answers_and_ends_with_its_peer() {
+async fn a_connection_is_made_answers_and_ends_with_its_peer() {
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
     let identity = server_identity(None);
     let router = echo_router(&Arc::default());
@@ -123,16 +123,16 @@ async fn a_wire_is_made_answers_and_ends_with_its_peer() {
     serving.stop(Duration::ZERO).await;
     let down = hears.recv().await.unwrap();
     assert!(
-        matches!(down, Heard::Down(WireEnd::Closed(_), CallLost::Closed, calls) if calls.is_empty())
+        matches!(down, Heard::Down(OutboundEnd::Closed(_), CallLost::Closed, calls) if calls.is_empty())
     );
     // Nobody listens there any more.
     caller.call(&address, 3, b"three");
-    let down = Heard::Down(WireEnd::Nobody, CallLost::Nobody, vec![3]);
+    let down = Heard::Down(OutboundEnd::Nobody, CallLost::Nobody, vec![3]);
     assert_eq!(hears.recv().await, Some(down));
 }
 
 #[tokio::test]
-async fn of_a_wire_that_was_closed_here_nothing_more_is_heard() {
+async fn of_a_connection_that_was_closed_here_nothing_more_is_heard() {
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
     let router = echo_router(&Arc::default());
     let serving = pool.serve(&loopback(), &server_identity(None), router);
@@ -145,7 +145,7 @@ async fn of_a_wire_that_was_closed_here_nothing_more_is_heard() {
         assert_eq!(calls.forget(&SERVER), [1]);
         caller.perform(&mut calls);
     }
-    assert!(caller.wiring.link(first).is_none());
+    assert!(caller.driver.link(first).is_none());
     let second = caller.call(&address, 2, b"two");
     assert!(second.number > first.number);
     assert!(matches!(hears.recv().await, Some(Heard::Up(_))));
