@@ -80,8 +80,8 @@ impl SessionDriver {
                 Err(SendError::Closed(why)) => session.lost(now, target, number, &why.to_string()),
             }
         }
-        while let Some(wish) = session.poll_connect() {
-            let dialing = dial(wish, self.identity.clone(), self.poll);
+        while let Some(request) = session.poll_connect() {
+            let dialing = dial(request, self.identity.clone(), self.poll);
             self.dialing.push(Box::pin(dialing));
         }
         while let Some(link) = session.pop_closed() {
@@ -138,10 +138,10 @@ impl SessionDriver {
         let mut time = None;
         let mut event = || *time.get_or_insert_with(|| micros(now()));
         self.dialing.retain_mut(|dialing| {
-            let Poll::Ready((wish, link)) = dialing.as_mut().poll(cx) else {
+            let Poll::Ready((request, link)) = dialing.as_mut().poll(cx) else {
                 return true;
             };
-            let (now, target, number) = (event(), wish.target, wish.number);
+            let (now, target, number) = (event(), request.target, request.number);
             match link {
                 Ok(link) => {
                     session.connected(target, number, link.clone(), link.cluster());
@@ -197,16 +197,16 @@ fn receive(
 
 /// Opens a connection to the first of a target's addresses that answers.
 async fn dial(
-    wish: Connect,
+    request: Connect,
     identity: Identity,
     poll: PollMode,
 ) -> (Connect, Result<Link, String>) {
     let mut link = Err("it has no valid address".to_owned());
-    for text in &wish.addresses {
+    for text in &request.addresses {
         if let (Err(_), Ok(address)) = (&link, text.parse::<Address>()) {
-            let dialed = Link::connect(&address, &identity, wish.party(), poll).await;
+            let dialed = Link::connect(&address, &identity, request.party(), poll).await;
             link = dialed.map_err(|error| error.to_string());
         }
     }
-    (wish, link)
+    (request, link)
 }

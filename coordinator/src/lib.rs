@@ -4,7 +4,7 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! ```text
-//!  sessions, connections, disk, time ──> desk::Desk ──> DeskOutput: persist, connections, reply
+//!  sessions, connections, disk, time ──> frontend::Frontend ──> FrontendOutput: persist, connections, reply
 //!                                   │    ▲
 //!  requests, replies, time ──> core::Coordinator ──> Output: persist, send, reply, order
 //!                                   │    ▲
@@ -20,8 +20,8 @@
 pub mod command;
 pub mod consensus;
 pub mod core;
-pub mod desk;
 mod entropy;
+pub mod frontend;
 pub mod journal;
 pub mod limits;
 pub mod mutants;
@@ -32,5 +32,5 @@ pub mod state;
 
 pub use crate::command::{Applied, Command, Principal};
 pub use crate::core::{Config, Coordinator, CoreOutput};
-pub use crate::desk::{Desk, DeskEnd, DeskOutput, DiskJob, SessionId};
+pub use crate::frontend::{DiskJob, Frontend, FrontendEnd, FrontendOutput, SessionId};
 pub use crate::state::State;

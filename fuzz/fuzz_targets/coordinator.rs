@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use paxos::Stored;
 use paxos::limits::Timing;
 use ramkeep_coordinator::core::default_settings;
-use ramkeep_coordinator::{Config, Coordinator, Desk, DeskOutput, SessionId};
+use ramkeep_coordinator::{Config, Coordinator, Frontend, FrontendOutput, SessionId};
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -43,13 +43,13 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
             (Role::Operator, Party::NONE),
             &asks,
         );
-        assert!(lab.desk.core().leads() && lab.answers > answers);
+        assert!(lab.frontend.core().leads() && lab.answers > answers);
     }
 });
 
 /// A coordinator that is the only member of its group.
 struct Lab {
-    desk: Desk,
+    frontend: Frontend,
     now: Micros,
     sessions: u64,
     answers: usize,
@@ -70,14 +70,14 @@ impl Lab {
             entropy: [1; 32],
         };
         let core = Coordinator::new(now, config, Stored::default()).expect("an empty disk");
-        let (desk, sessions, answers) = (Desk::new(core), 0, 0);
+        let (frontend, sessions, answers) = (Frontend::new(core), 0, 0);
         let mut lab = Self {
-            desk,
+            frontend,
             now,
             sessions,
             answers,
         };
-        while !lab.desk.core().leads() {
+        while !lab.frontend.core().leads() {
             lab.step();
         }
         lab
@@ -89,23 +89,23 @@ impl Lab {
         let session = SessionId(self.sessions);
         let name = "somebody".to_owned();
         let proved = Proved::Certified { role, name };
-        self.desk
+        self.frontend
             .open_session(session, party, proved, ClusterId::default(), ProtocolVersion::NEWEST);
         let mut bytes = Vec::new();
         let header = Header::new(kind, 1, Party::coordinator(ME), party);
         envelope::append(&mut bytes, header, payload);
         let (envelope, _) = envelope::parse(&bytes).expect("sealed").expect("whole");
-        let _ = self.desk.handle_envelope(self.now, session, &envelope);
+        let _ = self.frontend.handle_envelope(self.now, session, &envelope);
         self.step();
     }
 
     fn step(&mut self) {
         self.now = self.now + STEP;
-        self.desk.handle_tick(self.now);
-        while let Some(output) = self.desk.poll_output(|| self.now) {
+        self.frontend.handle_tick(self.now);
+        while let Some(output) = self.frontend.poll_output(|| self.now) {
             match output {
-                DeskOutput::Persist(job) => self.desk.handle_persisted(self.now, job.seq),
-                DeskOutput::Reply { bytes, .. } => {
+                FrontendOutput::Persist(job) => self.frontend.handle_persisted(self.now, job.seq),
+                FrontendOutput::Reply { bytes, .. } => {
                     let answer = envelope::parse(&bytes).expect("sealed");
                     assert_eq!(answer.expect("whole").1, bytes.len());
                     self.answers += 1;

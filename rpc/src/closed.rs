@@ -29,7 +29,7 @@ pub enum Closed {
 impl Closed {
     /// The refusal to send to the peer before closing.
     #[must_use]
-    pub fn farewell(&self) -> Option<&Refusal> {
+    pub fn refusal_to_send(&self) -> Option<&Refusal> {
         match self {
             Self::Malformed(refusal) => Some(refusal),
             Self::ByPeer | Self::Refused(_) | Self::Broken(_) | Self::Here => None,
@@ -132,14 +132,14 @@ mod tests {
             (count, &end),
             (1, &Some(Closed::Refused(Refusal::Stopping)))
         );
-        assert_eq!(end.and_then(|end| end.farewell().cloned()), None);
+        assert_eq!(end.and_then(|end| end.refusal_to_send().cloned()), None);
 
         bytes = answer.clone();
         bytes.extend(sent(Kind::OrderReply, ours()));
         let (count, end) = handed_over(&bytes);
         assert_eq!(count, 1);
         let end = end.expect("an envelope of another process");
-        assert!(matches!(end.farewell(), Some(Refusal::Malformed(_))));
+        assert!(matches!(end.refusal_to_send(), Some(Refusal::Malformed(_))));
 
         let (_, end) = handed_over(&sent(Kind::Refusal, theirs()));
         assert!(matches!(end, Some(Closed::Malformed(_))));

@@ -26,15 +26,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::STALE_REPLY,
-        "coordinator/src/desk/tests: a simulated process does not stop while it handles something",
+        "coordinator/src/frontend/tests: a simulated process does not stop while it handles something",
     ),
     (
         coordinator::ANSWER_THE_NEWEST,
-        "coordinator/src/desk/tests: who gets another's answer asks again",
+        "coordinator/src/frontend/tests: who gets another's answer asks again",
     ),
     (
         coordinator::KEEP_OLD_SESSIONS,
-        "coordinator/src/desk/tests: as above; all simulated coordinators are of one cluster",
+        "coordinator/src/frontend/tests: as above; all simulated coordinators are of one cluster",
     ),
     (
         rpc::HELLO_UNKNOWN_CLUSTER,
@@ -46,7 +46,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::START_COPIES,
-        "coordinator/src/desk/tests/moved.rs: as above",
+        "coordinator/src/frontend/tests/moved.rs: as above",
     ),
     (
         master::DROP_LIVE_COMPLETIONS,
@@ -143,11 +143,11 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::HIDE_THE_GROUP,
-        "coordinator/src/desk/tests: no seed replaces coordinators, a story does",
+        "coordinator/src/frontend/tests: no seed replaces coordinators, a story does",
     ),
     (
         coordinator::HEAR_ANY_PEER,
-        "coordinator/src/desk/tests: no simulated coordinator lies",
+        "coordinator/src/frontend/tests: no simulated coordinator lies",
     ),
     (
         master::PROMISE_NOTHING,
@@ -155,7 +155,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::LOSE_QUESTIONS,
-        "coordinator/src/desk/tests: few questions are lost in the moment of a recovery",
+        "coordinator/src/frontend/tests: few questions are lost in the moment of a recovery",
     ),
     (
         rpc::FORGET_LOST_CALLS,
@@ -248,7 +248,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::CROWDED_ORDERS_ARE_LOST,
-        "coordinator/src/desk/tests: a simulated server has few orders on their way, and what is lost comes again",
+        "coordinator/src/frontend/tests: a simulated server has few orders on their way, and what is lost comes again",
     ),
     (
         coordinator::REFUSED_IS_TAKEN,

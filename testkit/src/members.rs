@@ -196,7 +196,7 @@ fn start_coordinator(files: &ClusterDirectory) -> Result<Running, Error> {
     }
 }
 
-/// A server. Dropping it is a crash: its connections close without a farewell.
+/// A server. Dropping it is a crash: its connections close without notice.
 struct EmbeddedServer {
     id: ServerId,
     shell: Arc<ServerShell>,

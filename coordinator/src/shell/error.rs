@@ -7,7 +7,7 @@ use ramkeep_rpc::BindError;
 
 use super::files::FilesError;
 use crate::core::RecoverError;
-use crate::desk::DeskEnd;
+use crate::frontend::FrontendEnd;
 
 /// Why a coordinator process can't start, or can't go on.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum ShellError {
     Bind(#[from] BindError),
     /// This coordinator can't take part in the group any more.
     #[error(transparent)]
-    End(#[from] DeskEnd),
+    End(#[from] FrontendEnd),
     /// The system gives no thread or no random bytes.
     #[error("a system call failed: {0}")]
     System(#[from] io::Error),

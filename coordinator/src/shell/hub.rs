@@ -1,4 +1,4 @@
-//! Holds the desk behind a mutex, and passes its outputs to sessions, connections and the journal.
+//! Holds the frontend behind a mutex, and passes its outputs to sessions, connections and the journal.
 //!
 //! # Invariants
 //! 1. Outputs are carried out before the mutex is released, so they happen in order.
@@ -22,14 +22,14 @@ use ramkeep_wire::{ClusterId, Micros, Party};
 use tokio::sync::{Notify, SetOnce};
 
 use super::error::ShellError;
-use crate::desk::{Desk, DeskOutput, DiskJob, SessionId};
+use crate::frontend::{DiskJob, Frontend, FrontendOutput, SessionId};
 
 /// The least time between two ticks, so that ticks never take the whole worker.
 const MIN_TICK_GAP: Duration = Duration::from_millis(1);
 
 /// A job for the journal thread. Jobs run in order.
 pub(super) enum JournalJob {
-    /// Write this durably, then tell the desk.
+    /// Write this durably, then tell the frontend.
     Persist(DiskJob),
     /// End the thread.
     Close,
@@ -40,7 +40,7 @@ pub(super) enum JournalJob {
 pub(super) struct ReplyQueue {
     /// Whole envelopes.
     pub(super) bytes: Vec<u8>,
-    /// The desk's count of unanswered requests.
+    /// The frontend's count of unanswered requests.
     pub(super) unanswered: usize,
 }
 
@@ -50,7 +50,7 @@ struct SessionEntry {
 }
 
 struct HubState {
-    desk: Desk,
+    frontend: Frontend,
     sessions: BTreeMap<SessionId, SessionEntry>,
     last: u64,
     /// When the timer fires next.
@@ -59,7 +59,7 @@ struct HubState {
     ticked: Micros,
 }
 
-/// The desk with its sockets, timer and journal queue.
+/// The frontend with its sockets, timer and journal queue.
 pub(super) struct Hub {
     inner: Mutex<HubState>,
     /// This hub, for the tasks of connections.
@@ -79,14 +79,14 @@ pub(super) struct Hub {
 
 impl Hub {
     pub(super) fn new(
-        desk: Desk,
+        frontend: Frontend,
         identity: Identity,
         worker: &WorkerHandle,
     ) -> (Arc<Self>, Receiver<JournalJob>) {
         let (sender, jobs) = mpsc::channel();
         let hub = Arc::new_cyclic(|me| Self {
             inner: Mutex::new(HubState {
-                desk,
+                frontend,
                 sessions: BTreeMap::new(),
                 last: 0,
                 armed: None,
@@ -106,15 +106,15 @@ impl Hub {
         (hub, jobs)
     }
 
-    /// Gives the desk an input, and carries out what follows.
-    pub(super) fn input<T>(&self, input: impl FnOnce(&mut Desk, Micros) -> T) -> T {
+    /// Gives the frontend an input, and carries out what follows.
+    pub(super) fn input<T>(&self, input: impl FnOnce(&mut Frontend, Micros) -> T) -> T {
         let mut inner = self.inner.lock();
-        let given = input(&mut inner.desk, clock::now());
+        let given = input(&mut inner.frontend, clock::now());
         self.carry_out(&mut inner);
         given
     }
 
-    /// Carries out the desk's initial outputs.
+    /// Carries out the frontend's initial outputs.
     pub(super) fn begin(&self) {
         self.input(|_, _| ());
     }
@@ -125,17 +125,17 @@ impl Hub {
     /// When the coordinator still runs there: this process has a copy of its directory.
     pub(super) fn ask_where_it_was(&self) -> Result<(), ShellError> {
         let mut inner = self.inner.lock();
-        if !inner.desk.is_asking_where_it_was() {
+        if !inner.frontend.is_asking_where_it_was() {
             return Ok(());
         }
-        while inner.desk.is_asking_where_it_was() {
+        while inner.frontend.is_asking_where_it_was() {
             self.carry_out(&mut inner);
-            let Some(due) = inner.desk.next_timeout() else {
+            let Some(due) = inner.frontend.next_timeout() else {
                 break;
             };
             let late = self.asked.wait_for(&mut inner, due.since(clock::now()));
             if late.timed_out() {
-                inner.desk.handle_tick(clock::now());
+                inner.frontend.handle_tick(clock::now());
             }
         }
         self.carry_out(&mut inner);
@@ -154,7 +154,7 @@ impl Hub {
         inner.last += 1;
         let session = SessionId(inner.last);
         let (party, proved) = (peer.party, peer.proved.clone());
-        (inner.desk).open_session(session, party, proved, peer.cluster, peer.version);
+        (inner.frontend).open_session(session, party, proved, peer.cluster, peer.version);
         let entry = SessionEntry {
             outbox: outbox.clone(),
             wake,
@@ -165,10 +165,10 @@ impl Hub {
 
     pub(super) fn close_session(&self, session: SessionId) {
         self.inner.lock().sessions.remove(&session);
-        self.input(|desk, now| desk.close_session(now, session));
+        self.input(|frontend, now| frontend.close_session(now, session));
     }
 
-    /// Gives the desk a session's next envelope. Returns false if no envelope was taken.
+    /// Gives the frontend a session's next envelope. Returns false if no envelope was taken.
     pub(super) fn take(
         &self,
         session: SessionId,
@@ -176,39 +176,41 @@ impl Hub {
         batch: &mut Batch<'_>,
     ) -> Result<bool, Refusal> {
         let mut inner = self.inner.lock();
-        if unsent > batch.room() || !inner.desk.takes(session, unsent) {
+        if unsent > batch.room() || !inner.frontend.takes(session, unsent) {
             return Ok(false);
         }
         let Some(envelope) = batch.next() else {
             return Ok(false);
         };
-        let taken = inner.desk.handle_envelope(clock::now(), session, &envelope);
+        let taken = inner
+            .frontend
+            .handle_envelope(clock::now(), session, &envelope);
         self.carry_out(&mut inner);
         inner.note_unanswered(session);
         taken.map(|()| true)
     }
 
     fn carry_out(&self, inner: &mut HubState) {
-        while let Some(output) = inner.desk.poll_output(clock::now) {
+        while let Some(output) = inner.frontend.poll_output(clock::now) {
             match output {
-                DeskOutput::Persist(job) => self.job(JournalJob::Persist(job)),
-                DeskOutput::Outbound(output) => {
+                FrontendOutput::Persist(job) => self.job(JournalJob::Persist(job)),
+                FrontendOutput::Outbound(output) => {
                     if let Some(me) = self.me.upgrade() {
                         self.driver.perform(output, &me);
                     }
                 }
-                DeskOutput::Reply { session, bytes } => inner.reply(session, bytes),
-                DeskOutput::KnowCluster(cluster) => {
+                FrontendOutput::Reply { session, bytes } => inner.reply(session, bytes),
+                FrontendOutput::KnowCluster(cluster) => {
                     let _ = self.identity.join(cluster);
-                    if let Some(settings) = inner.desk.core().state().settings() {
+                    if let Some(settings) = inner.frontend.core().state().settings() {
                         let _ = self.settings.set(settings.clone());
                     }
                 }
-                DeskOutput::KnowServers(servers, blocked) => {
+                FrontendOutput::KnowServers(servers, blocked) => {
                     self.identity.know_servers(servers);
                     self.identity.block(blocked);
                 }
-                DeskOutput::End(why) => self.failed_by(why.into()),
+                FrontendOutput::End(why) => self.failed_by(why.into()),
             }
         }
         self.asked.notify_all();
@@ -223,9 +225,9 @@ impl Hub {
         let _ = self.jobs.send(job);
     }
 
-    /// Records a fatal error. The desk's later outputs are dropped.
+    /// Records a fatal error. The frontend's later outputs are dropped.
     pub(super) fn fail(&self, error: impl Into<ShellError>) {
-        self.inner.lock().desk.end();
+        self.inner.lock().frontend.end();
         self.failed_by(error.into());
     }
 
@@ -256,13 +258,13 @@ impl Hub {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// Has `worker` tick the desk when it is due.
+    /// Has `worker` tick the frontend when it is due.
     pub(super) fn start_timer(self: Arc<Self>, worker: &WorkerHandle) {
         worker.repeat(self.timer.clone(), move || {
             let (mut inner, now) = (self.inner.lock(), clock::now());
             if inner.next_tick().is_some_and(|due| due <= now) {
                 (inner.armed, inner.ticked) = (Some(now), now);
-                inner.desk.handle_tick(now);
+                inner.frontend.handle_tick(now);
                 self.carry_out(&mut inner);
             }
             inner.armed = inner.next_tick();
@@ -273,7 +275,11 @@ impl Hub {
 
 impl HubState {
     fn next_tick(&self) -> Option<Micros> {
-        Some(self.desk.next_timeout()?.max(self.ticked + MIN_TICK_GAP))
+        Some(
+            self.frontend
+                .next_timeout()?
+                .max(self.ticked + MIN_TICK_GAP),
+        )
     }
 
     fn reply(&mut self, session: SessionId, mut bytes: Vec<u8>) {
@@ -286,28 +292,28 @@ impl HubState {
         } else {
             outbox.bytes.append(&mut bytes);
         }
-        outbox.unanswered = self.desk.unanswered(session);
+        outbox.unanswered = self.frontend.unanswered(session);
         drop(outbox);
         entry.wake.wake();
     }
 
     fn note_unanswered(&self, session: SessionId) {
         if let Some(entry) = self.sessions.get(&session) {
-            entry.outbox.lock().unanswered = self.desk.unanswered(session);
+            entry.outbox.lock().unanswered = self.frontend.unanswered(session);
         }
     }
 }
 
 impl OutboundHandler for Hub {
     fn up(&self, connection: OutboundId, local: Party, peer: Party, _cluster: ClusterId) {
-        self.input(|desk, _| desk.handle_outbound_up(connection, local, peer));
+        self.input(|frontend, _| frontend.handle_outbound_up(connection, local, peer));
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
-        self.input(|desk, now| desk.handle_received(now, connection, envelope));
+        self.input(|frontend, now| frontend.handle_received(now, connection, envelope));
     }
 
     fn down(&self, connection: OutboundId, end: OutboundEnd) {
-        self.input(|desk, now| desk.handle_outbound_down(now, connection, &end));
+        self.input(|frontend, now| frontend.handle_outbound_down(now, connection, &end));
     }
 }

@@ -17,7 +17,7 @@ use ramkeep_wire::postcards;
 
 use super::files::{Files, FilesError};
 use super::hub::{Hub, JournalJob};
-use crate::desk::DiskJob;
+use crate::frontend::DiskJob;
 
 /// Bytes of records that are written with one sync, unless one job alone has more.
 const MAX_TOGETHER: usize = 4 << 20;
@@ -55,7 +55,7 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
             let record = postcards::encode(&job.records);
             until_done(|| files.append(&record), rest)?;
         }
-        hub.input(|desk, now| desk.handle_persisted(now, job.seq));
+        hub.input(|frontend, now| frontend.handle_persisted(now, job.seq));
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! The coordinator process: files, sockets and the clock around the desk.
+//! The coordinator process: files, sockets and the clock around the frontend.
 //!
-//! One mutex holds the desk. Each source of input (a connection's worker, the journal thread, the
-//! timer, a connection's task) locks it, calls the desk, and carries out the outputs. A separate thread
+//! One mutex holds the frontend. Each source of input (a connection's worker, the journal thread, the
+//! timer, a connection's task) locks it, calls the frontend, and carries out the outputs. A separate thread
 //! syncs the journal, so only answers that depend on the disk wait for it.
 //!
 //! # Invariants
-//! 1. The desk is told that a record is persisted only after the disk has it for good.
+//! 1. The frontend is told that a record is persisted only after the disk has it for good.
 //! 2. After an error of the disk nothing is persisted or answered any more: the process ends.
 
 mod error;
@@ -31,10 +31,10 @@ use ramkeep_wire::{Party, PeerId, postcards};
 use tokio::sync::SetOnce;
 
 use crate::core::{Config, Coordinator, RecoverError};
-use crate::desk::Desk;
+use crate::frontend::Frontend;
 use files::{DirectoryContents, Files};
 use hub::Hub;
-use service::DeskService;
+use service::FrontendService;
 
 pub use error::ShellError;
 
@@ -85,9 +85,9 @@ impl Running {
         let (core, files) = recover(config)?;
         let identity = (config.identity.clone()).with_party(Party::coordinator(config.peer));
         let pool = WorkerPool::start(1, PollMode::Adaptive)?;
-        let (hub, jobs) = Hub::new(Desk::new(core), identity.clone(), &pool.first_worker());
+        let (hub, jobs) = Hub::new(Frontend::new(core), identity.clone(), &pool.first_worker());
         let kinds = [Kind::CoordinatorRequest, Kind::Group];
-        let router = Router::new().route(&kinds, Arc::new(DeskService(hub.clone())));
+        let router = Router::new().route(&kinds, Arc::new(FrontendService(hub.clone())));
         let router = router.reporting(&identity);
         let journal = journal_thread::start(files, jobs, hub.clone())?;
         // Check before listening. Otherwise this process might answer its own check.

@@ -1,4 +1,4 @@
-//! Passes envelopes from incoming connections to the desk, and its answers back.
+//! Passes envelopes from incoming connections to the frontend, and its answers back.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
 use super::hub::{Hub, ReplyQueue};
-use crate::desk::SessionId;
+use crate::frontend::SessionId;
 
 /// Accepts requests and Paxos messages.
-pub(super) struct DeskService(pub(super) Arc<Hub>);
+pub(super) struct FrontendService(pub(super) Arc<Hub>);
 
-impl Service for DeskService {
+impl Service for FrontendService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         let (id, outbox) = self.0.open_session(peer, wake);
-        Box::new(DeskSession {
+        Box::new(FrontendSession {
             hub: self.0.clone(),
             id,
             outbox,
@@ -24,13 +24,13 @@ impl Service for DeskService {
     }
 }
 
-struct DeskSession {
+struct FrontendSession {
     hub: Arc<Hub>,
     id: SessionId,
     outbox: Arc<Mutex<ReplyQueue>>,
 }
 
-impl Session for DeskSession {
+impl Session for FrontendSession {
     fn handle_batch(
         &mut self,
         now: Micros,
@@ -59,7 +59,7 @@ impl Session for DeskSession {
     }
 }
 
-impl Drop for DeskSession {
+impl Drop for FrontendSession {
     fn drop(&mut self) {
         self.hub.close_session(self.id);
     }

@@ -502,14 +502,14 @@ fn a_table_that_could_not_be_made_while_its_name_was_taken_can_be_made_later() {
     let client = leased(&mut state, 1);
     let first = made(&mut state, "t");
     decide(&mut state, &drop_once("t", None));
-    let wish = create_once("t", once(client, 1));
-    assert!(state.apply(&wish).is_err(), "the name is not free yet");
+    let command = create_once("t", once(client, 1));
+    assert!(state.apply(&command).is_err(), "the name is not free yet");
     let_go(&mut state, first);
-    let Ok(Applied::Table(second)) = state.apply(&wish) else {
-        panic!("the same wish is not granted when it can be");
+    let Ok(Applied::Table(second)) = state.apply(&command) else {
+        panic!("the same command is not granted when it can be");
     };
     assert!(second > first);
-    assert_eq!(state.apply(&wish), Ok(Applied::Table(second)), "once");
+    assert_eq!(state.apply(&command), Ok(Applied::Table(second)), "once");
 }
 
 #[test]

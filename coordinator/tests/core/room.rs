@@ -113,8 +113,8 @@ fn what_would_be_lacking_should_the_fullest_die_is_said_before() {
     world.run(300);
     assert_eq!(world.status().shortages, []);
     world.server(m).live = 300 << 20;
-    for heir in [b, c, d] {
-        world.server(heir).free = 90 << 20;
+    for recovery_master in [b, c, d] {
+        world.server(recovery_master).free = 90 << 20;
     }
     world.run(300);
     let shortages = world.status().shortages;

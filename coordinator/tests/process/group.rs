@@ -1,6 +1,6 @@
 //! A group of three keeps working when any one coordinator fails.
 
-use ramkeep_coordinator::DeskEnd;
+use ramkeep_coordinator::FrontendEnd;
 use ramkeep_coordinator::shell::ShellError;
 use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::{Answer, GroupCounters, Refused, Request};
@@ -156,7 +156,7 @@ fn one_that_joins_takes_the_place_of_one_that_is_lost_which_ends() {
         group.start(lost).unwrap();
         assert!(matches!(
             group.ended(lost),
-            ShellError::End(DeskEnd::Removed)
+            ShellError::End(FrontendEnd::Removed)
         ));
     });
 }

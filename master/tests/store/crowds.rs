@@ -99,7 +99,11 @@ fn a_log_full_of_removed_keys_of_one_hash_is_replayed() {
     client.send(&dead, &[ask(Op::Write, &keys[REMOVED], b"stays")]);
     make_durable(&dead);
     let log = log_of(&dead, ServerId(3));
-    let heir = empty(4_000);
-    recover(&heir, &[lost(whole(TABLE), LogPosition::ZERO)], &log);
-    assert_eq!(heir.stats().objects, 1);
+    let recovery_master = empty(4_000);
+    recover(
+        &recovery_master,
+        &[lost(whole(TABLE), LogPosition::ZERO)],
+        &log,
+    );
+    assert_eq!(recovery_master.stats().objects, 1);
 }

@@ -139,12 +139,12 @@ fn a_deadline_outlives_cleaning_and_recovery_and_only_the_owner_acts_on_it() {
         make_durable(&dead);
     }
     assert!(!segments(&dead).contains(&first));
-    let (heir, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
-    recover(&heir, &[tablet], &log_of(&dead, MASTER));
-    assert_eq!(remove_overdue(&heir, DEADLINE), 0);
-    heir.take_tablets(&[whole(TABLE)]).unwrap();
-    assert_eq!(left(&heir, &mut client), Some(TTL));
-    assert_eq!(remove_overdue(&heir, DEADLINE), 1);
+    let (recovery_master, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+    recover(&recovery_master, &[tablet], &log_of(&dead, MASTER));
+    assert_eq!(remove_overdue(&recovery_master, DEADLINE), 0);
+    recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
+    assert_eq!(left(&recovery_master, &mut client), Some(TTL));
+    assert_eq!(remove_overdue(&recovery_master, DEADLINE), 1);
 }
 
 #[test]

@@ -645,15 +645,19 @@ fn a_log_that_names_the_last_version_takes_none_from_others() {
         NewEntry::SafeVersion(last),
     ];
     let log = log_of(&store(true, SEGMENT, 4), MASTER);
-    let heir = empty(20);
+    let recovery_master = empty(20);
     let tablets = [lost(whole(TABLE), LogPosition::ZERO)];
-    recover(&heir, &tablets, &[with_entries(&log[0], &entries)]);
-    heir.take_tablets(&[whole(TABLE)]).unwrap();
+    recover(
+        &recovery_master,
+        &tablets,
+        &[with_entries(&log[0], &entries)],
+    );
+    recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
     let mut connection = Connection::default();
     let mut call = |op, key: &[u8]| {
-        connection.send(&heir, &[ask(op, key, b"w")]);
-        make_durable(&heir);
-        connection.release(&heir);
+        connection.send(&recovery_master, &[ask(op, key, b"w")]);
+        make_durable(&recovery_master);
+        connection.release(&recovery_master);
         let reply = connection.replies().into_values().next().unwrap();
         (reply.status, reply.version)
     };

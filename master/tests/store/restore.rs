@@ -88,10 +88,13 @@ fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
             assert_eq!(restore(store, b"k", version), (Status::BelowRemoval, 5));
         }
         assert_eq!(restore(store, b"k", 6), (Status::Ok, 6));
-        let (heir, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
-        recover(&heir, &[tablet], &log_of(store, id));
-        heir.take_tablets(&[whole(TABLE)]).unwrap();
-        assert_eq!(run(&heir, ask(Op::Read, b"k", b"")), (Status::Ok, 6));
+        let (recovery_master, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+        recover(&recovery_master, &[tablet], &log_of(store, id));
+        recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
+        assert_eq!(
+            run(&recovery_master, ask(Op::Read, b"k", b"")),
+            (Status::Ok, 6)
+        );
     }
 }
 
@@ -165,9 +168,15 @@ fn a_version_that_a_restore_skipped_over_stays_dead_through_cleaning() {
     run(&store, ask(Op::Remove, b"gone", b""));
     for _ in 0..20 {
         fill(b"churn", 10);
-        let heir = recovered(&store);
-        assert_eq!(run(&heir, ask(Op::Read, b"gone", b"")), (Status::Absent, 0));
-        assert_eq!(run(&heir, ask(Op::Read, b"kept", b"")), (Status::Ok, 900));
+        let recovery_master = recovered(&store);
+        assert_eq!(
+            run(&recovery_master, ask(Op::Read, b"gone", b"")),
+            (Status::Absent, 0)
+        );
+        assert_eq!(
+            run(&recovery_master, ask(Op::Read, b"kept", b"")),
+            (Status::Ok, 900)
+        );
     }
     assert!(!segments(&store).contains(&restored_in));
 }

@@ -336,7 +336,7 @@ impl SharedLink {
 
     /// Closes the link. First sends a refusal if the peer sent an invalid envelope.
     fn end(&self, reason: Closed) {
-        if let Some(refusal) = reason.farewell() {
+        if let Some(refusal) = reason.refusal_to_send() {
             let bytes = refusal_envelope(refusal, self.expect.to(), self.expect.from());
             let mut queue = self.send.lock();
             queue.buffer().extend_from_slice(&bytes);

@@ -176,7 +176,7 @@ impl Connections {
             self.news.push(Happening::Received { outbound, bytes });
         }
         if let Some(end) = end {
-            if let Some(refusal) = end.farewell() {
+            if let Some(refusal) = end.refusal_to_send() {
                 let (from, to) = (expect.to(), expect.from());
                 let told = ramkeep_rpc::hello::refusal_envelope(refusal, from, to);
                 context.send(connection, &told);

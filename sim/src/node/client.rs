@@ -44,7 +44,7 @@ impl ClientNode {
         }
     }
 
-    /// Sends farewells and closes all connections.
+    /// Sends the close requests and closes all connections.
     pub fn leave(&mut self, context: &mut Context<'_>) {
         for (outbound, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
             self.connections.send(context, outbound, &bytes);
@@ -126,10 +126,11 @@ impl ClientNode {
                 session.fill(context.now, target, &mut bytes, MAX_LINK_UNSENT);
                 self.connections.send(context, connection.link, &bytes);
             }
-            while let Some(wish) = session.poll_connect() {
-                let (to, addresses) = (wish.party(), wish.addresses);
+            while let Some(request) = session.poll_connect() {
+                let (to, addresses) = (request.party(), request.addresses);
                 let outbound = self.connections.connect(context, addresses, to);
-                self.made.insert(outbound, (at, wish.target, wish.number));
+                self.made
+                    .insert(outbound, (at, request.target, request.number));
             }
             while let Some(outbound) = session.pop_closed() {
                 self.made.remove(&outbound);

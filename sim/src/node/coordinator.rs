@@ -1,12 +1,12 @@
-//! A coordinator process: its desk, its disk and its connections, and what goes between them.
+//! A coordinator process: its frontend, its disk and its connections, and what goes between them.
 //!
 //! # Invariants
-//! 1. The desk hears that something is persisted only once it is synced.
+//! 1. The frontend hears that something is persisted only once it is synced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ramkeep_coordinator::{Config, Coordinator, Desk, DeskOutput, SessionId};
+use ramkeep_coordinator::{Config, Coordinator, Frontend, FrontendOutput, SessionId};
 use ramkeep_rpc::{Identity, Proved};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -33,10 +33,10 @@ pub struct CoordinatorConfig {
 /// A coordinator process.
 #[derive(Debug)]
 pub struct CoordinatorNode {
-    desk: Desk,
+    frontend: Frontend,
     disk: CoordinatorDisk,
     connections: Connections,
-    /// Received requests that the desk has not taken yet.
+    /// Received requests that the frontend has not taken yet.
     left: BTreeMap<SessionId, VecDeque<Vec<u8>>>,
     ended: bool,
     ends: EndsSeen,
@@ -64,7 +64,7 @@ impl CoordinatorNode {
             .with_partitions_of(config.partition_bytes)
             .with_snapshots_after(config.snapshot_after);
         Self {
-            desk: Desk::new(core),
+            frontend: Frontend::new(core),
             connections: Connections::new(identity, &[Kind::CoordinatorRequest, Kind::Group]),
             disk,
             left: BTreeMap::new(),
@@ -76,7 +76,7 @@ impl CoordinatorNode {
     /// The core.
     #[must_use]
     pub fn core(&self) -> &Coordinator {
-        self.desk.core()
+        self.frontend.core()
     }
 
     /// Its disk.
@@ -99,7 +99,7 @@ impl CoordinatorNode {
 
     /// The crash points reached since the last call.
     pub fn take_points(&mut self) -> Vec<CrashPoint> {
-        self.ends.look(self.desk.core()).into_iter().collect()
+        self.ends.look(self.frontend.core()).into_iter().collect()
     }
 
     /// The disk, to be tampered with.
@@ -120,12 +120,15 @@ impl CoordinatorNode {
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
         let happenings = self.connections.handle_tick(context);
         self.hear(context, happenings);
-        self.desk.handle_tick(context.now);
+        self.frontend.handle_tick(context.now);
         self.act(context);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        let due = [self.desk.next_timeout(), self.connections.next_timeout()];
+        let due = [
+            self.frontend.next_timeout(),
+            self.connections.next_timeout(),
+        ];
         due.into_iter().flatten().min()
     }
 
@@ -136,7 +139,7 @@ impl CoordinatorNode {
         let header = Header::new(Kind::CoordinatorRequest, 1, me, me);
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, header, &payload);
-        (self.desk).open_session(
+        (self.frontend).open_session(
             session,
             me,
             Proved::Trusted,
@@ -144,7 +147,7 @@ impl CoordinatorNode {
             self.connections.identity().newest(),
         );
         let taken = self
-            .desk
+            .frontend
             .handle_envelope(context.now, session, &delivered(&bytes));
         if let Err(refusal) = taken {
             context.say(format_args!("refuses an operator: {refusal}"));
@@ -155,7 +158,7 @@ impl CoordinatorNode {
     /// The disk has synced everything up to `seq`.
     pub fn persisted(&mut self, context: &mut Context<'_>, seq: u64) {
         if self.disk.sync(seq) {
-            self.desk.handle_persisted(context.now, seq);
+            self.frontend.handle_persisted(context.now, seq);
             self.begin_sync(context);
             self.act(context);
         }
@@ -175,13 +178,15 @@ impl CoordinatorNode {
                     local,
                     peer,
                     ..
-                } => self.desk.handle_outbound_up(outbound, local, peer),
+                } => self.frontend.handle_outbound_up(outbound, local, peer),
                 Happening::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);
-                    self.desk.handle_received(context.now, outbound, &envelope);
+                    self.frontend
+                        .handle_received(context.now, outbound, &envelope);
                 }
                 Happening::Down { outbound, end } => {
-                    self.desk.handle_outbound_down(context.now, outbound, &end);
+                    self.frontend
+                        .handle_outbound_down(context.now, outbound, &end);
                 }
                 Happening::Accepted {
                     inbound,
@@ -190,7 +195,7 @@ impl CoordinatorNode {
                     version,
                 } => {
                     let session = SessionId(inbound.0);
-                    (self.desk).open_session(session, peer, Proved::Trusted, cluster, version);
+                    (self.frontend).open_session(session, peer, Proved::Trusted, cluster, version);
                 }
                 Happening::Request { inbound, bytes } => {
                     let left = self.left.entry(SessionId(inbound.0)).or_default();
@@ -203,14 +208,16 @@ impl CoordinatorNode {
 
     fn close(&mut self, context: &Context<'_>, session: SessionId) {
         self.left.remove(&session);
-        self.desk.close_session(context.now, session);
+        self.frontend.close_session(context.now, session);
     }
 
     fn act(&mut self, context: &mut Context<'_>) {
         self.perform(context);
         while let Some((session, bytes)) = self.next_request() {
             let now = context.now;
-            let taken = self.desk.handle_envelope(now, session, &delivered(&bytes));
+            let taken = self
+                .frontend
+                .handle_envelope(now, session, &delivered(&bytes));
             self.perform(context);
             if let Err(refusal) = taken {
                 let inbound = ConnectionId(session.0);
@@ -218,14 +225,14 @@ impl CoordinatorNode {
                 self.close(context, session);
             }
         }
-        let (now, core) = (context.events.now(), self.desk.core());
+        let (now, core) = (context.events.now(), self.frontend.core());
         context.group.acted(now, context.clock, context.me, core);
     }
 
-    /// The next request that the desk can take. The simulated network accepts answers at once, so
+    /// The next request that the frontend can take. The simulated network accepts answers at once, so
     /// no session has unsent bytes.
     fn next_request(&mut self) -> Option<(SessionId, Vec<u8>)> {
-        let takes = |session: &&SessionId| self.desk.takes(**session, 0);
+        let takes = |session: &&SessionId| self.frontend.takes(**session, 0);
         let session = *self.left.keys().find(takes)?;
         let left = self.left.get_mut(&session)?;
         let bytes = left.pop_front();
@@ -236,26 +243,26 @@ impl CoordinatorNode {
     }
 
     fn perform(&mut self, context: &mut Context<'_>) {
-        while let Some(output) = self.desk.poll_output(|| context.clock_now()) {
+        while let Some(output) = self.frontend.poll_output(|| context.clock_now()) {
             match output {
-                DeskOutput::Persist(job) => {
+                FrontendOutput::Persist(job) => {
                     self.disk.hand_out(job);
                     self.begin_sync(context);
                 }
-                DeskOutput::Outbound(output) => self.connections.perform(context, output),
-                DeskOutput::Reply { session, bytes } => {
+                FrontendOutput::Outbound(output) => self.connections.perform(context, output),
+                FrontendOutput::Reply { session, bytes } => {
                     let inbound = ConnectionId(session.0);
                     context.group.answers(&delivered(&bytes));
                     self.connections.send_inbound(context, inbound, &bytes);
                 }
-                DeskOutput::KnowCluster(cluster) => {
+                FrontendOutput::KnowCluster(cluster) => {
                     self.connections.identity().join(cluster);
                 }
-                DeskOutput::KnowServers(servers, blocked) => {
+                FrontendOutput::KnowServers(servers, blocked) => {
                     self.connections.identity().know_servers(servers);
                     self.connections.identity().block(blocked);
                 }
-                DeskOutput::End(why) => {
+                FrontendOutput::End(why) => {
                     context.say(format_args!("ends: {why}"));
                     context.group.ended(&why);
                     self.ended = true;

@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// The percentage of busy guests that leave early.
 const LEAVE_EARLY: u64 = 20;
-/// The percentage of guests that leave without a farewell.
+/// The percentage of guests that leave without a close request.
 const DIE: u64 = 40;
 /// The deadline in runs that harm only coordinators. A new client must wait for them to return.
 const PATIENT: Duration = Duration::from_secs(20);
@@ -153,8 +153,8 @@ impl RunClients {
             if done || self.rng.percent(LEAVE_EARLY) {
                 let steps = self.rng.below(2..20);
                 let (config, workload) = self.one(world, steps);
-                let farewell = !self.rng.percent(DIE);
-                world.replace_client(machine, farewell, config, workload);
+                let closes_lease = !self.rng.percent(DIE);
+                world.replace_client(machine, closes_lease, config, workload);
             }
         }
         self.rng.micros(self.every / 2..self.every * 2)

@@ -38,12 +38,12 @@ pub(super) fn safety_34_who_shows_nothing_is_left_out(lines: Lines) -> Played {
 
 fn recovers_despite(way: Lie, copy: usize, lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("k", "v")?;
     let liar = stage.backups_of(stage.head())[copy];
     lies(&mut stage, liar, way);
     stage.kill_master();
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("k", "v")?;
     stage.close()
 }

@@ -50,7 +50,7 @@ fn is_crashed(stage: &ScenarioStage, server: ServerId) -> bool {
 /// from it any more.
 pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("k", "before")?;
     let (master, id) = (stage.master, stage.master_id());
     for machine in stage.coordinators.clone() {
@@ -58,10 +58,14 @@ pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Playe
     }
     stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     for number in 0..40 {
-        stage.begin_write(0, "k", &format!("to the zombie, or its heir {number}"));
+        stage.begin_write(
+            0,
+            "k",
+            &format!("to the zombie, or its recovery master {number}"),
+        );
         stage.pass(20);
     }
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     for number in 0..10 {
         stage.begin_write(1, "k", &format!("after {number}"));
         stage.pass(20);
@@ -77,7 +81,7 @@ pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Playe
 /// shorter and valid replica of the end.*
 pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("k", "first")?;
     let machine = stage.backups[0];
     let older = frames_of(&stage, machine)?;
@@ -86,7 +90,7 @@ pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> 
     stage.kill(machine);
     bring_back(&mut stage, machine, &older)?;
     stage.world.start(machine);
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("k", "second")?;
     stage.close()
 }
@@ -95,7 +99,7 @@ pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> 
 /// back.
 pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     let (dead, holders, disks) = lose_a_segment(&mut stage, |_| SegmentId(1))?;
     stage.pass(3_000);
     ensure(
@@ -106,7 +110,7 @@ pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -
         stage.world.machines[machine].disk = disk;
         stage.world.start(machine);
     }
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("old", "in the first segment")?;
     stage.close()
 }
@@ -174,7 +178,7 @@ pub(super) fn safety_14_old_pages_are_not_served(lines: Lines) -> Played {
 pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) -> Played {
     for seed in 0..4 {
         let mut stage = ScenarioStage::new(4, lines)?;
-        let heir = stage.add_master()?;
+        let recovery_master = stage.add_master()?;
         for number in 0..5 {
             stage.write(&format!("k{number}"), &format!("v{number}"))?;
             stage.roll()?;
@@ -182,7 +186,7 @@ pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) 
         let id = stage.kill_master();
         stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
         spoil(&mut stage.world, &mut Rng::new(seed), id);
-        stage.until_served_by(heir)?;
+        stage.until_served_by(recovery_master)?;
         for number in 0..5 {
             stage.reads(&format!("k{number}"), &format!("v{number}"))?;
         }
@@ -194,7 +198,7 @@ pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) 
 /// A copy of a living master is damaged: it is found, and replaced before the honest one is lost.
 pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("k", "in the first segment")?;
     let first = stage.head();
     stage.roll()?;
@@ -215,7 +219,7 @@ pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lin
     })?;
     stage.kill_master();
     stage.world.kill(stage.process(honest), Death::PowerLoss);
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("k", "in the first segment")?;
     stage.close()
 }
@@ -225,18 +229,18 @@ pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lin
 pub(super) fn safety_17_what_a_recovery_master_owns_is_durable(lines: Lines) -> Played {
     // At one of these speeds the leader asks between the replay's end and its replication.
     let mut slowness = (200..=600).step_by(50);
-    slowness.try_for_each(|times| an_heir_dies_at_once(times, lines))
+    slowness.try_for_each(|times| a_recovery_master_dies_at_once(times, lines))
 }
 
-fn an_heir_dies_at_once(slowness: u64, lines: Lines) -> Played {
+fn a_recovery_master_dies_at_once(slowness: u64, lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     for number in 0..12 {
         stage.write(&format!("k{number}"), &format!("v{number}"))?;
     }
     stage.kill_master();
     // The recovery master replicates slowly.
-    let process = stage.process(heir);
+    let process = stage.process(recovery_master);
     for machine in stage.backups.clone() {
         let until = stage.now() + std::time::Duration::from_secs(20);
         let backup = stage.process(machine);
@@ -245,7 +249,7 @@ fn an_heir_dies_at_once(slowness: u64, lines: Lines) -> Played {
             .network
             .slow_down(process, backup, slowness, until);
     }
-    let server = stage.server_of(heir);
+    let server = stage.server_of(recovery_master);
     stage.until("it owns the tablets", |stage| stage.owns(server))?;
     stage.world.kill(process, Death::Kill);
     let next = stage.add_master()?;
@@ -259,13 +263,13 @@ fn an_heir_dies_at_once(slowness: u64, lines: Lines) -> Played {
 /// The leader dies right after the plan is decided, and the next one: the end stays what it was.
 pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     for number in 0..30 {
         stage.write(&format!("k{number}"), &"x".repeat(700))?;
     }
     let id = stage.kill_master();
     // The recovery master cannot fetch replicas for now.
-    stage.cut_from_backups(heir, Direction::Both, 6_000);
+    stage.cut_from_backups(recovery_master, Direction::Both, 6_000);
     stage.until("a plan is decided", |stage| {
         decided_end(stage, id).is_some()
     })?;
@@ -280,7 +284,7 @@ pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
             "the plan is there, with the same end, under another leader",
         )?;
     }
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     for number in 0..30 {
         stage.reads(&format!("k{number}"), &"x".repeat(700))?;
     }
@@ -290,7 +294,7 @@ pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
 /// An operator must name a loss exactly to accept it. Then the remaining data is served.
 pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     let first = stage.head();
     let (master, holders, _) = lose_a_segment(&mut stage, |_| SegmentId(1))?;
     stage.pass(3_000);
@@ -315,7 +319,7 @@ pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Play
     ensure(!stage.is_served(), "nothing was accepted")?;
     let answer = stage.ask(accept(loss))?;
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("new", "in the head")?;
     stage.is_absent("old")
 }
@@ -323,7 +327,7 @@ pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Play
 /// *The tail is given up, then the backups fall silent, and the whole log counts as the tail.*
 pub(super) fn safety_19_a_lost_tail_does_not_grow_while_backups_are_silent(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     let (master, ..) = lose_a_segment(&mut stage, ScenarioStage::head)?;
     stage.pass(3_000);
     let loss = missing(&mut stage)?;
@@ -339,7 +343,7 @@ pub(super) fn safety_19_a_lost_tail_does_not_grow_while_backups_are_silent(lines
             .world
             .with_server(machine, |node, _| node.stop_lying());
     }
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("old", "in the first segment")
 }
 
@@ -354,7 +358,7 @@ fn missing(stage: &mut ScenarioStage) -> Result<Loss, String> {
 /// takeover.
 pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("k", "v")?;
     stage.roll()?;
     stage.roll()?;
@@ -364,15 +368,15 @@ pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) 
     stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     // All copies of the oldest segment are damaged: it is replayed last, and can't be.
     flip_all(&mut stage, id, oldest);
-    let began = stage.appended(heir);
+    let began = stage.appended(recovery_master);
     stage.until("something is replayed", |stage| {
-        stage.appended(heir) > began
+        stage.appended(recovery_master) > began
     })?;
     stage.pass(1_500);
     ensure(!stage.is_served(), "a segment is damaged everywhere")?;
-    let left = stage.appended(heir);
+    let left = stage.appended(recovery_master);
     flip_all(&mut stage, id, oldest);
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     let takeover = stage.takeovers()?;
     ensure(
         takeover.iter().all(|at| *at >= left),
@@ -380,7 +384,7 @@ pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) 
     )?;
     stage.reads("k", "w")?;
     stage.remove("k")?;
-    stage.kill(heir);
+    stage.kill(recovery_master);
     let next = stage.add_master()?;
     stage.until_served_by(next)?;
     stage.is_absent("k")?;
@@ -392,7 +396,7 @@ pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) 
 /// an operator accepts the loss.
 pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.write("old", "v")?;
     let oldest = stage.head();
     stage.roll()?;
@@ -402,13 +406,16 @@ pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
     stage.until("the crash is decided", |stage| is_crashed(stage, master))?;
     flip_all(&mut stage, master, oldest);
     stage.pass(3_000);
-    let left = stage.appended(heir);
+    let left = stage.appended(recovery_master);
     for _ in 0..2 {
         stage.pass(5_000);
         ensure(!stage.is_served(), "a segment is damaged everywhere")?;
         ensure(
-            stage.appended(heir) == left,
-            &format!("it was tried again: {left:?} to {:?}", stage.appended(heir)),
+            stage.appended(recovery_master) == left,
+            &format!(
+                "it was tried again: {left:?} to {:?}",
+                stage.appended(recovery_master)
+            ),
         )?;
         let leader = stage.leader()?;
         stage.kill(leader);
@@ -422,7 +429,7 @@ pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
     )?;
     let answer = stage.ask(Request::AcceptLoss(AcceptedLoss { master, loss }))?;
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("new", "w")?;
     stage.is_absent("old")
 }
@@ -442,7 +449,7 @@ fn flip_one(stage: &mut ScenarioStage, machine: usize, master: ServerId, segment
 /// *k@5 is in R's log, M's tombstone names M's segment; k is back after R's own recovery.*
 pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     for round in 0..3 {
         stage.write("k", &format!("v{round}"))?;
         stage.write("kept", &format!("v{round}"))?;
@@ -451,9 +458,9 @@ pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines
         stage.roll()?;
     }
     stage.kill_master();
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.is_absent("k")?;
-    stage.kill(heir);
+    stage.kill(recovery_master);
     let next = stage.add_master()?;
     stage.until_served_by(next)?;
     stage.is_absent("k")?;
@@ -471,8 +478,8 @@ pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines
 pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
-    let heir = stage.begin_master();
-    stage.cut_from_backups(heir, Direction::Both, 4_000);
+    let recovery_master = stage.begin_master();
+    stage.cut_from_backups(recovery_master, Direction::Both, 4_000);
     stage.pass(500);
     let id = stage.kill_master();
     stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
@@ -481,7 +488,7 @@ pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Line
         decided_end(&stage, id).is_none() && !stage.is_served(),
         "its tablets were given to one whose head is open nowhere",
     )?;
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     stage.reads("k", "v")?;
     stage.close()
 }
@@ -489,14 +496,14 @@ pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Line
 /// Everything can be removed from a full master, and stays removed.
 pub(super) fn safety_23_everything_can_be_removed_from_a_full_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     let keys = stage.fill()?;
     ensure(keys.len() > 20, "there is room for something")?;
     for key in &keys {
         stage.remove(key)?;
     }
     stage.kill_master();
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     for key in &keys {
         stage.is_absent(key)?;
     }
@@ -506,10 +513,10 @@ pub(super) fn safety_23_everything_can_be_removed_from_a_full_master(lines: Line
 /// However long a few keys are overwritten, backups have frames left for a recovery.
 pub(super) fn safety_24_frames_are_kept_for_recovery(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_frames(24, 3, lines)?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.overwrite(5, 2_000)?;
     stage.kill_master();
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     for number in 0..5 {
         stage.reads(&format!("k{number}"), &"x".repeat(800))?;
     }

@@ -20,9 +20,9 @@ pub(super) fn refusal_a_quota_holds_through_a_recovery(lines: Lines) -> Played {
     // The log gets dead objects, which must not count.
     stage.overwrite(10, 30)?;
     stage.remove("k9")?;
-    let heir = stage.add_master()?;
+    let recovery_master = stage.add_master()?;
     stage.kill_master();
-    stage.until_served_by(heir)?;
+    stage.until_served_by(recovery_master)?;
     ensure(stage.fill()?.len() == 10, "ten objects fit as before")?;
     let client = stage.world.client(stage.clients[0]).ok_or("no client")?;
     let refusals = vec![Error::QuotaExceeded.to_string(); 2];

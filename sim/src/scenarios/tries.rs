@@ -21,17 +21,17 @@ const KEYS: usize = 24;
 /// decided. Then the thread goes on.*
 pub(super) fn safety_36_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let heir = stage.add_master()?;
-    let id = stage.server_of(heir);
+    let recovery_master = stage.add_master()?;
+    let id = stage.server_of(recovery_master);
     write_keys(&mut stage)?;
-    stall_next_replayer(&mut stage, heir)?;
+    stall_next_replayer(&mut stage, recovery_master)?;
     let dead = stage.kill_master();
-    starve_the_try_of(&mut stage, heir, dead)?;
-    until_the_try_fails(&mut stage, heir)?;
+    starve_the_try_of(&mut stage, recovery_master, dead)?;
+    until_the_try_fails(&mut stage, recovery_master)?;
     stage.until("the replay is decided", |stage| stage.owns(id))?;
     ensure(!stage.is_served(), "the tablets are not taken yet")?;
-    resume_replayer(&mut stage, heir)?;
-    stage.until_served_by(heir)?;
+    resume_replayer(&mut stage, recovery_master)?;
+    stage.until_served_by(recovery_master)?;
     read_keys(&mut stage)?;
     stage.close()
 }
@@ -41,19 +41,19 @@ pub(super) fn safety_36_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines
 /// still stuck.*
 pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_small_partitions(3, lines)?;
-    let (heir, stuck) = (stage.add_master()?, stage.add_master()?);
+    let (recovery_master, stuck) = (stage.add_master()?, stage.add_master()?);
     write_keys(&mut stage)?;
     // The leader sizes the partitions by the last heartbeat.
     stage.pass(200);
     stall_next_replayer(&mut stage, stuck)?;
     let dead = stage.kill_master();
-    let part = starve_the_try_of(&mut stage, heir, dead)?;
+    let part = starve_the_try_of(&mut stage, recovery_master, dead)?;
     let late = order_for(&stage, dead, &part).ok_or("the recovery is planned")?;
 
     // The master with the most room gets the next try.
     let (master, backup) = (true, false);
     let between = (stage.world).add_server(Roles { master, backup }, 1, 1 << 20);
-    until_the_try_fails(&mut stage, heir)?;
+    until_the_try_fails(&mut stage, recovery_master)?;
     let id = stage.server_of(between);
     stage.until("another master serves the range", |stage| {
         let master = stage.world.master(between);
@@ -61,20 +61,24 @@ pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines
     })?;
     stage.pass(1_000);
     stage.kill(between);
-    stage.until("the heir has replayed that master's log", |stage| {
-        let tries = (stage.world.master(heir)).map(|master| master.recoveries().held());
-        let mut tries = tries.into_iter().flatten();
-        tries.any(|held| held.id.master == id && held.takeover.is_some())
-    })?;
+    stage.until(
+        "the recovery master has replayed that master's log",
+        |stage| {
+            let tries =
+                (stage.world.master(recovery_master)).map(|master| master.recoveries().held());
+            let mut tries = tries.into_iter().flatten();
+            tries.any(|held| held.id.master == id && held.takeover.is_some())
+        },
+    )?;
 
     let waits = stage.state()?.recoveries().by_master(dead).is_some();
     ensure(waits, "a partition of the first master is stuck")?;
-    let delivered = stage.world.with_server(heir, |node, context| {
+    let delivered = stage.world.with_server(recovery_master, |node, context| {
         node.master()?.handle_order(late);
         node.timer(context);
         Some(())
     });
-    delivered.flatten().ok_or("the heir runs")?;
+    delivered.flatten().ok_or("the recovery master runs")?;
     resume_replayer(&mut stage, stuck)?;
     stage.until("all tablets are served", ScenarioStage::is_served)?;
     read_keys(&mut stage)?;

@@ -300,16 +300,16 @@ impl World {
         SimNode::Client(Box::new(node))
     }
 
-    /// The client on a machine ends, with a farewell or without, and another starts there.
+    /// The client on a machine ends, with a close request or without, and another starts there.
     pub fn replace_client(
         &mut self,
         machine: usize,
-        farewell: bool,
+        closes_lease: bool,
         config: ClientConfig,
         workload: Workload,
     ) {
         if let Some(process) = self.machines[machine].process {
-            if farewell {
+            if closes_lease {
                 self.with(process, |node, context| {
                     if let SimNode::Client(node) = node {
                         node.leave(context);

@@ -191,8 +191,12 @@ impl<'v> RecoveryView<'v> {
         stats: MasterStats,
         masters: &[ServerId],
     ) -> Option<(u64, String)> {
-        let heirs = masters.iter().filter(|heir| **heir != master);
-        let room: u64 = heirs.map(|heir| self.room(*heir).unwrap_or(PLENTY)).sum();
+        let recovery_masters = masters
+            .iter()
+            .filter(|recovery_master| **recovery_master != master);
+        let room: u64 = recovery_masters
+            .map(|recovery_master| self.room(*recovery_master).unwrap_or(PLENTY))
+            .sum();
         let takes = stats.takes() + stats.takes() / 16;
         (takes > room).then(|| {
             let (lacking, takes, room) = (takes - room, size(takes), size(room));
@@ -204,8 +208,11 @@ impl<'v> RecoveryView<'v> {
 
     /// The backups that a recovery master would have after this master's death.
     fn backups_left(&self, master: ServerId, masters: &[ServerId]) -> u64 {
-        let heirs = masters.iter().filter(|heir| **heir != master);
-        let left = heirs.map(|heir| self.free_frames_but(&[master, *heir]).len() as u64);
+        let recovery_masters = masters
+            .iter()
+            .filter(|recovery_master| **recovery_master != master);
+        let left = recovery_masters
+            .map(|recovery_master| self.free_frames_but(&[master, *recovery_master]).len() as u64);
         left.max().unwrap_or(0)
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, PeerId};
 
-use super::Desk;
+use super::Frontend;
 
 /// Longer than elections take.
 const TELL_AFTER: Duration = Duration::from_secs(2);
@@ -16,7 +16,7 @@ fn lost_its_directory(id: paxos::PeerId, at: &str) -> String {
     format!("coordinator {id} at {at} has lost its directory")
 }
 
-impl Desk {
+impl Frontend {
     /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
     pub(super) fn why_nobody_leads(&self) -> Option<String> {
         let node = self.core.node();

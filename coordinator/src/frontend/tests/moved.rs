@@ -5,7 +5,7 @@ use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
-use super::super::{Desk, DeskEnd, DeskOutput};
+use super::super::{Frontend, FrontendEnd, FrontendOutput};
 use super::lab::{Lab, core, core_from};
 use crate::core::{CoreOutput, DiskJob};
 
@@ -35,17 +35,17 @@ fn me() -> Party {
     Party::coordinator(PeerId(1))
 }
 
-fn outputs(desk: &mut Desk, now: Micros) -> Vec<DeskOutput> {
-    std::iter::from_fn(|| desk.poll_output(|| now)).collect()
+fn outputs(frontend: &mut Frontend, now: Micros) -> Vec<FrontendOutput> {
+    std::iter::from_fn(|| frontend.poll_output(|| now)).collect()
 }
 
 /// One with that directory at another address; the connection over which it asks where it was.
-fn elsewhere() -> (Desk, OutboundId) {
-    let mut desk = Desk::new(core_from(1, 1, false, "elsewhere", stored()));
-    let mut asks = outputs(&mut desk, NOW);
-    asks.retain(|output| !matches!(output, DeskOutput::KnowCluster(_)));
+fn elsewhere() -> (Frontend, OutboundId) {
+    let mut frontend = Frontend::new(core_from(1, 1, false, "elsewhere", stored()));
+    let mut asks = outputs(&mut frontend, NOW);
+    asks.retain(|output| !matches!(output, FrontendOutput::KnowCluster(_)));
     let [
-        DeskOutput::Outbound(OutboundAction::Connect {
+        FrontendOutput::Outbound(OutboundAction::Connect {
             connection,
             addresses,
             to,
@@ -58,37 +58,40 @@ fn elsewhere() -> (Desk, OutboundId) {
         (&addresses[..], *to),
         (&["coordinator-1".to_owned()][..], me())
     );
-    (desk, *connection)
+    (frontend, *connection)
 }
 
-fn takes_part(desk: &mut Desk, now: Micros) -> bool {
-    desk.handle_tick(now);
-    let outputs = outputs(desk, now);
+fn takes_part(frontend: &mut Frontend, now: Micros) -> bool {
+    frontend.handle_tick(now);
+    let outputs = outputs(frontend, now);
     assert!(
         !outputs
             .iter()
-            .any(|output| matches!(output, DeskOutput::End(_)))
+            .any(|output| matches!(output, FrontendOutput::End(_)))
     );
     outputs
         .iter()
-        .any(|output| matches!(output, DeskOutput::Persist(_)))
+        .any(|output| matches!(output, FrontendOutput::Persist(_)))
 }
 
 #[test]
 pub(super) fn a_copy_beside_its_original_takes_part_in_nothing() {
-    let (mut desk, connection) = elsewhere();
-    desk.handle_outbound_up(connection, me(), me());
-    let end = DeskOutput::End(DeskEnd::Copy("coordinator-1".to_owned()));
-    assert_eq!(outputs(&mut desk, NOW), [end]);
-    assert_eq!(desk.next_timeout(), None);
+    let (mut frontend, connection) = elsewhere();
+    frontend.handle_outbound_up(connection, me(), me());
+    let end = FrontendOutput::End(FrontendEnd::Copy("coordinator-1".to_owned()));
+    assert_eq!(outputs(&mut frontend, NOW), [end]);
+    assert_eq!(frontend.next_timeout(), None);
 }
 
 #[test]
 fn a_copy_of_a_coordinators_directory_ends_while_its_original_answers() {
-    let (mut desk, connection) = elsewhere();
-    desk.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
-    let ends = outputs(&mut desk, NOW);
-    assert!(matches!(ends[..], [DeskOutput::End(DeskEnd::Copy(_))]));
+    let (mut frontend, connection) = elsewhere();
+    frontend.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
+    let ends = outputs(&mut frontend, NOW);
+    assert!(matches!(
+        ends[..],
+        [FrontendOutput::End(FrontendEnd::Copy(_))]
+    ));
 }
 
 #[test]
@@ -99,19 +102,19 @@ fn a_coordinator_whose_directory_was_moved_goes_on() {
         OutboundEnd::Unclear("no route".to_owned()),
         OutboundEnd::Refused(Refusal::Party(other)),
     ] {
-        let (mut desk, connection) = elsewhere();
-        desk.handle_outbound_down(NOW, connection, &end);
-        assert!(takes_part(&mut desk, NOW), "{end:?}");
+        let (mut frontend, connection) = elsewhere();
+        frontend.handle_outbound_down(NOW, connection, &end);
+        assert!(takes_part(&mut frontend, NOW), "{end:?}");
     }
-    let (mut desk, _) = elsewhere();
-    let until = desk.next_timeout().unwrap();
-    assert!(takes_part(&mut desk, until), "silence");
+    let (mut frontend, _) = elsewhere();
+    let until = frontend.next_timeout().unwrap();
+    assert!(takes_part(&mut frontend, until), "silence");
 }
 
 #[test]
 fn one_that_is_where_it_was_asks_nobody() {
-    let mut desk = Desk::new(core_from(1, 1, false, "coordinator-1", stored()));
-    assert!(takes_part(&mut desk, NOW));
+    let mut frontend = Frontend::new(core_from(1, 1, false, "coordinator-1", stored()));
+    assert!(takes_part(&mut frontend, NOW));
 }
 
 #[test]
@@ -126,7 +129,7 @@ fn who_lacks_a_moved_coordinator_says_from_where_it_calls_and_what_leads_out() {
     }
     let session = lab.session(Party::coordinator(PeerId(moved)));
     let message = paxos::Envelope {
-        group: lab.desks[leader]
+        group: lab.frontends[leader]
             .core()
             .node()
             .group()
@@ -139,9 +142,9 @@ fn who_lacks_a_moved_coordinator_says_from_where_it_calls_and_what_leads_out() {
         },
     };
     lab.say(session, &message).unwrap();
-    lab.until(|lab| !lab.desks[leader].core().leads());
-    lab.until(|lab| lab.desks[leader].why_nobody_leads().is_some());
-    let said = lab.desks[leader].why_nobody_leads().unwrap();
+    lab.until(|lab| !lab.frontends[leader].core().leads());
+    lab.until(|lab| lab.frontends[leader].why_nobody_leads().is_some());
+    let said = lab.frontends[leader].why_nobody_leads().unwrap();
     let (from, flag) = (
         format!(
             "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"

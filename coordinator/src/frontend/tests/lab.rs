@@ -1,4 +1,4 @@
-//! Desks that are connected to each other, and servers as the test plays them.
+//! Frontends that are connected to each other, and servers as the test plays them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ramkeep_wire::{
     ClusterId, LogPosition, Micros, Party, PeerId, ProtocolVersion, Role, ServerId, postcards,
 };
 
-use super::super::{Desk, DeskOutput, SessionId};
+use super::super::{Frontend, FrontendOutput, SessionId};
 use crate::core::{Config, Coordinator, default_settings};
 
 /// A step of time.
@@ -83,7 +83,7 @@ pub(super) struct Played {
 pub(super) struct Lab {
     pub(super) now: Micros,
     /// Coordinators from 1.
-    pub(super) desks: Vec<Desk>,
+    pub(super) frontends: Vec<Frontend>,
     /// Coordinators that nobody can connect to.
     pub(super) away: BTreeSet<u32>,
     /// Of connections between coordinators, by who made them: the session at the other end.
@@ -92,7 +92,7 @@ pub(super) struct Lab {
     /// What sessions were answered.
     pub(super) replies: Vec<(SessionId, u64, Response)>,
     /// All else that came out.
-    pub(super) others: Vec<DeskOutput>,
+    pub(super) others: Vec<FrontendOutput>,
     /// Outputs are looked at so much later than they are made.
     pub(super) late: Duration,
     /// Disks sync nothing.
@@ -104,10 +104,10 @@ pub(super) struct Lab {
 impl Lab {
     /// A group with a leader.
     pub(super) fn new(members: u32) -> Self {
-        let desks = (1..=members).map(|peer| Desk::new(core(peer, members)));
+        let frontends = (1..=members).map(|peer| Frontend::new(core(peer, members)));
         let mut lab = Self {
             now: Micros(1_000_000),
-            desks: desks.collect(),
+            frontends: frontends.collect(),
             away: BTreeSet::new(),
             lines: BTreeMap::new(),
             servers: BTreeMap::new(),
@@ -118,38 +118,39 @@ impl Lab {
             correlation: 0,
             sessions: 0,
         };
-        lab.until(|lab| lab.desks.iter().any(|desk| desk.core().leads()));
+        lab.until(|lab| lab.frontends.iter().any(|frontend| frontend.core().leads()));
         lab
     }
 
     /// Another coordinator comes, which is not of the group yet.
     pub(super) fn join_group(&mut self) -> PeerId {
-        let members = u32::try_from(self.desks.len()).unwrap();
-        self.desks.push(Desk::new(core(members + 1, members)));
+        let members = u32::try_from(self.frontends.len()).unwrap();
+        self.frontends
+            .push(Frontend::new(core(members + 1, members)));
         PeerId(members + 1)
     }
 
-    /// Which desk leads.
+    /// Which frontend leads.
     pub(super) fn leader(&self) -> usize {
-        let leads = |desk: &Desk| desk.core().leads();
-        self.desks.iter().position(leads).expect("a leader")
+        let leads = |frontend: &Frontend| frontend.core().leads();
+        self.frontends.iter().position(leads).expect("a leader")
     }
 
-    pub(super) fn leads_ref(&self) -> &Desk {
-        &self.desks[self.leader()]
+    pub(super) fn leads_ref(&self) -> &Frontend {
+        &self.frontends[self.leader()]
     }
 
-    pub(super) fn leads(&mut self) -> &mut Desk {
+    pub(super) fn leads(&mut self) -> &mut Frontend {
         let leader = self.leader();
-        &mut self.desks[leader]
+        &mut self.frontends[leader]
     }
 
     /// Lets a little time pass.
     pub(super) fn step(&mut self) {
         self.now = self.now + STEP;
-        for desk in &mut self.desks {
-            if desk.next_timeout().is_some_and(|due| due <= self.now) {
-                desk.handle_tick(self.now);
+        for frontend in &mut self.frontends {
+            if frontend.next_timeout().is_some_and(|due| due <= self.now) {
+                frontend.handle_tick(self.now);
             }
         }
         self.settle();
@@ -168,8 +169,8 @@ impl Lab {
     pub(super) fn settle(&mut self) {
         let mut quiet = false;
         while !std::mem::replace(&mut quiet, true) {
-            for at in 0..self.desks.len() {
-                while let Some(output) = self.desks[at].poll_output(|| self.now + self.late) {
+            for at in 0..self.frontends.len() {
+                while let Some(output) = self.frontends[at].poll_output(|| self.now + self.late) {
                     quiet = false;
                     self.perform(at, output);
                 }
@@ -177,25 +178,25 @@ impl Lab {
         }
     }
 
-    fn perform(&mut self, at: usize, output: DeskOutput) {
+    fn perform(&mut self, at: usize, output: FrontendOutput) {
         match output {
-            DeskOutput::Persist(job) => {
+            FrontendOutput::Persist(job) => {
                 if !self.stuck {
-                    self.desks[at].handle_persisted(self.now, job.seq);
+                    self.frontends[at].handle_persisted(self.now, job.seq);
                 }
             }
-            DeskOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
+            FrontendOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
                 self.connect(at, connection, to)
             }
-            DeskOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
+            FrontendOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
                 self.carry(at, connection, &bytes)
             }
-            DeskOutput::Outbound(OutboundAction::Close { connection }) => {
+            FrontendOutput::Outbound(OutboundAction::Close { connection }) => {
                 if let Some((to, session)) = self.lines.remove(&(at, connection)) {
-                    self.desks[to].close_session(self.now, session);
+                    self.frontends[to].close_session(self.now, session);
                 }
             }
-            DeskOutput::Reply { session, bytes } => {
+            FrontendOutput::Reply { session, bytes } => {
                 let envelope = parsed(&bytes);
                 let response = postcards::decode(envelope.payload).unwrap();
                 let correlation = envelope.header.correlation;
@@ -214,13 +215,13 @@ impl Lab {
             server.unanswered.clear();
             up = !server.dead;
         } else {
-            let mut reached = (1..).zip(0..self.desks.len());
+            let mut reached = (1..).zip(0..self.frontends.len());
             let there = |id: u32| Party::coordinator(PeerId(id)) == to && !self.away.contains(&id);
             match reached.find(|(id, _)| there(*id)) {
                 Some((_, other)) => {
                     let session = self.next_session();
-                    let cluster = self.desks[at].cluster;
-                    self.desks[other].open_session(
+                    let cluster = self.frontends[at].cluster;
+                    self.frontends[other].open_session(
                         session,
                         me,
                         Proved::Trusted,
@@ -233,16 +234,16 @@ impl Lab {
             }
         }
         if up {
-            self.desks[at].handle_outbound_up(connection, me, to);
+            self.frontends[at].handle_outbound_up(connection, me, to);
         } else {
-            self.desks[at].handle_outbound_down(self.now, connection, &OutboundEnd::Nobody);
+            self.frontends[at].handle_outbound_down(self.now, connection, &OutboundEnd::Nobody);
         }
     }
 
     fn carry(&mut self, at: usize, connection: OutboundId, bytes: &[u8]) {
         if let Some((to, session)) = self.lines.get(&(at, connection)).copied() {
             let envelope = parsed(bytes);
-            let heard = self.desks[to].handle_envelope(self.now, session, &envelope);
+            let heard = self.frontends[to].handle_envelope(self.now, session, &envelope);
             return heard.unwrap();
         }
         let mut servers = self.servers.values_mut();
@@ -260,8 +261,8 @@ impl Lab {
         let over: Vec<_> = over.collect();
         let end = OutboundEnd::Closed("reset".into());
         for ((at, connection), (to, session)) in over {
-            self.desks[at].handle_outbound_down(self.now, connection, &end);
-            self.desks[to].close_session(self.now, session);
+            self.frontends[at].handle_outbound_down(self.now, connection, &end);
+            self.frontends[to].close_session(self.now, session);
         }
         self.settle();
     }

@@ -1,4 +1,4 @@
-//! The desk, driven by hand: sessions by bytes, connections by their events.
+//! The frontend, driven by hand: sessions by bytes, connections by their events.
 
 mod lab;
 mod moved;
@@ -20,7 +20,7 @@ use ramkeep_wire::{
     postcards,
 };
 
-use super::{Desk, DeskEnd, DeskOutput, Errand, MAX_UNANSWERED, SessionId};
+use super::{Frontend, FrontendEnd, FrontendOutput, MAX_UNANSWERED, ServerRequest, SessionId};
 use crate::limits::MAX_ADDRESSES;
 use lab::{Lab, certified, core_that, parsed, request};
 
@@ -45,10 +45,10 @@ fn largest_out(lab: &mut Lab, session: SessionId, bytes: &[u8]) -> (usize, usize
         let mut unsent = 0;
         while lab.leads().takes(session, unsent) {
             let Some(envelope) = batch.next() else { break };
-            let desk = lab.leads();
-            desk.handle_envelope(now, session, &envelope).unwrap();
-            while let Some(output) = desk.poll_output(|| now) {
-                if let DeskOutput::Reply { session: to, bytes } = output {
+            let frontend = lab.leads();
+            frontend.handle_envelope(now, session, &envelope).unwrap();
+            while let Some(output) = frontend.poll_output(|| now) {
+                if let FrontendOutput::Reply { session: to, bytes } = output {
                     assert_eq!(to, session);
                     unsent += bytes.len();
                 }
@@ -112,13 +112,16 @@ fn the_next_request_is_taken_when_one_is_answered() {
 fn an_answer_that_fits_no_envelope_is_refused() {
     let mut lab = Lab::new(1);
     let session = lab.session(Party::NONE);
-    let desk = lab.leads();
+    let frontend = lab.leads();
     let bytes = request(7, Party::NONE, &LEASE);
-    let token = desk.callers.ask(session, &parsed(&bytes).header).unwrap();
-    let ballot = desk.core().ballot();
+    let token = frontend
+        .callers
+        .ask(session, &parsed(&bytes).header)
+        .unwrap();
+    let ballot = frontend.core().ballot();
     let answer = Answer::Refused(Refused::Invalid("x".repeat(MAX_PAYLOAD)));
     let payload = super::callers::encode(&Response::new(ballot, answer));
-    let reply = desk.callers.reply(token, &payload, None);
+    let reply = frontend.callers.reply(token, &payload, None);
     let (to, bytes) = reply.unwrap();
     assert_eq!(to, session);
     let envelope = parsed(&bytes);
@@ -154,10 +157,10 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
     let mut lab = Lab::new(1);
     let session = SessionId(u64::MAX);
     let now = lab.now;
-    let desk = lab.leads();
-    let ours = desk.core().state().constants().unwrap().cluster;
+    let frontend = lab.leads();
+    let ours = frontend.core().state().constants().unwrap().cluster;
     // As it said before this coordinator had a cluster.
-    desk.open_session(
+    frontend.open_session(
         session,
         Party::NONE,
         Proved::Trusted,
@@ -165,14 +168,14 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
         ProtocolVersion::NEWEST,
     );
     let bytes = request(1, Party::NONE, &MAP);
-    let heard = desk.handle_envelope(now, session, &parsed(&bytes));
+    let heard = frontend.handle_envelope(now, session, &parsed(&bytes));
     assert_eq!(heard, Err(Refusal::Cluster(ours)));
 }
 
-/// What a coordinator that has no leader says why, and how the desks of two others are to be.
-fn why(desk: &mut Desk) -> String {
+/// What a coordinator that has no leader says why, and how the frontends of two others are to be.
+fn why(frontend: &mut Frontend) -> String {
     let session = SessionId(u64::MAX);
-    desk.open_session(
+    frontend.open_session(
         session,
         Party::NONE,
         Proved::Trusted,
@@ -181,9 +184,11 @@ fn why(desk: &mut Desk) -> String {
     );
     let now = Micros(2_000_000);
     let bytes = request(1, Party::NONE, &MAP);
-    desk.handle_envelope(now, session, &parsed(&bytes)).unwrap();
-    while let Some(output) = desk.poll_output(|| now) {
-        let DeskOutput::Reply { bytes, .. } = output else {
+    frontend
+        .handle_envelope(now, session, &parsed(&bytes))
+        .unwrap();
+    while let Some(output) = frontend.poll_output(|| now) {
+        let FrontendOutput::Reply { bytes, .. } = output else {
             continue;
         };
         let response: Response = postcards::decode(parsed(&bytes).payload).unwrap();
@@ -197,8 +202,8 @@ fn why(desk: &mut Desk) -> String {
 
 #[test]
 fn one_with_an_empty_directory_says_what_it_waits_for_and_what_leads_out() {
-    let mut desk = Desk::new(core_that(2, 3, false));
-    let said = why(&mut desk);
+    let mut frontend = Frontend::new(core_that(2, 3, false));
+    let said = why(&mut frontend);
     for part in [
         "its directory is empty",
         "coordinator-1, coordinator-3",
@@ -216,9 +221,9 @@ fn the_last_of_a_group_says_who_is_missing_and_what_leads_out() {
         lab.away.insert(u32::try_from(other).unwrap() + 1);
         lab.part(leader, other);
     }
-    lab.until(|lab| !lab.desks[leader].core().leads());
-    lab.until(|lab| lab.desks[leader].why_nobody_leads().is_some());
-    let said = lab.desks[leader].why_nobody_leads().unwrap();
+    lab.until(|lab| !lab.frontends[leader].core().leads());
+    lab.until(|lab| lab.frontends[leader].why_nobody_leads().is_some());
+    let said = lab.frontends[leader].why_nobody_leads().unwrap();
     for part in [
         "2 of the 3",
         "does not answer",
@@ -535,8 +540,8 @@ fn a_question_that_is_lost_is_asked_again() {
 
 /// Fills the queue of orders to a server.
 fn crowd(lab: &mut Lab, server: ServerId) {
-    let (now, desk) = (lab.now, lab.leads());
-    let addresses = desk
+    let (now, frontend) = (lab.now, lab.leads());
+    let addresses = frontend
         .core()
         .state()
         .living(server)
@@ -544,12 +549,18 @@ fn crowd(lab: &mut Lab, server: ServerId) {
         .addresses
         .clone();
     let probe = Order {
-        ballot: desk.core().ballot(),
+        ballot: frontend.core().ballot(),
         command: OrderCommand::Probe,
     };
     for _ in 0..100 {
-        let errand = Errand::Order(Box::new(probe.command.clone()));
-        desk.send(now, server, &addresses, &postcards::encode(&probe), errand);
+        let server_request = ServerRequest::Order(Box::new(probe.command.clone()));
+        frontend.send(
+            now,
+            server,
+            &addresses,
+            &postcards::encode(&probe),
+            server_request,
+        );
     }
     lab.settle();
 }
@@ -630,42 +641,48 @@ fn there_is_no_connection_to_a_server_that_is_decided_crashed() {
     let mut lab = Lab::new(1);
     let (dead, other) = (lab.join(1), lab.join(2));
     lab.until(|lab| lab.servers.len() == 2);
-    let mut desk_keys = lab
+    let mut frontend_keys = lab
         .leads()
-        .errands
+        .server_requests
         .outbound()
         .keys()
         .copied()
         .collect::<Vec<_>>();
-    assert_eq!(desk_keys, [dead, other]);
+    assert_eq!(frontend_keys, [dead, other]);
     lab.servers.get_mut(&dead).unwrap().dead = true;
     lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
     for _ in 0..100 {
         lab.step();
         lab.obey(other);
     }
-    desk_keys = lab.leads().errands.outbound().keys().copied().collect();
-    assert_eq!(desk_keys, [other]);
+    frontend_keys = lab
+        .leads()
+        .server_requests
+        .outbound()
+        .keys()
+        .copied()
+        .collect();
+    assert_eq!(frontend_keys, [other]);
 }
 
 #[test]
 fn a_group_goes_on_soon_when_nobody_is_where_its_leader_was() {
     let mut lab = Lab::new(3);
-    let known = |output: &&DeskOutput| matches!(output, DeskOutput::KnowCluster(_));
+    let known = |output: &&FrontendOutput| matches!(output, FrontendOutput::KnowCluster(_));
     lab.until(|lab| lab.others.iter().filter(known).count() == 3);
     let old = lab.leader();
-    lab.desks[old].end();
+    lab.frontends[old].end();
     lab.away.insert(u32::try_from(old).unwrap() + 1);
     let others: Vec<usize> = (0..3).filter(|at| *at != old).collect();
     for other in &others {
         lab.part(old, *other);
     }
     let gone = lab.now;
-    lab.until(|lab| others.iter().any(|at| lab.desks[*at].core().leads()));
+    lab.until(|lab| others.iter().any(|at| lab.frontends[*at].core().leads()));
     // Its lease, and not the time to elect another.
     let took = lab.now.since(gone);
     assert!(took < Duration::from_millis(250), "{took:?}");
-    assert_eq!(lab.desks[old].next_timeout(), None);
+    assert_eq!(lab.frontends[old].next_timeout(), None);
     assert_eq!(lab.others.iter().filter(known).count(), 3, "said once");
 }
 
@@ -684,11 +701,11 @@ fn nothing_leaves_after_the_end() {
     let replaced = lab.ask(session, &replace);
     lab.until(|lab| lab.answer(replaced).is_some());
     assert_eq!(lab.answer(replaced), Some((session, Answer::Noted)));
-    let end = DeskOutput::End(DeskEnd::Removed);
+    let end = FrontendOutput::End(FrontendEnd::Removed);
     lab.until(|lab| lab.others.contains(&end));
     assert_eq!(lab.others.iter().filter(|one| **one == end).count(), 1);
     let now = lab.now + Duration::from_secs(1);
-    let gone = &mut lab.desks[lost];
+    let gone = &mut lab.frontends[lost];
     let session = SessionId(u64::MAX);
     gone.open_session(
         session,

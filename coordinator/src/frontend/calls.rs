@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A call in flight to a server.
 #[derive(Debug)]
-pub(super) enum Errand {
+pub(super) enum ServerRequest {
     /// An order.
     Order(Box<OrderCommand>),
     /// A question, by its token.
@@ -25,7 +25,7 @@ pub(super) enum Errand {
 }
 
 /// An empty table of calls.
-pub(super) fn none() -> Calls<ServerId, Errand> {
+pub(super) fn none() -> Calls<ServerId, ServerRequest> {
     let outbound = OutboundRules {
         // The core says when a server is probed again.
         rest: Duration::ZERO,

@@ -1,14 +1,14 @@
-//! The desk: the core of one coordinator with its connection logic. It tracks callers' requests,
+//! The frontend: the core of one coordinator with its connection logic. It tracks callers' requests,
 //! calls to servers, and the lines to other coordinators.
 //!
 //! ```text
 //!  sessions' envelopes, what becomes of connections, disk, time
 //!      │                                         ▲
-//!      ▼                                         │ DeskOutput: persist, connections, replies
-//!  desk::Desk ──> core::Coordinator ──> Output ──┘
+//!      ▼                                         │ FrontendOutput: persist, connections, replies
+//!  frontend::Frontend ──> core::Coordinator ──> Output ──┘
 //! ```
-//! Call any `handle_*`, then drain [`Desk::poll_output`]; call [`Desk::handle_tick`] at
-//! [`Desk::next_timeout`] at the latest.
+//! Call any `handle_*`, then drain [`Frontend::poll_output`]; call [`Frontend::handle_tick`] at
+//! [`Frontend::next_timeout`] at the latest.
 //!
 //! # Invariants
 //! 1. The core's outputs leave in order.
@@ -20,11 +20,11 @@
 
 mod callers;
 mod calls;
-mod errands;
 mod leaderless;
 mod maps;
 mod moved;
 mod peers;
+mod server_requests;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +45,7 @@ use crate::consensus::Unreadable;
 use crate::core::{Coordinator, CoreOutput};
 use crate::mutants;
 use callers::Callers;
-use calls::Errand;
+use calls::ServerRequest;
 use maps::EncodedMap;
 use moved::MoveCheck;
 use peers::PeerLines;
@@ -55,8 +55,8 @@ pub use callers::{MAX_UNANSWERED, SessionId};
 
 /// What must happen outside, in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DeskOutput {
-    /// Write this to disk durably, then call [`Desk::handle_persisted`].
+pub enum FrontendOutput {
+    /// Write this to disk durably, then call [`Frontend::handle_persisted`].
     Persist(DiskJob),
     /// Do this with a connection.
     Outbound(OutboundAction),
@@ -73,12 +73,12 @@ pub enum DeskOutput {
     /// process as a server, and no blocked holder at all.
     KnowServers(Vec<(ServerId, Option<String>)>, BTreeSet<Holder>),
     /// The process ends.
-    End(DeskEnd),
+    End(FrontendEnd),
 }
 
 /// Why a coordinator process can't go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DeskEnd {
+pub enum FrontendEnd {
     /// Another coordinator took this one's place.
     #[error("another coordinator took this one's place; its directory is of no more use")]
     Removed,
@@ -95,14 +95,14 @@ pub enum DeskEnd {
 
 /// A coordinator process without its disk, sockets and clock.
 #[derive(Debug)]
-pub struct Desk {
+pub struct Frontend {
     core: Coordinator,
     callers: Callers,
-    errands: Calls<ServerId, Errand>,
+    server_requests: Calls<ServerId, ServerRequest>,
     /// Servers whose queues had no room for an order.
     crowded: BTreeSet<ServerId>,
     /// The list version at which connections to crashed servers were last closed.
-    errands_of: ListVersion,
+    server_requests_of: ListVersion,
     peers: PeerLines,
     maps: EncodedMap,
     /// The cluster of the last `KnowCluster`.
@@ -113,16 +113,16 @@ pub struct Desk {
     leaderless: Option<(Micros, bool)>,
     /// The unexpected addresses of members that were logged already.
     told_moves: BTreeMap<paxos::PeerId, String>,
-    /// Set while the desk checks whether this coordinator still runs at its old address.
+    /// Set while the frontend checks whether this coordinator still runs at its old address.
     moved: Option<MoveCheck>,
     /// The group generation that all sessions have been told.
     told_generation: Option<u32>,
     /// The reason to end, until it is output.
-    last: Option<DeskEnd>,
+    last: Option<FrontendEnd>,
     ended: bool,
 }
 
-impl Desk {
+impl Frontend {
     /// Wraps a new core.
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
@@ -134,9 +134,9 @@ impl Desk {
             told_generation: None,
             core,
             callers: Callers::default(),
-            errands: calls::none(),
+            server_requests: calls::none(),
             crowded: BTreeSet::new(),
-            errands_of: ListVersion(0),
+            server_requests_of: ListVersion(0),
             peers: PeerLines::new(),
             maps: EncodedMap::default(),
             cluster: ClusterId::default(),
@@ -182,7 +182,7 @@ impl Desk {
         self.callers.unanswered(session)
     }
 
-    /// Whether the desk accepts a session's next envelope while `unsent` bytes of answers are
+    /// Whether the frontend accepts a session's next envelope while `unsent` bytes of answers are
     /// queued. If not, offer the envelope again after a reply.
     #[must_use]
     pub fn takes(&self, session: SessionId, unsent: usize) -> bool {
@@ -192,7 +192,7 @@ impl Desk {
     /// A session brought an envelope.
     ///
     /// # Errors
-    /// When the desk refuses the envelope. The session must then be closed.
+    /// When the frontend refuses the envelope. The session must then be closed.
     pub fn handle_envelope(
         &mut self,
         now: Micros,
@@ -278,10 +278,10 @@ impl Desk {
     pub fn handle_outbound_up(&mut self, connection: OutboundId, local: Party, peer: Party) {
         if let Some(moved) = &mut self.moved {
             if moved.is_there(connection, local, peer) {
-                self.last = Some(DeskEnd::Copy(moved.address().to_owned()));
+                self.last = Some(FrontendEnd::Copy(moved.address().to_owned()));
             }
         } else if !self.peers.handle_up(connection, local, peer) {
-            self.errands.handle_up(connection, local, peer);
+            self.server_requests.handle_up(connection, local, peer);
         }
     }
 
@@ -290,10 +290,10 @@ impl Desk {
         if let Some(moved) = &mut self.moved {
             match moved.ended(now, connection, end) {
                 None => {}
-                Some(true) => self.last = Some(DeskEnd::Copy(moved.address().to_owned())),
+                Some(true) => self.last = Some(FrontendEnd::Copy(moved.address().to_owned())),
                 Some(false) => self.finish_move_check(now),
             }
-        } else if !self.errands_ended(now, connection, end)
+        } else if !self.server_requests_ended(now, connection, end)
             && let Some(gone) = self.peers.handle_down(now, connection, end)
         {
             self.core.handle_peer_gone(now, gone);
@@ -316,11 +316,11 @@ impl Desk {
         self.core.handle_tick(now);
         self.tell_why(now);
         self.tell_moves();
-        self.errands_late(now);
+        self.server_requests_late(now);
         self.peers.handle_tick(now);
     }
 
-    /// When [`Desk::handle_tick`] is due.
+    /// When [`Frontend::handle_tick`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         if let Some(moved) = &self.moved {
@@ -328,20 +328,20 @@ impl Desk {
         }
         let due = [
             self.core.next_timeout(),
-            self.errands.next_timeout(),
+            self.server_requests.next_timeout(),
             self.peers.next_timeout(),
         ];
         due.into_iter().flatten().min().filter(|_| !self.ended)
     }
 
-    /// Stops all output, after a failure outside the desk.
+    /// Stops all output, after a failure outside the frontend.
     pub fn end(&mut self) {
         self.ended = true;
     }
 
     /// The next output. The clock is read again for each output of the core, including outputs that
     /// this call itself causes.
-    pub fn poll_output(&mut self, clock: impl Fn() -> Micros) -> Option<DeskOutput> {
+    pub fn poll_output(&mut self, clock: impl Fn() -> Micros) -> Option<FrontendOutput> {
         loop {
             let now = clock();
             if self.ended {
@@ -355,7 +355,7 @@ impl Desk {
                 // The check of the old address must connect with this cluster's id.
                 let cluster = self.know_cluster();
                 let moved = self.moved.as_mut();
-                let asks = || Some(DeskOutput::Outbound(moved?.poll_output(now)?));
+                let asks = || Some(FrontendOutput::Outbound(moved?.poll_output(now)?));
                 return cluster.or_else(asks);
             }
             if let Some(known) = self.know_servers() {
@@ -363,10 +363,10 @@ impl Desk {
             }
             let version = self.core.state().cluster_version();
             if let Some((session, bytes)) = self.callers.tell_version(self.core.ballot(), version) {
-                return Some(DeskOutput::Reply { session, bytes });
+                return Some(FrontendOutput::Reply { session, bytes });
             }
             if let Some(output) = self.poll_outbound() {
-                return Some(DeskOutput::Outbound(output));
+                return Some(FrontendOutput::Outbound(output));
             }
             match self.core.poll_output() {
                 Some(output) => {
@@ -382,7 +382,7 @@ impl Desk {
 
     /// Tells idle sessions about new members. Otherwise all coordinators that a caller knows may be
     /// gone when it next asks.
-    fn tell_of_the_group(&mut self) -> Option<DeskOutput> {
+    fn tell_of_the_group(&mut self) -> Option<FrontendOutput> {
         let generation = self.core.node().group().map(|group| group.generation);
         if !self.core.leads() || generation == self.told_generation {
             return None;
@@ -393,7 +393,7 @@ impl Desk {
             self.told_generation = generation;
         }
         let (session, bytes) = told?;
-        Some(DeskOutput::Reply { session, bytes })
+        Some(FrontendOutput::Reply { session, bytes })
     }
 
     /// Whether the check of this coordinator's old address is still running.
@@ -421,12 +421,12 @@ impl Desk {
 
     fn poll_outbound(&mut self) -> Option<OutboundAction> {
         let output = self.peers.poll_output();
-        output.or_else(|| self.errands.outbound().poll_output())
+        output.or_else(|| self.server_requests.outbound().poll_output())
     }
 
-    fn pass_on(&mut self, now: Micros, output: CoreOutput) -> Option<DeskOutput> {
+    fn pass_on(&mut self, now: Micros, output: CoreOutput) -> Option<FrontendOutput> {
         match output {
-            CoreOutput::Persist(job) => Some(DeskOutput::Persist(job)),
+            CoreOutput::Persist(job) => Some(FrontendOutput::Persist(job)),
             CoreOutput::Send { addresses, message } => {
                 self.peers.send(now, addresses, &message);
                 None
@@ -449,8 +449,8 @@ impl Desk {
                 order,
             } => {
                 let payload = postcards::encode(&order);
-                let errand = Errand::Order(Box::new(order.command));
-                self.send(now, server, &addresses, &payload, errand);
+                let server_request = ServerRequest::Order(Box::new(order.command));
+                self.send(now, server, &addresses, &payload, server_request);
                 None
             }
             CoreOutput::Ask {
@@ -460,17 +460,17 @@ impl Desk {
                 request,
             } => {
                 let payload = postcards::encode(&request);
-                self.send(now, server, &addresses, &payload, Errand::Ask(token));
+                self.send(now, server, &addresses, &payload, ServerRequest::Ask(token));
                 None
             }
-            CoreOutput::Removed => Some(self.ends(DeskEnd::Removed)),
+            CoreOutput::Removed => Some(self.ends(FrontendEnd::Removed)),
             CoreOutput::Stop(why) => Some(self.ends(why.into())),
         }
     }
 
-    fn ends(&mut self, why: DeskEnd) -> DeskOutput {
+    fn ends(&mut self, why: FrontendEnd) -> FrontendOutput {
         self.ended = true;
-        DeskOutput::End(why)
+        FrontendOutput::End(why)
     }
 
     /// Whether an answer with the deadline `until` may still be sent.
@@ -478,7 +478,7 @@ impl Desk {
         until.is_none_or(|until| now < until) || mutants::STALE_REPLY.is_planted()
     }
 
-    fn reply(&mut self, token: u64, mut response: Response) -> Option<DeskOutput> {
+    fn reply(&mut self, token: u64, mut response: Response) -> Option<FrontendOutput> {
         if let Answer::Refused(Refused::NotLeader {
             leader: None, why, ..
         }) = &mut response.answer
@@ -488,24 +488,24 @@ impl Desk {
         self.reply_encoded(token, &callers::encode(&response))
     }
 
-    fn reply_encoded(&mut self, token: u64, payload: &[u8]) -> Option<DeskOutput> {
+    fn reply_encoded(&mut self, token: u64, payload: &[u8]) -> Option<FrontendOutput> {
         let facts = self.core.group_facts();
         let (session, bytes) = self.callers.reply(token, payload, facts)?;
-        Some(DeskOutput::Reply { session, bytes })
+        Some(FrontendOutput::Reply { session, bytes })
     }
 
     /// Announces the cluster's id once, so that other clusters are refused.
-    fn know_cluster(&mut self) -> Option<DeskOutput> {
+    fn know_cluster(&mut self) -> Option<FrontendOutput> {
         let constants = self.core.state().constants()?;
         let cluster = constants.cluster;
         if std::mem::replace(&mut self.cluster, cluster) == cluster {
             return None;
         }
         tracing::info!(%cluster, settings = ?constants.settings, "cluster");
-        Some(DeskOutput::KnowCluster(cluster))
+        Some(FrontendOutput::KnowCluster(cluster))
     }
 
-    fn know_servers(&mut self) -> Option<DeskOutput> {
+    fn know_servers(&mut self) -> Option<FrontendOutput> {
         let state = self.core.state();
         let version = state.list_version();
         if std::mem::replace(&mut self.servers, version) == version {
@@ -514,7 +514,7 @@ impl Desk {
         let servers = state.servers().iter();
         let named = servers.map(|(id, server)| (id, server.name.clone()));
         let blocked = state.access().blocked().clone();
-        Some(DeskOutput::KnowServers(named.collect(), blocked))
+        Some(FrontendOutput::KnowServers(named.collect(), blocked))
     }
 }
 

@@ -14,35 +14,37 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
-use super::Desk;
-use super::calls::Errand;
+use super::Frontend;
+use super::calls::ServerRequest;
 use crate::mutants;
 
-impl Desk {
+impl Frontend {
     pub(super) fn send(
         &mut self,
         now: Micros,
         server: ServerId,
         addresses: &[String],
         payload: &[u8],
-        errand: Errand,
+        server_request: ServerRequest,
     ) {
-        let kind = match errand {
-            Errand::Order(_) => Kind::Order,
-            Errand::Ask(_) => Kind::BackupRequest,
+        let kind = match server_request {
+            ServerRequest::Order(_) => Kind::Order,
+            ServerRequest::Ask(_) => Kind::BackupRequest,
         };
         let to = Party::server(server);
-        let errands = &mut self.errands;
-        let Err(errand) = errands.call(now, &server, addresses, to, kind, payload, errand) else {
+        let server_requests = &mut self.server_requests;
+        let Err(server_request) =
+            server_requests.call(now, &server, addresses, to, kind, payload, server_request)
+        else {
             return;
         };
-        if let Errand::Order(command) = &errand
+        if let ServerRequest::Order(command) = &server_request
             && !mutants::CROWDED_ORDERS_ARE_LOST.is_planted()
         {
             self.crowded.insert(server);
             self.core.handle_no_room(now, server, command);
         }
-        self.report_unanswered(now, server, &errand);
+        self.report_unanswered(now, server, &server_request);
     }
 
     /// Tells the core that a full queue has room again.
@@ -59,54 +61,58 @@ impl Desk {
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
-        let Some((server, errand)) = self.errands.handle_received(connection, envelope) else {
+        let Some((server, server_request)) =
+            self.server_requests.handle_received(connection, envelope)
+        else {
             return;
         };
-        let taken = match &errand {
-            Errand::Order(command) => {
+        let taken = match &server_request {
+            ServerRequest::Order(command) => {
                 postcards::decode::<OrderReply>(envelope.payload).map(|reply| {
                     self.core.handle_order_reply(now, server, command, reply);
                 })
             }
-            Errand::Ask(token) => BackupResponse::read(envelope.payload).map(|(answer, bytes)| {
-                let answer = Some((answer, bytes.to_vec()));
-                self.core.handle_backup_answer(now, server, *token, answer);
-            }),
+            ServerRequest::Ask(token) => {
+                BackupResponse::read(envelope.payload).map(|(answer, bytes)| {
+                    let answer = Some((answer, bytes.to_vec()));
+                    self.core.handle_backup_answer(now, server, *token, answer);
+                })
+            }
         };
         if let Err(error) = taken {
             tracing::warn!(%server, %error, "unreadable reply");
             self.tell_lost(now, server, CallLost::Unclear);
-            self.report_unanswered(now, server, &errand);
+            self.report_unanswered(now, server, &server_request);
         }
         self.has_room(now, server);
     }
 
     /// Handles a connection that ended or could not connect. Returns false if it is not a connection to a
     /// server.
-    pub(super) fn errands_ended(
+    pub(super) fn server_requests_ended(
         &mut self,
         now: Micros,
         connection: OutboundId,
         end: &OutboundEnd,
     ) -> bool {
-        let Some(ended) = self.errands.handle_down(now, connection, end) else {
+        let Some(ended) = self.server_requests.handle_down(now, connection, end) else {
             return false;
         };
         tracing::debug!(server = %ended.key, %end, "no connection with a server");
         self.tell_lost(now, ended.key, ended.lost);
-        for errand in ended.calls {
-            self.report_unanswered(now, ended.key, &errand);
+        for server_request in ended.calls {
+            self.report_unanswered(now, ended.key, &server_request);
         }
         self.has_room(now, ended.key);
         true
     }
 
     /// Abandons the calls that timed out.
-    pub(super) fn errands_late(&mut self, now: Micros) {
-        for (server, errand) in self.errands.handle_tick(now) {
-            tracing::debug!(%server, ?errand, "no reply");
+    pub(super) fn server_requests_late(&mut self, now: Micros) {
+        for (server, server_request) in self.server_requests.handle_tick(now) {
+            tracing::debug!(%server, ?server_request, "no reply");
             self.tell_lost(now, server, CallLost::Late);
-            self.report_unanswered(now, server, &errand);
+            self.report_unanswered(now, server, &server_request);
             self.has_room(now, server);
         }
     }
@@ -114,16 +120,16 @@ impl Desk {
     /// Closes the connections to crashed servers. Returns false if the server list has not changed.
     pub(super) fn forget_the_dead(&mut self, now: Micros) -> bool {
         let version = self.core.state().list_version();
-        if std::mem::replace(&mut self.errands_of, version) == version {
+        if std::mem::replace(&mut self.server_requests_of, version) == version {
             return false;
         }
         let state = self.core.state();
-        let known = self.errands.outbound().keys().copied();
+        let known = self.server_requests.outbound().keys().copied();
         let dead: Vec<ServerId> = known.filter(|id| state.living(*id).is_err()).collect();
         for server in dead {
             self.crowded.remove(&server);
-            for errand in self.errands.forget(&server) {
-                self.report_unanswered(now, server, &errand);
+            for server_request in self.server_requests.forget(&server) {
+                self.report_unanswered(now, server, &server_request);
             }
         }
         true
@@ -139,8 +145,8 @@ impl Desk {
     }
 
     /// Tells the core that a question will get no answer.
-    fn report_unanswered(&mut self, now: Micros, server: ServerId, errand: &Errand) {
-        if let Errand::Ask(token) = errand
+    fn report_unanswered(&mut self, now: Micros, server: ServerId, server_request: &ServerRequest) {
+        if let ServerRequest::Ask(token) = server_request
             && !mutants::LOSE_QUESTIONS.is_planted()
         {
             self.core.handle_backup_answer(now, server, *token, None);
