@@ -333,9 +333,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     ) {
         match room {
             OutboundPurpose::Control => {}
-            OutboundPurpose::Probes => drop(self.probes.calls().handle_up(connection, local, peer)),
+            OutboundPurpose::Probes => {
+                self.probes.calls().handle_up(connection, local, peer);
+            }
             OutboundPurpose::Fetches => {
-                drop(self.fetches.calls().handle_up(connection, local, peer))
+                self.fetches.calls().handle_up(connection, local, peer);
             }
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);

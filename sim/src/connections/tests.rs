@@ -345,7 +345,7 @@ impl Asking {
         if began.is_ok() {
             self.open.insert(tag);
         }
-        while let Some(output) = self.calls.made().poll_output() {
+        while let Some(output) = self.calls.outbound().poll_output() {
             self.toys.with(ASKS, |connections, context| {
                 connections.perform(context, output);
             });
