@@ -1,8 +1,5 @@
 //! What the client costs: reads of one key of a server, one at a time, beside a bare echo of as
 //! many bytes over a socket whose ends both poll; then with many tasks, and many keys at a time.
-//!
-//! `cargo build --release && cargo run --release -p ramkeep-benches --bin client -- [rounds]
-//! [turns] [tcp|unix|shm]`
 #![forbid(unsafe_code)]
 
 use std::io::{ErrorKind, Read, Write};
@@ -10,9 +7,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::ExitCode;
 use std::time::Instant;
 
+use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, end};
+use ramkeep_benches::{BenchResult, end, median, print_head, short};
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Builder as Settings, Client, Table, Transport};
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN, RESPONSE_ITEM_LEN};
@@ -28,17 +26,31 @@ const RESPONSE: usize = HEADER_LEN + RESPONSE_ITEM_LEN + VALUE.len();
 const CHUNK: usize = 1_000;
 /// Round trips to discard at the start of a chunk, until both ends poll.
 const WARM_UP: usize = 100;
+/// Tasks that read at once.
+const TASKS: usize = 64;
+/// Keys of a `multi_read`.
+const BATCH: usize = 100;
 
-fn main() -> ExitCode {
-    end("client", compare())
+/// Measures the client library's reads in several runtimes, beside a bare echo.
+#[derive(Debug, Parser)]
+struct ClientArgs {
+    /// Single reads of one measurement, in thousands
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
+    thousands: u16,
+    /// Rounds; the table shows medians over them
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// The way to the server: tcp, unix, shm
+    #[arg(long, default_value_t = Transport::Tcp)]
+    transport: Transport,
 }
 
-fn compare() -> BenchResult<()> {
-    let mut arguments = std::env::args().skip(1).map(|text| text.parse::<usize>());
-    let rounds = arguments.next().transpose()?.unwrap_or(50_000);
-    let turns = arguments.next().transpose()?.unwrap_or(3);
-    let transport = std::env::args().nth(3).map(|text| text.parse());
-    let transport = transport.transpose()?.unwrap_or(Transport::Tcp);
+fn main() -> ExitCode {
+    end("client", compare(&ClientArgs::parse()))
+}
+
+fn compare(args: &ClientArgs) -> BenchResult<()> {
+    let (reads, rounds) = (usize::from(args.thousands) * CHUNK, args.rounds);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
     let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
     let echo = TcpListener::bind("127.0.0.1:0")?;
@@ -46,80 +58,81 @@ fn compare() -> BenchResult<()> {
     std::thread::spawn(move || serve_echo(&echo));
     let settings = Client::builder()
         .coordinators(&cluster.coordinators)
-        .transport(transport);
-    println!("on a current-thread runtime");
+        .transport(args.transport);
+    print_head(&[
+        "caller",
+        "read, us",
+        "over echo",
+        "64 tasks, op/s",
+        "multi_read, op/s",
+    ]);
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(measure(&settings, echo_at, rounds, turns))?;
-    println!("in the main future of a multi-thread runtime");
+    runtime.block_on(measure("one thread", &settings, echo_at, reads, rounds))?;
     let runtime = Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(measure(&settings, echo_at, rounds, 1))?;
-    println!("in a task of a multi-thread runtime");
-    let moved = settings.clone();
-    let task = runtime.spawn(async move { measure(&moved, echo_at, rounds, 1).await });
+    runtime.block_on(measure(
+        "two workers, main future",
+        &settings,
+        echo_at,
+        reads,
+        rounds,
+    ))?;
+    let (name, moved) = ("two workers, task", settings.clone());
+    let task = runtime.spawn(async move { measure(name, &moved, echo_at, reads, rounds).await });
     runtime.block_on(task)??;
     drop(runtime);
-    println!("with the blocking client");
-    measure_blocking(&settings, echo_at, rounds)
+    measure_blocking(&settings, echo_at, reads * rounds)
 }
 
-fn measure_blocking(settings: &Settings, echo_at: SocketAddr, rounds: usize) -> BenchResult<()> {
+fn measure_blocking(settings: &Settings, echo_at: SocketAddr, count: usize) -> BenchResult<()> {
     let table = BlockingClient::connect_with(settings.clone())?.table("t")?;
     let (mut echoes, mut reads) = (Vec::new(), Vec::new());
-    for _ in 0..rounds / CHUNK {
+    for _ in 0..count / CHUNK {
         echoes.extend(echo(echo_at)?.split_off(WARM_UP));
-        for round in 0..CHUNK {
+        for number in 0..CHUNK {
             let start = Instant::now();
             assert!(table.read(KEY)?.is_some());
-            reads.extend((round >= WARM_UP).then(|| start.elapsed().as_nanos() as u64));
+            reads.extend((number >= WARM_UP).then(|| start.elapsed().as_nanos() as u64));
         }
     }
-    print_ratio(echoes, reads);
+    println!("| blocking | {} |  |  |", beside_echo(&reads, &echoes));
     Ok(())
 }
 
+/// Prints a line of the table.
 async fn measure(
+    name: &str,
     settings: &Settings,
     echo_at: SocketAddr,
+    count: usize,
     rounds: usize,
-    turns: usize,
 ) -> BenchResult<()> {
     let client = settings.clone().connect().await?;
     let table = client.create_table("t").await?;
     table.write(KEY, VALUE).await?;
-    for _ in 0..turns {
-        let (mut echoes, mut reads) = (Vec::new(), Vec::new());
-        for _ in 0..rounds / CHUNK {
+    let (mut echoes, mut reads) = (Vec::new(), Vec::new());
+    let (mut of_tasks, mut of_batches) = (Vec::new(), Vec::new());
+    for _ in 0..rounds {
+        for _ in 0..count / CHUNK {
             echoes.extend(echo(echo_at)?.split_off(WARM_UP));
             reads.extend(read(&table, CHUNK).await?.split_off(WARM_UP));
         }
-        print_ratio(echoes, reads);
-        for depth in [8, 64] {
-            let rate = tasks(&table, depth, rounds * 8).await?;
-            println!("{depth} tasks: {rate:.0} reads/s");
-        }
-        for count in [100, 1_000] {
-            let rate = multi_read(&table, count, rounds * 32).await?;
-            println!("multi_read of {count}: {rate:.0} objects/s");
-        }
+        of_tasks.push(tasks(&table, TASKS, count * 8).await?);
+        of_batches.push(multi_read(&table, BATCH, count * 32).await?);
     }
+    let [of_tasks, of_batches] = [of_tasks, of_batches].map(median).map(short);
+    let alone = beside_echo(&reads, &echoes);
+    println!("| {name} | {alone} | {of_tasks} | {of_batches} |");
     Ok(())
 }
 
-fn print_ratio(echoes: Vec<u64>, reads: Vec<u64>) {
-    let echo = print("bare echo", echoes);
-    println!("ratio {:.2}", print("read", reads) / echo);
-}
-
-/// Prints percentiles of times in nanoseconds, and returns the median.
-fn print(what: &str, mut times: Vec<u64>) -> f64 {
-    times.sort_unstable();
-    let at = |part: f64| times[((times.len() - 1) as f64 * part) as usize] as f64 / 1e3;
-    let (p50, p99, p999) = (at(0.5), at(0.99), at(0.999));
-    println!("{what:24} p50 {p50:7.2} us   p99 {p99:7.2}   p999 {p999:7.2}");
-    p50
+/// Two cells: the median read in microseconds, and its ratio to the median echo.
+fn beside_echo(reads: &[u64], echoes: &[u64]) -> String {
+    let micros = |nanos: &[u64]| median(nanos.iter().map(|&nanos| nanos as f64 / 1e3));
+    let read = micros(reads);
+    format!("{read:.1} | {:.2}", read / micros(echoes))
 }
 
 /// The time that each read took, in nanoseconds.

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use ramkeep_benches::cluster::{program, run};
-use ramkeep_benches::{BenchResult, Goal, end, has_words, median, short};
+use ramkeep_benches::{BenchResult, end, has_words, median, print_head, short};
 use serde_json::Value;
 
 const ONE: &str = "--servers 1 --replicas 0";
@@ -73,9 +73,13 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
         });
     }
     let (seconds, more) = (args.seconds, args.flags.join(" "));
-    println!("| load | op/s | servers: cores | us/op | bench: cores | us/op | p50 us | p99 us |");
-    println!("|---|---|---|---|---|---|---|---|");
-    let mut goals = Vec::new();
+    print_head(&[
+        "load",
+        "op/s",
+        "servers' cores",
+        "client's cores",
+        "p50/p99, us",
+    ]);
     for (name, cluster, load) in LOADS {
         if !args.test.is_empty() && !args.test.iter().any(|words| has_words(name, words)) {
             continue;
@@ -92,31 +96,16 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
         } else {
             "read"
         };
-        let rate = of("/throughput_per_s");
-        let (servers, bench) = (of("/cpu/servers/cores"), of("/cpu/bench/cores"));
+        let latency = |rank: &str| of(&format!("/latency_us/{kind}/{rank}"));
         let row = format!(
-            "| {name} | {} | {servers:.4} | {:.2} | {bench:.3} | {:.2} | {:.1} | {:.1} |",
-            short(rate),
-            of("/cpu/servers/us_per_operation"),
-            of("/cpu/bench/us_per_operation"),
-            of(&format!("/latency_us/{kind}/p50")),
-            of(&format!("/latency_us/{kind}/p99")),
+            "| {name} | {} | {:.3} | {:.2} | {:.1}/{:.1} |",
+            short(of("/throughput_per_s")),
+            of("/cpu/servers/cores"),
+            of("/cpu/bench/cores"),
+            latency("p50"),
+            latency("p99"),
         );
-        println!("{}", row.replace("NaN", "-"));
-        goals.extend(goal(name, servers, bench));
+        println!("{}", row.replace("NaN/NaN", "-"));
     }
-    Goal::print(&goals);
     Ok(())
-}
-
-/// The goal of a load, from the cores that the servers and the bench used.
-fn goal(name: &str, servers: f64, bench: f64) -> Option<Goal> {
-    let (what, most, measured) = match name {
-        "four_idle" => ("% of a core for each server", 0.5, servers * 100.0 / 4.0),
-        "one_rate_1000" => ("% of a core", 5.0, servers * 100.0),
-        "four_rate_10000" => ("cores of all servers", 0.3, servers),
-        _ if has_words(name, "one_read") => ("bench's CPU over the server's", 0.5, bench / servers),
-        _ => return None,
-    };
-    Goal::at_most(&format!("{name}: {what}"), most, Some(measured))
 }

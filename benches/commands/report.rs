@@ -1,18 +1,11 @@
 //! From samples to the table: medians over the rounds, and the ratios between the systems.
 
-use ramkeep_benches::{Goal, by_key, median};
+use ramkeep_benches::{by_key, median};
 use ramkeep_wire::coordinator::GroupCounters;
 use serde::Serialize;
 
 use crate::disk::DiskCost;
 use crate::engine::CommandSample;
-
-/// Commands a second that three coordinators are to do.
-const THROUGHPUT: f64 = 20_000.0;
-/// Ramkeep's commands a second over etcd's at equal concurrency, at least.
-const THROUGHPUT_RATIO: f64 = 3.0;
-/// Ramkeep's median latency over etcd's at equal concurrency, at most.
-const LATENCY_RATIO: f64 = 0.7;
 
 /// One system with this many commands outstanding; all figures are medians over the rounds.
 #[derive(Clone, Debug, Serialize)]
@@ -56,7 +49,6 @@ pub(crate) struct CommandsReport {
     disk: DiskCost,
     rows: Vec<CommandsRow>,
     ratios: Vec<Ratio>,
-    goals: Vec<Goal>,
     /// What each coordinator counted in the whole run.
     counters: Vec<GroupCounters>,
 }
@@ -79,7 +71,6 @@ impl CommandsReport {
         Self {
             members,
             disk: DiskCost::median(disk),
-            goals: goals(&rows, &ratios),
             rows,
             ratios,
             counters,
@@ -101,7 +92,6 @@ impl CommandsReport {
             let (outstanding, commands, p50) = (ratio.outstanding, ratio.commands_per_s, ratio.p50);
             println!("{outstanding:>11} {commands:>18.2}{p50:>10.2}");
         }
-        Goal::print(&self.goals);
         self.print_counters();
     }
 
@@ -184,28 +174,6 @@ fn ratio(ours: &CommandsRow, rows: &[CommandsRow]) -> Option<Ratio> {
     })
 }
 
-fn goals(rows: &[CommandsRow], ratios: &[Ratio]) -> Vec<Goal> {
-    let ours = rows.iter().filter(|row| row.system == "ramkeep");
-    let goals = [
-        Goal::at_least(
-            "commands a second, best concurrency",
-            THROUGHPUT,
-            ours.map(|row| row.commands_per_s).reduce(f64::max),
-        ),
-        Goal::at_least(
-            "commands a second over etcd's, least of all concurrencies",
-            THROUGHPUT_RATIO,
-            ratios.iter().map(|r| r.commands_per_s).reduce(f64::min),
-        ),
-        Goal::at_most(
-            "median latency over etcd's, most of all concurrencies",
-            LATENCY_RATIO,
-            ratios.iter().map(|r| r.p50).reduce(f64::max),
-        ),
-    ];
-    goals.into_iter().flatten().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -232,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_of_medians_at_equal_concurrency_and_goals_take_the_worst() {
+    fn ratios_are_of_medians_at_equal_concurrency() {
         let cost = SyncCost {
             p50_us: 1.0,
             p99_us: 1.0,
@@ -255,8 +223,6 @@ mod tests {
             .map(|r| (r.outstanding, r.commands_per_s, r.p50))
             .collect();
         assert_eq!(ratios, [(1, 2.0, 0.8), (16, 3.0, 0.6)]);
-        let reached: Vec<_> = report.goals.iter().map(|goal| goal.reached).collect();
-        assert_eq!(reached, [true, false, false]);
         let log = report.rows[0].leader_log.unwrap();
         assert!(
             (log.commands_per_sync - 10.0).abs() < 1e-9 && (log.sync_us - 5_000.0).abs() < 1e-6

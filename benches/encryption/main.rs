@@ -4,38 +4,45 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, end, median};
+use ramkeep_benches::{BenchResult, end, median, print_head};
 use tempfile::NamedTempFile;
 
-/// Turns of each; the table has medians.
-const ROUNDS: usize = 5;
 /// A master and the backups of its writes.
 const SHAPE: &str = "--coordinators 1 --servers 1 --backups 2 --replicas 2 --transport tcp";
 /// Name, workload of `ramkeep bench`, and operations under way.
 const LOADS: [(&str, &str, u16); 4] = [
-    ("reads, one at a time", "read", 1),
-    ("reads, 64 under way", "read", 64),
-    ("writes with two copies, one at a time", "write", 1),
-    ("writes with two copies, 64 under way", "write", 64),
+    ("read_c1_d1", "read", 1),
+    ("read_c1_d64", "read", 64),
+    ("durable_c1_d1", "write", 1),
+    ("durable_c1_d64", "write", 64),
 ];
 
-fn main() -> ExitCode {
-    end("encryption", compare())
+/// Compares a cluster over TLS with one over plain TCP.
+#[derive(Debug, Parser)]
+struct EncryptionArgs {
+    /// Rounds; the table shows medians over them
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
 }
 
-fn compare() -> BenchResult<()> {
+fn main() -> ExitCode {
+    end("encryption", compare(&EncryptionArgs::parse()))
+}
+
+fn compare(args: &EncryptionArgs) -> BenchResult<()> {
     let mut key = NamedTempFile::new()?;
     key.write_all(b"nothing that is kept secret")?;
     let tls = format!("--encrypt --key-file {}", key.path().display());
     let cores = Cores::choose(false)?;
     let plain = BenchCluster::start(cores, &format!("{SHAPE} --insecure"))?;
     let encrypted = BenchCluster::start(cores, &format!("{SHAPE} {tls}"))?;
-    println!("| us for each | in plain | encrypted | |\n|---|---|---|---|");
+    print_head(&["us per operation", "plain", "TLS", "ratio"]);
     for (name, workload, depth) in LOADS {
         let (mut before, mut after) = (Vec::new(), Vec::new());
-        for _ in 0..ROUNDS {
+        for _ in 0..args.rounds {
             before.push(time(&plain, "--insecure", workload, depth)?);
             after.push(time(&encrypted, &tls, workload, depth)?);
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, Goal, end, short};
+use ramkeep_benches::{BenchResult, end, short};
 use ramkeep_client::{Client, Table};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -20,9 +20,9 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const BEFORE: Duration = Duration::from_secs(2);
 /// The interval of the rates after the recovery.
 const STEP: Duration = Duration::from_millis(250);
-/// The rate must be back after this many steps. It is judged over the steps that follow.
+/// The rate after the recovery leaves out this many steps, and is the mean of those that follow.
 const SETTLING_STEPS: u32 = 4;
-const JUDGED_STEPS: u32 = 8;
+const MEASURED_STEPS: u32 = 8;
 /// Keys that are read to see the end of the recovery: enough to meet every tablet.
 const PROBES: u32 = 256;
 
@@ -110,27 +110,25 @@ async fn measure(args: &FailoverArgs, cluster: &BenchCluster, victim: Pid) -> Be
     println!("all tablets are served after {:.2?}", failed_at.elapsed());
 
     let mut after = 0.0;
-    for step in 1..=SETTLING_STEPS + JUDGED_STEPS {
+    for step in 1..=SETTLING_STEPS + MEASURED_STEPS {
         let rate = counts.rate(STEP).await;
         println!("until {:.2?} later: {}", STEP * step, short(rate));
         if step > SETTLING_STEPS {
-            after += rate / f64::from(JUDGED_STEPS);
+            after += rate / f64::from(MEASURED_STEPS);
         }
     }
     counts.is_over.store(true, Relaxed);
     for task in tasks {
         task.await?;
     }
-    let (share, none) = (100.0 * after / before, |what, count: &AtomicU64| {
-        Goal::at_most(what, 0.0, Some(count.load(Relaxed) as f64))
-    });
-    let goals = [
-        Goal::at_least("% of the rate, from 1 s after recovery", 80.0, Some(share)),
-        none("calls that failed", &counts.failed),
-        none("wrong counters", &counts.wrong),
-    ];
-    Goal::print(&goals.into_iter().flatten().collect::<Vec<_>>());
-    Ok(())
+    let (settled, ratio) = (STEP * SETTLING_STEPS, after / before);
+    println!("from {settled:?} after the recovery, over the rate before the failure: {ratio:.2}");
+    match (counts.failed.load(Relaxed), counts.wrong.load(Relaxed)) {
+        (0, 0) => Ok(()),
+        (failed, wrong) => {
+            Err(format!("{failed} calls failed, {wrong} counters were wrong").into())
+        }
+    }
 }
 
 /// Increments one counter until the measurement is over, or a call fails.

@@ -49,6 +49,9 @@ struct SideBySideArgs {
     /// One JSON object on standard output
     #[arg(long)]
     json: bool,
+    /// The short Markdown tables of docs/performance.md
+    #[arg(long, conflicts_with = "json")]
+    markdown: bool,
     /// Objects of 100 bytes in each system
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1000..=10_000_000))]
     keys: u32,
@@ -100,7 +103,7 @@ fn run(args: &SideBySideArgs) -> BenchResult<()> {
     setrlimit(Resource::Nofile, files)?;
     let tests = chosen(&args.test)?;
     let (apart, shared) = (Cores::choose(!args.no_pin)?, Cores::choose(false)?);
-    if !args.json {
+    if !args.json && !args.markdown {
         println!("one server: {apart}; with two copies: {shared}");
     }
     let (mut samples, mut outcome) = (Vec::new(), Ok(()));
@@ -117,6 +120,8 @@ fn run(args: &SideBySideArgs) -> BenchResult<()> {
     let report = Comparison::new(&samples);
     if args.json {
         println!("{}", serde_json::to_string(&report)?);
+    } else if args.markdown {
+        report.print_markdown();
     } else {
         report.print();
     }

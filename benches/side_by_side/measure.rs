@@ -30,7 +30,7 @@ pub(crate) struct Sample<'a> {
     pub(crate) test: &'a Test,
     /// On this system.
     pub(crate) system: &'static str,
-    /// Whether the goals compare Ramkeep with the system.
+    /// Whether the system is another store.
     pub(crate) is_rival: bool,
     /// Objects read or written.
     pub(crate) operations: u64,

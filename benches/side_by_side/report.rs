@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use ramkeep_benches::{Goal, by_key, median, short};
+use ramkeep_benches::{by_key, median, print_head, short};
 use serde::Serialize;
 
+use crate::engine::Shape;
 use crate::measure::Sample;
+use crate::systems::YIELDING_ECHO;
+use crate::workload::VALUE_BYTES;
 
 /// One system in one test. Every figure is the median over the rounds.
 #[derive(Clone, Debug, Serialize)]
@@ -14,6 +17,8 @@ struct ComparisonRow<'a> {
     system: &'static str,
     #[serde(skip)]
     is_rival: bool,
+    #[serde(skip)]
+    shape: Shape,
     server_cpu_us_per_operation: f64,
     client_cpu_us_per_operation: f64,
     operations_per_s: f64,
@@ -35,15 +40,43 @@ struct Latency {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison<'a> {
     rows: Vec<ComparisonRow<'a>>,
-    goals: Vec<Goal>,
 }
 
-/// A figure of a row, with its name in goals.
-type Figure = (&'static str, fn(&ComparisonRow<'_>) -> f64);
-const P50: Figure = ("median", |row| row.latency_us.p50);
-const PER_SECOND: Figure = ("throughput", |row| row.operations_per_s);
-const CPU: Figure = ("CPU time", |row| row.server_cpu_us_per_operation);
-const PER_CORE: Figure = ("work per CPU second", |row| 1e6 / CPU.1(row));
+/// A Markdown table with a line for each test and a column for each system.
+struct Overview {
+    title: &'static str,
+    /// Whether a row belongs in the table.
+    has: fn(&ComparisonRow<'_>) -> bool,
+    cell: fn(&ComparisonRow<'_>) -> String,
+    /// Whether a last column has Ramkeep's throughput over that of the fastest rival.
+    has_ratio: bool,
+}
+
+const OVERVIEWS: [Overview; 3] = [
+    Overview {
+        title: "op/s (CPU us)",
+        has: |row| row.is_store() && row.shape.value_bytes == VALUE_BYTES,
+        cell: |row| {
+            let cpu = row.server_cpu_us_per_operation;
+            format!("{} ({cpu:.2})", short(row.operations_per_s))
+        },
+        has_ratio: true,
+    },
+    Overview {
+        title: "p50/p99, us",
+        has: |row| {
+            row.system != YIELDING_ECHO && (row.shape.connections, row.shape.window) == (1, 1)
+        },
+        cell: |row| format!("{:.1}/{:.1}", row.latency_us.p50, row.latency_us.p99),
+        has_ratio: false,
+    },
+    Overview {
+        title: "GB/s",
+        has: |row| row.is_store() && row.shape.value_bytes > VALUE_BYTES,
+        cell: |row| format!("{:.2}", row.value_bytes_per_s / 1e9),
+        has_ratio: true,
+    },
+];
 
 impl<'a> Comparison<'a> {
     /// Medians of the samples; rows stay in the order in which tests and systems first came.
@@ -51,12 +84,9 @@ impl<'a> Comparison<'a> {
         let mut groups = by_key(samples, |sample| (sample.test, sample.system));
         groups.sort_by_cached_key(|((test, _), _)| samples.iter().position(|s| s.test == *test));
         let rows = groups.iter().map(|(_, group)| ComparisonRow::new(group));
-        let mut report = Self {
+        Self {
             rows: rows.collect(),
-            goals: Vec::new(),
-        };
-        report.goals = report.goals();
-        report
+        }
     }
 
     /// Prints the tables for a person.
@@ -72,7 +102,30 @@ impl<'a> Comparison<'a> {
                 row.print(self.row(row.test, "ramkeep"));
             }
         }
-        Goal::print(&self.goals);
+    }
+
+    /// Prints short tables in Markdown.
+    pub(crate) fn print_markdown(&self) {
+        for overview in &OVERVIEWS {
+            let rows: Vec<_> = self.rows.iter().filter(|row| (overview.has)(row)).collect();
+            if rows.is_empty() {
+                continue;
+            }
+            let systems = by_key(&rows, |row| row.system);
+            let systems: Vec<&str> = systems.iter().map(|(system, _)| *system).collect();
+            let ratio: &[&str] = if overview.has_ratio { &["ratio"] } else { &[] };
+            print_head(&[&[overview.title], &systems[..], ratio].concat());
+            for (test, _) in by_key(&rows, |row| row.test) {
+                let cell = |system: &&str| self.row(test, system).map(overview.cell);
+                let mut cells: Vec<_> = systems.iter().map(cell).collect();
+                if overview.has_ratio {
+                    cells.push(self.over_fastest_rival(test).map(short));
+                }
+                let cells: Vec<_> = cells.into_iter().map(Option::unwrap_or_default).collect();
+                println!("| {test} | {} |", cells.join(" | "));
+            }
+            println!();
+        }
     }
 
     fn row(&self, test: &str, system: &str) -> Option<&ComparisonRow<'a>> {
@@ -80,46 +133,12 @@ impl<'a> Comparison<'a> {
         rows.find(|row| row.test == test && row.system == system)
     }
 
-    fn fastest_rival(&self, test: &str) -> Option<&'static str> {
+    /// Ramkeep's throughput over that of the fastest other store.
+    fn over_fastest_rival(&self, test: &str) -> Option<f64> {
         let rows = self.rows.iter();
         let rivals = rows.filter(|row| row.test == test && row.is_rival);
-        let fastest = rivals.max_by(|a, b| a.operations_per_s.total_cmp(&b.operations_per_s));
-        fastest.map(|row| row.system)
-    }
-
-    fn goals(&self) -> Vec<Goal> {
-        type Bound = fn(&str, f64, Option<f64>) -> Option<Goal>;
-        let over = |test: &str, (name, of): Figure, system: &str, bound: Bound, goal| {
-            let ratio = of(self.row(test, "ramkeep")?) / of(self.row(test, system)?);
-            bound(&format!("{test}: {name} over {system}"), goal, Some(ratio))
-        };
-        let multi = self.row("multiread_100", "ramkeep").map(PER_CORE.1);
-        let (at_most, at_least): (Bound, Bound) = (Goal::at_most, Goal::at_least);
-        let mut goals = vec![
-            over("read_c1_d1", P50, "echo", at_most, 1.4),
-            over("write_c1_d1", P50, "echo", at_most, 1.3),
-            over("read_filled_d64", PER_CORE, "redis", at_least, 4.0),
-            over("read_filled_d64", PER_CORE, "memcached", at_least, 3.5),
-            over("read_filled_d64", PER_SECOND, "redis", at_least, 3.0),
-            over("read_filled_d64", PER_SECOND, "memcached", at_least, 3.0),
-            over("write_filled_d64", PER_SECOND, "redis", at_least, 2.0),
-            at_least("multiread_100: objects per CPU second", 1.5e6, multi),
-            over("durable_c1_d1", P50, "redis", at_most, 0.25),
-            over("durable_c1_d64", PER_SECOND, "redis", at_least, 5.0),
-        ];
-        for connections in [1, 50, 200, 1_000] {
-            for depth in [1, 16] {
-                let test = format!("read_c{connections}_d{depth}");
-                goals.push(over(&test, CPU, "pogocache", at_most, 1.0));
-                if connections > 1 && depth > 1 {
-                    goals.push(over(&test, CPU, "redis", at_most, 0.5));
-                }
-                if let Some(rival) = self.fastest_rival(&test) {
-                    goals.push(over(&test, PER_SECOND, rival, at_least, 1.0));
-                }
-            }
-        }
-        goals.into_iter().flatten().collect()
+        let fastest = rivals.map(|row| row.operations_per_s).reduce(f64::max)?;
+        Some(self.row(test, "ramkeep")?.operations_per_s / fastest)
     }
 }
 
@@ -134,6 +153,7 @@ impl<'a> ComparisonRow<'a> {
             test: &first.test.name,
             system: first.system,
             is_rival: first.is_rival,
+            shape: first.test.shape,
             server_cpu_us_per_operation: of(&|s| each(s.server_cpu, s.operations)),
             client_cpu_us_per_operation: of(&|s| each(s.client_cpu, s.operations)),
             operations_per_s,
@@ -143,17 +163,22 @@ impl<'a> ComparisonRow<'a> {
         }
     }
 
+    fn is_store(&self) -> bool {
+        !["echo", YIELDING_ECHO, "memcpy"].contains(&self.system)
+    }
+
     /// Prints a line, with this row's figures over those of Ramkeep.
     fn print(&self, ramkeep: Option<&Self>) {
-        let over = |(_, of): Figure| ramkeep.map_or("-".into(), |row| short(of(self) / of(row)));
+        let over =
+            |of: fn(&Self) -> f64| ramkeep.map_or("-".into(), |row| short(of(self) / of(row)));
         let Latency { p50, p99, p999 } = self.latency_us;
         println!(
             "  {:<18}{:>11.3}{:>9}{:>9}{:>9}{:>7.0}{:>6.2}{:>11.3}{p50:>9.1}{p99:>9.1}{p999:>9.1}",
             self.system,
             self.server_cpu_us_per_operation,
-            over(CPU),
+            over(|row| row.server_cpu_us_per_operation),
             short(self.operations_per_s),
-            over(PER_SECOND),
+            over(|row| row.operations_per_s),
             self.value_bytes_per_s / 1e6,
             self.server_cores,
             self.client_cpu_us_per_operation,
@@ -181,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn goals_compare_medians_with_the_named_and_the_fastest_rival() {
+    fn the_ratio_compares_ramkeeps_median_with_the_fastest_rival() {
         let tests = matrix::all();
         let test = tests.iter().find(|t| t.name == "read_c50_d16").unwrap();
         let samples = [
@@ -190,21 +215,10 @@ mod tests {
             ("ramkeep", 410),
             ("ramkeep", 400),
             ("redis", 100),
-            ("pogocache", 800),
+            ("memcached", 800),
         ];
         let report = Comparison::new(&samples.map(|(system, count)| sample(test, system, count)));
-        let goals = report.goals.iter();
-        let goals: Vec<_> = goals.map(|goal| (goal.measured, goal.reached)).collect();
-        assert_eq!(goals, [(2.0, false), (0.25, true), (0.5, false)]);
+        assert_eq!(report.over_fastest_rival(&test.name), Some(0.5));
         assert!((report.rows[1].client_cpu_us_per_operation - 625.0).abs() < 1e-9);
-    }
-
-    #[test]
-    fn every_goal_names_a_test_that_exists() {
-        let tests = matrix::all();
-        let systems = ["echo", "ramkeep", "redis", "memcached", "pogocache"];
-        let of = |test| systems.map(|system| sample(test, system, 1));
-        let samples: Vec<_> = tests.iter().flat_map(of).collect();
-        assert_eq!(Comparison::new(&samples).goals.len(), 29);
     }
 }

@@ -18,6 +18,8 @@ use crate::setting::{Contender, ContenderKind, Setting};
 
 /// The systems that take part without being named.
 const NAMES: [&str; 5] = ["echo", "memcpy", "ramkeep", "redis", "memcached"];
+/// The echo whose two sides give their cores away between polls.
+pub(crate) const YIELDING_ECHO: &str = "echo, yielding";
 /// Stands for a free port in a command.
 const PORT: &str = "{port}";
 
@@ -94,7 +96,7 @@ impl SystemsArgs {
         let mut systems = Vec::new();
         if self.wants("echo") && setting.replicas == 0 {
             systems.push(echo("echo", Wait::Spin, setting)?);
-            systems.push(echo("echo, yielding", Wait::Yield, setting)?);
+            systems.push(echo(YIELDING_ECHO, Wait::Yield, setting)?);
         }
         if self.wants("ramkeep") {
             systems.push(ramkeep::start("ramkeep", self.ramkeep.as_deref(), setting)?);

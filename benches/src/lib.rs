@@ -1,5 +1,5 @@
 //! Benchmarks of Ramkeep, alone and beside other systems. This library holds what they share:
-//! processes, clusters of them, systems that are measured in turns, goals, and a store in the same
+//! processes, clusters of them, systems that are measured in turns, reports, and a store in the same
 //! process.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
@@ -13,7 +13,7 @@ mod system;
 
 use std::process::ExitCode;
 
-pub use report::{Goal, by_key, median, short};
+pub use report::{by_key, median, print_head, short};
 pub use system::{System, Turns};
 
 /// An error that ends a benchmark.
