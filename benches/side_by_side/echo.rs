@@ -8,6 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use ramkeep_benches::BenchResult;
+use ramkeep_wire::RpcId;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN};
 use ramkeep_wire::envelope::HEADER_LEN;
 
@@ -144,10 +145,13 @@ impl EchoPeer {
 /// Bytes of Ramkeep's request and response for a batch of only reads or only writes.
 pub(crate) fn sizes(batch: RequestBatch, value_bytes: usize) -> (usize, usize) {
     let (count, writes) = (batch.count as usize, batch.op == MeasuredOp::Set);
-    let written = if writes { value_bytes } else { 0 };
+    let (sent, returned) = match writes {
+        true => (size_of::<RpcId>() + value_bytes, 0),
+        false => (0, value_bytes),
+    };
     (
-        HEADER_LEN + REQUEST_HEADER_LEN + count * (ITEM_HEADER_LEN + KEY_BYTES + written),
-        HEADER_LEN + count * (ANSWER_HEADER_LEN + value_bytes - written),
+        HEADER_LEN + REQUEST_HEADER_LEN + count * (ITEM_HEADER_LEN + KEY_BYTES + sent),
+        HEADER_LEN + count * (ANSWER_HEADER_LEN + returned),
     )
 }
 

@@ -3,6 +3,7 @@
 
 mod echo;
 mod engine;
+mod lease;
 mod matrix;
 mod measure;
 mod memcache;
@@ -61,8 +62,8 @@ struct SideBySideArgs {
     /// One round
     #[arg(long, conflicts_with = "rounds")]
     quick: bool,
-    /// Milliseconds of one measurement
-    #[arg(long, default_value_t = 160, value_parser = value_parser!(u64).range(10..=600_000))]
+    /// Milliseconds of one measurement, which must end within a client lease
+    #[arg(long, default_value_t = 160, value_parser = value_parser!(u64).range(10..=30_000))]
     millis: u64,
     /// Memory of Ramkeep's master and of memcached, in MiB
     #[arg(long, default_value_t = 512)]

@@ -1,11 +1,12 @@
 //! Ramkeep's side: a cluster of real processes, and data envelopes on a plain socket.
 //!
 //! The client here is the same bare engine that drives the others, not `ramkeep-client`: one
-//! envelope per batch, built and checked with the wire crate. Writes carry no rpc id, as the other
-//! systems have nothing like it.
+//! envelope per batch, built and checked with the wire crate. Each connection is one client. As with
+//! the library, it holds a client lease, its writes have rpc ids, and its requests acknowledge them.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::rc::Rc;
 
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
@@ -20,6 +21,7 @@ use ramkeep_wire::{ClientLease, Party, RpcId, ServerId, TableId};
 use serde::Deserialize as _;
 
 use crate::engine::moved;
+use crate::lease::{HeldLease, LeaseSource, OpenCalls};
 use crate::protocol::{MeasuredOp, ParsedReply, Protocol, RequestBatch, unexpected};
 use crate::setting::{Contender, ContenderKind, Setting};
 use crate::workload::{KEY_BYTES, KeysInFlight, key};
@@ -56,19 +58,19 @@ pub(crate) fn start(
     let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
     identity.join(coordinator.cluster);
     let address = address.ok_or("the master has no address of loopback")?;
-    let data = DataProtocol {
-        server: Party::server(ServerId::deserialize(&master["id"])?),
-        table: TableId::deserialize(&table["id"])?,
-        value: vec![b'.'; setting.value_bytes],
-        put_off: 0,
-    };
+    let server = Party::server(ServerId::deserialize(&master["id"])?);
+    let table = TableId::deserialize(&table["id"])?;
+    let leases = Rc::new(LeaseSource::new(&cluster.coordinators[0])?);
     Ok(Contender {
         name,
         kind: ContenderKind::Ramkeep,
         pids: [cluster.pids("server"), cluster.pids("backup")].concat(),
         open: Box::new(move || {
-            let (stream, _) = open(address, data.server, &identity)?;
-            Ok((stream, Box::new(data.clone())))
+            let held = HeldLease::open(&leases)?;
+            let (stream, _) = open(address, server, &identity)?;
+            let mut data = DataProtocol::new(server, table, held.lease, setting.value_bytes);
+            data._held = Some(held);
+            Ok((stream, Box::new(data)))
         }),
         _processes: Box::new(cluster),
     })
@@ -92,13 +94,30 @@ fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(Tcp
 }
 
 /// Data envelopes: a batch is one request; its items are answered in any order.
-#[derive(Clone)]
 struct DataProtocol {
     server: Party,
     table: TableId,
     /// Each write puts its key at the front.
     value: Vec<u8>,
     put_off: u64,
+    lease: ClientLease,
+    calls: OpenCalls,
+    /// Closes the lease when the connection ends.
+    _held: Option<HeldLease>,
+}
+
+impl DataProtocol {
+    fn new(server: Party, table: TableId, lease: ClientLease, value_bytes: usize) -> Self {
+        Self {
+            server,
+            table,
+            value: vec![b'.'; value_bytes],
+            put_off: 0,
+            lease,
+            calls: OpenCalls::default(),
+            _held: None,
+        }
+    }
 }
 
 impl Protocol for DataProtocol {
@@ -107,22 +126,22 @@ impl Protocol for DataProtocol {
         let correlation = u64::from(batch.first);
         let header = Header::new(Kind::DataRequest, correlation, self.server, Party::NONE);
         let start = envelope::begin(out, header);
-        let count_at = data::begin_request(out, ClientLease::NONE, RpcId(0));
+        let count_at = data::begin_request(out, self.lease, self.calls.ack());
         for id in batch.sequences() {
             let (n, writes) = asked.request(id);
             let key = key(n);
-            let (op, value) = if writes {
+            let (op, rpc, value) = if writes {
                 self.value[..KEY_BYTES].copy_from_slice(&key);
-                (data::Op::Write, &self.value[..])
+                (data::Op::Write, self.calls.begin(id), &self.value[..])
             } else {
-                (data::Op::Read, &[][..])
+                (data::Op::Read, RpcId(0), &[][..])
             };
             let rules = RejectRules::default();
             Item {
                 op,
                 id,
                 table: self.table,
-                rpc: RpcId(0),
+                rpc,
                 rules,
                 key: &key,
                 value,
@@ -146,11 +165,15 @@ impl Protocol for DataProtocol {
 
         let mut reader = Reader(answer.payload);
         while let Some(item) = ResponseItem::read(&mut reader)? {
-            match (item.status, asked.request(item.id)) {
-                (Status::Ok, (n, false)) => asked.check(n, item.value)?,
+            let (n, writes) = asked.request(item.id);
+            match (item.status, writes) {
+                (Status::Ok, false) => asked.check(n, item.value)?,
                 (Status::Ok, _) => {}
                 (Status::RetryLater, _) => self.put_off += 1,
                 (status, _) => return Err(format!("answered {status:?}").into()),
+            }
+            if writes {
+                self.calls.finish(item.id);
             }
             completed += 1;
         }
@@ -170,12 +193,9 @@ mod tests {
     use crate::workload::VALUE_BYTES;
     use crate::workload::tests::{asked, value};
 
-    const DATA: DataProtocol = DataProtocol {
-        server: Party(1),
-        table: TableId(1),
-        value: Vec::new(),
-        put_off: 0,
-    };
+    fn protocol() -> DataProtocol {
+        DataProtocol::new(Party(1), TableId(1), ClientLease::NONE, VALUE_BYTES)
+    }
 
     fn answer(items: &[(u32, u32, Status)]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -198,7 +218,7 @@ mod tests {
 
     #[test]
     fn items_are_known_by_their_id_in_any_order_and_in_any_envelope() {
-        let (mut data, asked) = (DATA, asked(&[5, 9]));
+        let (mut data, asked) = (protocol(), asked(&[5, 9]));
         let one = answer(&[(1, 9, Status::Ok), (0, 5, Status::Ok)]);
         let progress = data.parse(MeasuredOp::MultiGet, &one, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (one.len(), 2));
@@ -211,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_wrong_value_and_a_refusal_end_the_run() {
-        let (mut data, asked) = (DATA, asked(&[5, 9]));
+        let (mut data, asked) = (protocol(), asked(&[5, 9]));
         let wrong = data.parse(MeasuredOp::Get, &answer(&[(0, 9, Status::Ok)]), &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
         let absent = data.parse(MeasuredOp::Get, &answer(&[(0, 5, Status::Absent)]), &asked);
@@ -220,15 +240,15 @@ mod tests {
 
     #[test]
     fn a_request_that_is_put_off_is_counted_once() {
-        let (mut data, later) = (DATA, answer(&[(0, 5, Status::RetryLater)]));
+        let (mut data, later) = (protocol(), answer(&[(0, 5, Status::RetryLater)]));
         data.parse(MeasuredOp::Get, &later, &asked(&[5])).unwrap();
         assert_eq!([data.take_put_off(), data.take_put_off()], [1, 0]);
     }
 
     #[test]
-    fn the_echo_has_the_sizes_of_a_read() {
-        let (mut data, asked, mut out) = (DATA, asked(&[5, 9]), Vec::new());
-        let batch = RequestBatch {
+    fn the_echo_has_the_sizes_of_a_read_and_of_a_write_with_its_rpc_id() {
+        let (mut data, mut asked, mut out) = (protocol(), asked(&[5, 9]), Vec::new());
+        let mut batch = RequestBatch {
             op: MeasuredOp::Get,
             first: 0,
             count: 2,
@@ -239,5 +259,13 @@ mod tests {
             crate::echo::sizes(batch, VALUE_BYTES),
             (out.len(), response.len())
         );
+
+        batch.op = MeasuredOp::Set;
+        batch.sequences().for_each(|id| asked.put(id, (5, true)));
+        out.clear();
+        data.encode(batch, &asked, &mut out);
+        assert_eq!(crate::echo::sizes(batch, VALUE_BYTES).0, out.len());
+        data.parse(MeasuredOp::Set, &response, &asked).unwrap();
+        assert_eq!(data.calls.ack(), RpcId(2));
     }
 }
