@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::Supervised;
@@ -9,6 +10,9 @@ use serde_json::Value;
 
 use crate::BenchResult;
 use crate::process::{Cores, find, spawn};
+
+/// After this time the status has the servers' newest figures.
+pub const HEARTBEATS: Duration = Duration::from_millis(300);
 
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
@@ -63,6 +67,43 @@ impl BenchCluster {
             &self.program,
             &format!("{command} --coordinators {coordinators}"),
         )
+    }
+
+    /// Figures of all masters together, by their paths below `memory` in the status.
+    pub fn memory<const N: usize>(&self, paths: [&str; N]) -> BenchResult<[f64; N]> {
+        let status = self.run("status")?;
+        let mut figures = [0.0; N];
+        for (figure, path) in figures.iter_mut().zip(paths) {
+            let found = status.pointer(&format!("/memory/{path}"));
+            let found = found.and_then(Value::as_f64);
+            *figure = found.ok_or_else(|| format!("the status has no memory/{path}"))?;
+        }
+        Ok(figures)
+    }
+
+    /// Writes each of the first keys of `ramkeep bench` once. The status shows them afterwards.
+    pub fn fill(&self, keys: u64, value_bytes: u64) -> BenchResult<()> {
+        // The idle second is longer than `HEARTBEATS`.
+        let idle = "--rate 0 --warm-up 0s --seconds 1";
+        self.run(&format!(
+            "bench --keys {keys} --value-size {value_bytes} {idle}"
+        ))?;
+        Ok(())
+    }
+
+    /// Overwrites with these flags of `ramkeep bench` until all writes since the start have filled
+    /// the masters' memory `laps` times.
+    pub fn age(&self, load: &str, laps: f64) -> BenchResult<()> {
+        loop {
+            let [written, limit] = self.memory(["cleaning/written", "limit"])?;
+            if written >= laps * limit {
+                return Ok(());
+            }
+            // With one seed for all, every run would overwrite the same keys.
+            self.run(&format!(
+                "bench {load} --no-fill --seconds 2 --seed {written}"
+            ))?;
+        }
     }
 }
 

@@ -1,42 +1,151 @@
-//! Measures a cluster's overwrite throughput at several utilizations, and the cleaner's effect on
-//! reads. Clients, master and backups share the processors. Each figure is a ratio within one run.
-//!
-//! `cargo build --release && cargo run --release -p ramkeep-benches --bin utilization -- --help`
+//! Overwrite throughput at several utilizations. Each utilization has a cluster of its own, and the
+//! clusters take turns. Clients, master and backups share the processors.
 #![forbid(unsafe_code)]
 
-mod args;
-mod plot;
-mod reads;
-mod series;
-
 use std::process::ExitCode;
+use std::thread::sleep;
 
-use clap::Parser as _;
-use ramkeep_benches::{BenchResult, end};
+use clap::{Parser, value_parser};
+use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
+use ramkeep_benches::process::Cores;
+use ramkeep_benches::{BenchResult, end, median, print_head, short};
 
-use args::UtilizationArgs;
-use series::{SERIES, Series};
+/// The index grows in steps, so the number of objects is found in several loads. Each reaches this
+/// share of the wanted utilization.
+const LOADS: [f64; 2] = [0.8, 1.0];
+/// Bytes that an object takes at most beside its value, while the index is small.
+const MAX_OVERHEAD: u64 = 200;
+/// Before the measurements, writes fill the memory this many times. The ages of the segments are
+/// stable by then.
+const LAPS: f64 = 3.0;
 
-fn main() -> ExitCode {
-    end("utilization", measure(&UtilizationArgs::parse()))
+/// Measures overwrites on masters that are more and less full, with the cleaner in a steady state.
+#[derive(Debug, Parser)]
+struct UtilizationArgs {
+    /// Live objects and index, in per cent of --memory; ratios are to the first
+    #[arg(long, value_name = "PERCENT", value_delimiter = ',', default_values_t = [40, 85],
+        value_parser = value_parser!(u8).range(10..=95))]
+    full: Vec<u8>,
+    /// Memory of each master
+    #[arg(long, default_value = "256MiB")]
+    memory: String,
+    /// Copies on backups
+    #[arg(long, default_value_t = 2)]
+    replicas: u8,
+    /// Bytes of each value
+    #[arg(long, default_value_t = 100)]
+    value_size: u64,
+    /// write chooses keys evenly, write-hot by a zipfian law
+    #[arg(long, default_value = "write", value_parser = ["write", "write-hot"])]
+    workload: String,
+    /// Clients
+    #[arg(long, default_value_t = 2)]
+    clients: u16,
+    /// Writes that each client has under way
+    #[arg(long, default_value_t = 32)]
+    depth: u16,
+    /// Seconds of one measurement
+    #[arg(long, default_value_t = 3)]
+    seconds: u32,
+    /// Rounds; the table shows medians over them
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
 }
 
-fn measure(args: &UtilizationArgs) -> BenchResult<()> {
-    if !args.reads {
-        let mut measured = Vec::new();
-        println!(
-            "{:<34}{:>6}{:>12}{:>10}{:>12}{:>12}",
-            "overwrites", "live", "a second", "of 50 %", "at half", "p99 (us)"
-        );
-        let is_wanted = |series: &Series| series.to_string().contains(&args.only);
-        for series in SERIES.into_iter().filter(is_wanted) {
-            let points = series.measure(args)?;
-            points.iter().for_each(|point| println!("{series}{point}"));
-            measured.push((series.to_string(), points));
-        }
-        if let Some(file) = &args.plot {
-            plot::draw(file, &measured)?;
+/// One measurement.
+struct Overwrites {
+    per_second: f64,
+    p99_us: f64,
+    /// Bytes that the cleaner copied for each byte written.
+    copied: f64,
+}
+
+/// A cluster with one master, filled and aged.
+struct AgedCluster {
+    cluster: BenchCluster,
+    /// The flags of `ramkeep bench` that overwrite its objects.
+    load: String,
+    measured: Vec<Overwrites>,
+}
+
+fn main() -> ExitCode {
+    end("utilization", compare(&UtilizationArgs::parse()))
+}
+
+fn compare(args: &UtilizationArgs) -> BenchResult<()> {
+    let clusters = args.full.iter().map(|&full| AgedCluster::start(args, full));
+    let mut clusters = clusters.collect::<BenchResult<Vec<_>>>()?;
+    for _ in 0..args.rounds {
+        for cluster in &mut clusters {
+            cluster.measure(args.seconds)?;
         }
     }
-    reads::report(args)
+    print_head(&["full", "op/s", "ratio", "p99, us", "bytes copied per byte"]);
+    for one in &clusters {
+        let of = |figure: fn(&Overwrites) -> f64| median(one.measured.iter().map(figure));
+        let rounds = one.measured.iter().zip(&clusters[0].measured);
+        println!(
+            "| {:.0}% | {} | {:.2} | {:.0} | {:.2} |",
+            100.0 * utilization(&one.cluster)?,
+            short(of(|run| run.per_second)),
+            median(rounds.map(|(run, first)| run.per_second / first.per_second)),
+            of(|run| run.p99_us),
+            of(|run| run.copied),
+        );
+    }
+    Ok(())
+}
+
+impl AgedCluster {
+    fn start(args: &UtilizationArgs, percent: u8) -> BenchResult<Self> {
+        let (replicas, memory, value) = (args.replicas, &args.memory, args.value_size);
+        let flags = format!(
+            "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {memory}"
+        );
+        let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
+        let wanted = f64::from(percent) / 100.0;
+        sleep(HEARTBEATS);
+        let [limit] = cluster.memory(["limit"])?;
+        let mut keys = (limit * wanted / 2.0) as u64 / (value + MAX_OVERHEAD);
+        cluster.fill(keys, value)?;
+        for share in LOADS {
+            keys = keys.max((keys as f64 * share * wanted / utilization(&cluster)?) as u64);
+            cluster.fill(keys, value)?;
+        }
+        let load = format!(
+            "--workload {} --keys {keys} --value-size {value} --clients {} --depth {}",
+            args.workload, args.clients, args.depth
+        );
+        cluster.age(&load, LAPS)?;
+        Ok(Self {
+            cluster,
+            load,
+            measured: Vec::new(),
+        })
+    }
+
+    fn measure(&mut self, seconds: u32) -> BenchResult<()> {
+        let counters = ["cleaning/relocated", "cleaning/written"];
+        let before = self.cluster.memory(counters)?;
+        // With one seed for all, every measurement would overwrite the same keys.
+        let (load, seed) = (&self.load, before[1]);
+        let report = self.cluster.run(&format!(
+            "bench {load} --no-fill --seconds {seconds} --seed {seed}"
+        ))?;
+        sleep(HEARTBEATS);
+        let after = self.cluster.memory(counters)?;
+        let figure = |path: &str| report.pointer(path).and_then(|figure| figure.as_f64());
+        self.measured.push(Overwrites {
+            per_second: figure("/throughput_per_s").ok_or("the report has no throughput")?,
+            p99_us: figure("/latency_us/write/p99").ok_or("the report has no latency")?,
+            copied: (after[0] - before[0]) / (after[1] - before[1]),
+        });
+        Ok(())
+    }
+}
+
+/// Live objects and index as a share of the master's memory.
+fn utilization(cluster: &BenchCluster) -> BenchResult<f64> {
+    let [live, index, limit] = cluster.memory(["live", "index", "limit"])?;
+    Ok((live + index) / limit)
 }
