@@ -1,12 +1,11 @@
 //! The systems: which take part, how each is started, and how a connection to it is opened.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::str::FromStr;
 
-use ramkeep_benches::BenchResult;
 use ramkeep_benches::process::{connect, free_address, installed, spawn};
-use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_benches::{BenchResult, redis};
+use ramkeep_cluster::blocking::Supervised;
 
 use crate::echo::EchoProtocol;
 use crate::engine::Wait;
@@ -102,7 +101,8 @@ impl SystemsArgs {
             systems.push(ramkeep::start("ramkeep", self.ramkeep.as_deref(), setting)?);
         }
         if self.wants("redis") {
-            systems.push(redis(setting)?);
+            let (primary, processes) = redis::start(setting.cores, setting.replicas)?;
+            systems.push(rival::<Resp>("redis", primary, processes));
         }
         if self.wants("memcached") && setting.replicas == 0 {
             systems.push(memcached(setting)?);
@@ -163,43 +163,6 @@ fn echo(name: &'static str, wait: Wait, setting: Setting) -> BenchResult<Contend
         kind: ContenderKind::Echo(wait),
         ..rival::<EchoProtocol>(name, address, vec![process])
     })
-}
-
-fn redis(setting: Setting) -> BenchResult<Contender> {
-    let program = installed("redis-server")?;
-    let primary = free_address()?;
-    let mut processes = Vec::new();
-    for number in 0..=setting.replicas {
-        let (port, replicates) = match number {
-            0 => (primary.port(), String::new()),
-            _ => (
-                free_address()?.port(),
-                format!("--replicaof 127.0.0.1 {} ", primary.port()),
-            ),
-        };
-        // Diskless both ways and without snapshots, so that redis never has a file to leave behind.
-        let args = format!(
-            "--port {port} --bind 127.0.0.1 --appendonly no --dir / --loglevel warning \
-             --tcp-backlog 2048 \
-             --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
-             --repl-diskless-load on-empty-db {replicates}--save "
-        );
-        processes.push(spawn(setting.cores, &program, &args)?);
-    }
-    let is_whole = |answer: &String| answer.matches("state=online").count() == setting.replicas;
-    eventually("redis to have its replicas", || {
-        replication(primary).filter(is_whole)
-    })?;
-    Ok(rival::<Resp>("redis", primary, processes))
-}
-
-/// What redis says of its replicas.
-fn replication(redis: SocketAddr) -> Option<String> {
-    let mut stream = TcpStream::connect(redis).ok()?;
-    stream.write_all(b"INFO replication\r\nQUIT\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    Some(answer)
 }
 
 fn memcached(setting: Setting) -> BenchResult<Contender> {

@@ -16,7 +16,7 @@ pub const HEARTBEATS: Duration = Duration::from_millis(300);
 
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
-    _up: Supervised,
+    up: Supervised,
     program: PathBuf,
     processes: Vec<Announcement>,
     /// Where its coordinators listen.
@@ -43,7 +43,7 @@ impl BenchCluster {
         let up = spawn(cores, &program, &arguments.collect::<Vec<_>>().join(" "))?;
         let (processes, coordinators) = up.until_ready()?;
         Ok(Self {
-            _up: up,
+            up,
             program,
             processes,
             coordinators,
@@ -55,6 +55,12 @@ impl BenchCluster {
     pub fn pids(&self, role: &str) -> Vec<u32> {
         let of_role = self.processes.iter().filter(|one| one.role.name() == role);
         of_role.map(|one| one.pid).collect()
+    }
+
+    /// The process id of `ramkeep up` itself.
+    #[must_use]
+    pub fn supervisor(&self) -> u32 {
+        self.up.pid()
     }
 
     /// What a `ramkeep` command prints as JSON when it is run on this cluster.

@@ -7,6 +7,7 @@
 
 pub mod cluster;
 pub mod process;
+pub mod redis;
 mod report;
 pub mod store;
 mod system;

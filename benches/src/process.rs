@@ -23,10 +23,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
 
 /// Finds another system's program on `PATH`, or fails with advice.
 pub fn installed(program: &str) -> BenchResult<PathBuf> {
-    find(program).ok_or_else(|| {
-        format!("{program} is not on PATH: install it, or name the systems to run with --only")
-            .into()
-    })
+    find(program).ok_or_else(|| format!("{program} is not on PATH: install it").into())
 }
 
 /// A loopback address with a free port.
