@@ -1,0 +1,101 @@
+//! The Rust blocks of `docs/client.md`, with checks of what the page says about them.
+
+use std::time::Duration;
+
+use ramkeep_client::blocking::BlockingClient;
+use ramkeep_client::{Builder, Client, Error, Reject, Table};
+
+pub(crate) fn run() -> Result<(), Error> {
+    with_a_runtime()?;
+
+    let flights = BlockingClient::from_env()?.table("flights")?;
+    flights.write("LH400", "landed")?;
+    Ok(())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn with_a_runtime() -> Result<(), Error> {
+    let client = Client::from_env().await?;
+    let flights = client.create_table("flights").await?;
+    flights.write("LH400", "on time").await?;
+    if let Some(object) = flights.read("LH400").await? {
+        println!("{:?} at version {}", object.value, object.version);
+    }
+
+    connect_with_a_certificate().await?;
+    conditions(&flights).await?;
+    times_to_live(&flights).await?;
+    batches(&client.create_table("batches").await?).await?;
+    deadlines(&flights).await
+}
+
+async fn connect_with_a_certificate() -> Result<(), Error> {
+    let builder = Builder::from_env()?.certificate("alice");
+    let client = builder.deadline(Duration::from_secs(30)).connect().await?;
+
+    client.table("flights").await.map(drop)
+}
+
+async fn conditions(flights: &Table) -> Result<(), Error> {
+    match flights.write_with("seat/1A", "Ada", Reject::exists()).await {
+        Ok(_) => println!("booked"),
+        Err(Error::Rejected { .. }) => println!("taken"),
+        Err(error) => return Err(error),
+    }
+    assert_eq!(flights.read("seat/1A").await?.unwrap().value, "Ada");
+
+    let append = flights.update("stops", |old| {
+        let stops = old.map_or(&[][..], |old| &old.value);
+        Some([stops, b"FRA,"].concat())
+    });
+    append.await?;
+    assert_eq!(flights.read("stops").await?.unwrap().value, "FRA,");
+    Ok(())
+}
+
+async fn times_to_live(flights: &Table) -> Result<(), Error> {
+    let hour = Duration::from_secs(3600);
+    flights.write_for("gate", "A26", hour).await?;
+    let gate = flights.touch("gate", hour).await?; // reads and renews
+    let requests = flights.increment_for("requests", 1, hour).await?;
+
+    assert!(gate.is_some_and(|gate| gate.ttl.is_some()));
+    assert_eq!(requests, 1);
+    Ok(())
+}
+
+async fn batches(flights: &Table) -> Result<(), Error> {
+    for written in flights.multi_write(&[("LH1", "a"), ("LH2", "b")]).await {
+        written?;
+    }
+    let mut scan = flights.scan();
+    while let Some(entry) = scan.next().await {
+        let (key, object) = entry?;
+        println!("{key:?} {:?}", object.value);
+    }
+
+    let found = flights.multi_read(&["LH2", "none"]).await?;
+    assert!(matches!(&found[..], [Some(second), None] if second.value == "b"));
+    Ok(())
+}
+
+async fn deadlines(flights: &Table) -> Result<(), Error> {
+    let hurried = flights.with_deadline(Duration::from_millis(200));
+    match hurried.increment("seats", -1).await {
+        Ok(left) => println!("{left} seats left"),
+        Err(error) if error.is_safe_to_repeat() => println!("not applied: {error}"),
+        Err(Error::Timeout { .. }) => println!("maybe applied"),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_flight_survives_a_crash() -> Result<(), Error> {
+    let cluster = ramkeep_testkit::Cluster::start().await?;
+    let flights = cluster.client().create_table("flights").await?;
+    flights.write("LH400", "on time").await?;
+    cluster.crash_server().await?;
+    assert!(flights.read("LH400").await?.is_some());
+    Ok(())
+}
