@@ -1,0 +1,310 @@
+//! The handshake over a socket. First the kernel or TLS authenticates the peer. Then both sides
+//! exchange the messages of [`crate::protocol::hello`].
+//!
+//! # Invariants
+//! 1. A peer has [`HANDSHAKE_DEADLINE`] to end the handshake.
+//! 2. A plaintext peer is a process of the same user on this machine (or of root, if this process
+//!    has no credentials). An insecure process accepts plaintext from anywhere, but only from
+//!    insecure peers.
+
+use std::fmt::Display;
+use std::io;
+use std::time::Duration;
+
+use ramkeep_wire::envelope::{self, Kind};
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::limits::MAX_HELLO;
+use ramkeep_wire::{Party, postcards};
+
+use crate::net::auth::tls::{self, Credentials};
+use crate::net::clock;
+use crate::net::throttle::LogThrottle;
+use crate::net::transport::socket::{Socket, Transferred};
+use crate::protocol::hello::{HANDSHAKE_DEADLINE, Handshake, HelloError, Opened, refusal_envelope};
+use crate::protocol::identity::Identity;
+use crate::protocol::proved::Proved;
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The socket failed, or the peer closed it.
+    #[error("the connection broke during the handshake: {0}")]
+    Io(io::Error),
+    /// One side rejects the other's certificate, or has none.
+    #[error("the two sides do not accept each other's key or certificate: {}", tls::explain(.0))]
+    Tls(rustls::Error),
+    /// The peer can only be reached over TLS, and this process has no key or certificate.
+    #[error("connecting to another user or machine needs a key file or a certificate")]
+    NoCredentials,
+    /// One side refused the other.
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    /// The peer wants to be told the cluster, which only a server does.
+    #[error("that is a server, not a coordinator; give the address of a coordinator")]
+    NotACoordinator(Refusal),
+    /// The peer was silent for too long.
+    #[error("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}")]
+    Timeout,
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        match error.downcast::<rustls::Error>() {
+            Ok(error) => Self::Tls(error),
+            Err(error) => Self::Io(error),
+        }
+    }
+}
+
+impl HandshakeError {
+    /// The refusal, if one side refused the other.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            Self::Hello(error) => Some(error.refusal()),
+            Self::NotACoordinator(refusal) => Some(refusal),
+            Self::Io(_) | Self::Tls(_) | Self::NoCredentials | Self::Timeout => None,
+        }
+    }
+
+    /// Whether one side refused the other's key or certificate. `Stranger` does not count: a local
+    /// peer with a certificate tries plaintext first.
+    pub(crate) fn is_about_credentials(&self) -> bool {
+        use Refusal::{Blocked, Key, Role};
+        matches!(self, Self::Tls(_)) || matches!(self.refusal(), Some(Key | Role(_) | Blocked(_)))
+    }
+
+    /// Logs the failure at a limited rate, because any stranger can cause it.
+    pub(crate) fn log(&self, address: &dyn Display) {
+        static REFUSED: LogThrottle = LogThrottle::new();
+        static FAILED: LogThrottle = LogThrottle::new();
+        if self.is_about_credentials() {
+            if let Some(times) = REFUSED.count(clock::now()) {
+                tracing::warn!(%address, error = %self, times, "a key or certificate was refused");
+            }
+        } else if let Some(times) = FAILED.count(clock::now()) {
+            tracing::info!(%address, error = %self, times, "the handshake failed");
+        }
+    }
+
+    /// Whether a retry will fail in the same way until the configuration changes.
+    #[must_use]
+    pub fn is_final(&self) -> bool {
+        use rustls::Error::{AlertReceived, InvalidCertificate};
+        match self {
+            Self::Tls(error) => matches!(error, AlertReceived(_) | InvalidCertificate(_)),
+            Self::NoCredentials | Self::NotACoordinator(_) => true,
+            Self::Hello(error) => error.refusal().is_final(),
+            Self::Io(_) | Self::Timeout => false,
+        }
+    }
+}
+
+/// The accepting side. A refusal has been sent when this returns one.
+pub(crate) async fn accept(socket: &Socket, identity: &Identity) -> Result<Opened, HandshakeError> {
+    within_deadline(async {
+        let (mut first, mut out) = ([0], Vec::new());
+        if socket.stream().read(&mut first).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        let proved = prove_accepted(socket, identity, first).await?;
+        let mut handshake = Handshake::accept(identity, proved, fresh_nonce()?);
+        if socket.channel().is_none() {
+            // One byte completes no message, but it may be refused.
+            let heard = handshake.handle(&first, &mut out);
+            heard.inspect_err(|_| drop(socket.send(&out)))?;
+        }
+        exchange(socket, identity, handshake, out, false).await
+    })
+    .await
+}
+
+/// Authenticates the peer of an accepted connection. The first byte shows whether it uses TLS.
+async fn prove_accepted(
+    socket: &Socket,
+    identity: &Identity,
+    first: [u8; 1],
+) -> Result<Proved, HandshakeError> {
+    let credentials = identity.credentials();
+    let refusal = match (first[0], credentials) {
+        (tls::FIRST_BYTE, Some(credentials)) => {
+            match tls::handshake(socket, credentials.accept().await, &first).await? {
+                Some(proved) => return Ok(proved),
+                None => without_role(),
+            }
+        }
+        (tls::FIRST_BYTE, None) => Refusal::Key,
+        _ => {
+            let encrypts = credentials.is_some_and(Credentials::are_used_everywhere);
+            if !encrypts && trusts(socket, identity)? {
+                return Ok(Proved::Trusted);
+            }
+            Refusal::Stranger
+        }
+    };
+    // Best effort: a new socket takes these few bytes, or the peer sees it closed.
+    let _ = socket.send(&refusal_envelope(&refusal, identity.party(), Party::NONE));
+    Err(HelloError::Refuse(refusal).into())
+}
+
+/// Whether this peer may use plaintext.
+fn trusts(socket: &Socket, identity: &Identity) -> io::Result<bool> {
+    if identity.is_insecure() {
+        return Ok(true);
+    }
+    let or_root = identity.credentials().is_none();
+    socket.stream().is_of_same_user(or_root)
+}
+
+fn without_role() -> Refusal {
+    let expected = "its DNS name must be NAME.ROLE.ramkeep.internal";
+    Refusal::Role(format!("certificate that names no role: {expected}"))
+}
+
+/// The connecting side, over TLS unless `in_plain`. It expects the party `to` (`NONE`: any).
+pub(crate) async fn connect(
+    socket: &Socket,
+    identity: &Identity,
+    to: Party,
+    in_plain: bool,
+) -> Result<Opened, HandshakeError> {
+    within_deadline(async {
+        let proved = if in_plain {
+            Proved::Trusted
+        } else {
+            prove_connected(socket, identity).await?
+        };
+        let mut out = Vec::new();
+        let handshake = Handshake::connect(identity, proved, to, fresh_nonce()?, &mut out);
+        exchange(socket, identity, handshake, out, in_plain).await
+    })
+    .await
+}
+
+async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved, HandshakeError> {
+    let credentials = identity
+        .credentials()
+        .ok_or(HandshakeError::NoCredentials)?;
+    match tls::handshake(socket, credentials.connect().await, &[]).await {
+        Ok(Some(proved)) => Ok(proved),
+        Ok(None) => Err(HelloError::Refuse(without_role()).into()),
+        Err(error) => Err(plaintext_refusal(socket).unwrap_or(error.into())),
+    }
+}
+
+/// Reads the plaintext refusal of a peer that is full or has no certificate. Such a refusal is not
+/// authenticated.
+fn plaintext_refusal(socket: &Socket) -> Option<HandshakeError> {
+    let said = socket.channel()?.untaken();
+    let (said, _) = envelope::parse(&said).ok()??;
+    let is_refusal = said.header.kind == Kind::Refusal;
+    let refusal: Refusal = is_refusal.then(|| postcards::decode(said.payload).ok())??;
+    match refusal {
+        Refusal::Key => Some(HelloError::Refused(refusal).into()),
+        Refusal::Busy => Some(io::Error::other(refusal).into()),
+        _ => None,
+    }
+}
+
+async fn within_deadline(
+    talking: impl Future<Output = Result<Opened, HandshakeError>>,
+) -> Result<Opened, HandshakeError> {
+    let talked = tokio::time::timeout(HANDSHAKE_DEADLINE, talking).await;
+    talked.unwrap_or(Err(HandshakeError::Timeout))
+}
+
+/// Sends and receives until the handshake ends. Sends the refusal if this side refuses. With
+/// `needs_same_user`, checks the peer's user after its answer: the kernel knows the owner of a
+/// socket only once it is accepted.
+async fn exchange(
+    socket: &Socket,
+    identity: &Identity,
+    mut handshake: Handshake,
+    mut out: Vec<u8>,
+    needs_same_user: bool,
+) -> Result<Opened, HandshakeError> {
+    let mut opened = None;
+    loop {
+        send_all(socket, &mut out).await?;
+        if let Some(opened) = opened {
+            return Ok(opened);
+        }
+        let mut chunk = [0; MAX_HELLO];
+        socket.readable().await?;
+        match socket.receive(&mut chunk)? {
+            Transferred::Bytes(0) => {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+            Transferred::Bytes(count) => {
+                let heard = handshake.handle(&chunk[..count], &mut out);
+                let is_over = !matches!(heard, Ok(None));
+                if needs_same_user && is_over && !is_same_user(socket, identity, &heard)? {
+                    return Err(HelloError::Refuse(Refusal::Stranger).into());
+                }
+                opened = heard.inspect_err(|_| {
+                    // A socket that doesn't take a hundred bytes now is not worth waiting for.
+                    let _ = socket.send(&out);
+                })?;
+            }
+            Transferred::Blocked => {}
+        }
+    }
+}
+
+/// Whether the peer runs as the same user. The kernel cannot tell if a full peer has closed
+/// already, or if the kernel forwards the port. In these cases the peer's own refusal is reported.
+fn is_same_user(
+    socket: &Socket,
+    identity: &Identity,
+    heard: &Result<Option<Opened>, HelloError>,
+) -> io::Result<bool> {
+    let refused = matches!(
+        heard,
+        Err(HelloError::Refused(Refusal::Busy | Refusal::Stranger))
+    );
+    match trusts(socket, identity) {
+        Err(_) if refused => Ok(true),
+        known => known,
+    }
+}
+
+async fn send_all(socket: &Socket, out: &mut Vec<u8>) -> io::Result<()> {
+    let mut sent = 0;
+    while sent < out.len() {
+        match socket.send(&out[sent..])? {
+            Transferred::Bytes(count) => sent += count,
+            Transferred::Blocked => socket.writable().await?,
+        }
+    }
+    out.clear();
+    Ok(())
+}
+
+fn fresh_nonce() -> io::Result<[u8; 16]> {
+    let mut nonce = [0; 16];
+    getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(nonce)
+}
+
+/// Longest that a closing side waits for the peer to have read its last bytes.
+const LINGER_DEADLINE: Duration = Duration::from_millis(500);
+/// Most bytes that it throws away meanwhile.
+const MAX_LINGER_BYTES: usize = 16 << 20;
+
+/// Shuts down sending and discards incoming bytes, so that a reset does not destroy the last
+/// envelope sent.
+pub(crate) async fn linger(socket: &Socket) {
+    socket.shutdown(std::net::Shutdown::Write);
+    let stream = socket.stream();
+    let drain = async {
+        let mut chunk = vec![0; 4 << 10];
+        let mut thrown = 0;
+        while thrown < MAX_LINGER_BYTES
+            && let Ok(count @ 1..) = stream.read(&mut chunk).await
+        {
+            thrown += count;
+        }
+    };
+    // Whether the peer closed or the time ran out, this side is done.
+    let _ = tokio::time::timeout(LINGER_DEADLINE, drain).await;
+}

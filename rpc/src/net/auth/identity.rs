@@ -1,0 +1,113 @@
+//! The part of an [`Identity`] that only sockets need: its TLS credentials and its transport.
+
+use std::path::Path;
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use ramkeep_wire::Party;
+use ramkeep_wire::hello::SharedKey;
+
+use super::tls::{Credentials, CredentialsError, shared_key};
+use crate::net::transport::Transport;
+use crate::protocol::identity::Identity;
+use crate::protocol::proved::Proved;
+
+#[derive(Debug, Default)]
+pub(crate) struct SocketSettings {
+    /// For TLS with processes of other users and machines.
+    credentials: OnceLock<Option<Credentials>>,
+    transport: Mutex<Transport>,
+}
+
+impl Identity {
+    /// An identity from the key in `key_file`, or from the files in the directory `certificate`.
+    /// Without either, the process talks only to its own user on its own machine. For `everywhere`
+    /// see [`Credentials::everywhere`]. `insecure` gives [`Identity::insecure`] and excludes the
+    /// other arguments.
+    ///
+    /// # Errors
+    /// When a file can't be read or is not what it should be, or there is none to encrypt with.
+    pub fn from_files(
+        key_file: Option<&Path>,
+        certificate: Option<&Path>,
+        everywhere: bool,
+        insecure: bool,
+    ) -> Result<Self, CredentialsError> {
+        if insecure {
+            let is_alone = key_file.is_none() && certificate.is_none() && !everywhere;
+            return is_alone
+                .then(Self::insecure)
+                .ok_or(CredentialsError::Insecure);
+        }
+        // A certificate replaces the shared key.
+        let key_file = key_file.filter(|_| certificate.is_none());
+        let identity = Self::new(key_file.map(shared_key).transpose()?);
+        let credentials = match (certificate, identity.key()) {
+            (Some(directory), _) => Credentials::from_directory(directory)?,
+            (None, Some(key)) => Credentials::of_key(key),
+            (None, None) if everywhere => return Err(CredentialsError::None),
+            (None, None) => return Ok(identity),
+        };
+        Ok(identity.with_credentials(match everywhere {
+            true => credentials.everywhere(),
+            false => credentials,
+        }))
+    }
+
+    /// Sets the TLS credentials. By default they are derived from the shared key.
+    ///
+    /// # Panics
+    /// When the identity was in use before.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Credentials) -> Self {
+        if let Some(Proved::Certified { name, .. }) = credentials.proves() {
+            drop(self.0.name.set(name));
+        }
+        let set = self.0.sockets.credentials.set(Some(credentials));
+        assert!(set.is_ok(), "credentials come before connections");
+        self
+    }
+
+    /// Sets the fastest transport that this process uses and offers.
+    #[must_use]
+    pub fn with_transport(self, transport: Transport) -> Self {
+        *self.0.sockets.transport.lock() = transport;
+        self
+    }
+
+    pub(crate) fn transport(&self) -> Transport {
+        *self.0.sockets.transport.lock()
+    }
+
+    /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.
+    #[must_use]
+    pub fn insecure() -> Self {
+        let identity = Self::new(Some(SharedKey::NO_SECRET));
+        drop(identity.0.sockets.credentials.set(None));
+        identity
+    }
+
+    /// Whether this is an [insecure](Identity::insecure) identity.
+    #[must_use]
+    pub fn is_insecure(&self) -> bool {
+        self.key() == Some(&SharedKey::NO_SECRET)
+    }
+
+    /// Whether this process's certificate allows it to be `party`.
+    #[must_use]
+    pub fn may_be(&self, party: Party) -> bool {
+        let proves = self.credentials().and_then(Credentials::proves);
+        proves.is_none_or(|proved| proved.may_be(party))
+    }
+
+    /// Whether it talks to processes of other users or machines at all.
+    pub(crate) fn talks_to_others(&self) -> bool {
+        self.is_insecure() || self.credentials().is_some()
+    }
+
+    /// The TLS credentials, if there is a certificate or a shared key.
+    pub(crate) fn credentials(&self) -> Option<&Credentials> {
+        let of_key = || self.key().map(Credentials::of_key);
+        self.0.sockets.credentials.get_or_init(of_key).as_ref()
+    }
+}

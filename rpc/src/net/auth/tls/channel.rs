@@ -1,0 +1,221 @@
+//! A TLS connection over a socket that never blocks.
+//!
+//! # Invariants
+//! 1. After a blocked send, the caller offers the same bytes again, and may add more. Each byte is
+//!    encrypted once.
+//! 2. The lock of the connection is held while bytes are encrypted or decrypted, never over a
+//!    system call.
+
+use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use rustls::{Connection, pki_types::CertificateDer};
+
+use crate::net::transport::spare::{self, DECRYPTING, ENCRYPTING};
+use crate::net::transport::stream::{Stream, Transferred};
+
+/// Bytes that are encrypted in one go, and sent by as few system calls as can be.
+const SEALED_AT_ONCE: usize = 64 << 10;
+/// Bytes that are received in one go at most.
+const RECEIVED_AT_ONCE: usize = 64 << 10;
+
+/// Bytes that may arrive without yielding any plaintext. No valid record is this long.
+const MAX_EMPTY: usize = 32 << 10;
+
+/// Both directions of an encrypted connection.
+#[derive(Debug)]
+pub(crate) struct Channel {
+    connection: Mutex<Connection>,
+    incoming: Mutex<Incoming>,
+    outgoing: Mutex<Outgoing>,
+    /// The last read may have left bytes or an error behind.
+    left: AtomicBool,
+}
+
+/// Bytes that came and are not decrypted yet.
+#[derive(Debug, Default)]
+struct Incoming {
+    /// A borrowed buffer. Only `..end` came from this connection.
+    bytes: Vec<u8>,
+    taken: usize,
+    end: usize,
+    /// An error to report after the good bytes before it are read.
+    failed: Option<io::Error>,
+}
+
+/// Bytes that are encrypted and not sent yet.
+#[derive(Debug, Default)]
+struct Outgoing {
+    bytes: Vec<u8>,
+    sent: usize,
+    /// The number of plaintext bytes that `bytes` carries.
+    of: usize,
+}
+
+impl Channel {
+    pub(super) fn new(mut connection: Connection) -> Self {
+        connection.set_buffer_limit(Some(2 * SEALED_AT_ONCE));
+        Self {
+            connection: Mutex::new(connection),
+            incoming: Mutex::default(),
+            outgoing: Mutex::default(),
+            left: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the TLS handshake is still under way.
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.connection.lock().is_handshaking()
+    }
+
+    /// Receives and processes handshake records.
+    pub(super) fn listen(&self, stream: &Stream) -> io::Result<Transferred> {
+        let mut incoming = self.incoming.lock();
+        let moved = incoming.fill(stream)?;
+        let mut connection = self.connection.lock();
+        while connection.is_handshaking() && incoming.advance(&mut connection)? {}
+        incoming.rest();
+        // Data may have followed the handshake.
+        (self.left).store(!connection.is_handshaking(), Ordering::Release);
+        Ok(moved)
+    }
+
+    /// The certificate that the peer has proved to have.
+    pub(super) fn certificate(&self) -> Option<CertificateDer<'static>> {
+        let connection = self.connection.lock();
+        let chain = connection.peer_certificates()?;
+        Some(chain.first()?.clone().into_owned())
+    }
+
+    /// Whether there may be something to read without any more bytes from the peer.
+    #[inline]
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.load(Ordering::Acquire)
+    }
+
+    /// The raw bytes of the last read: the peer may have answered in plaintext.
+    pub(crate) fn untaken(&self) -> Vec<u8> {
+        let incoming = self.incoming.lock();
+        incoming.bytes[..incoming.end].to_vec()
+    }
+
+    /// Reads what the peer has sent, decrypted.
+    pub(crate) fn receive(&self, stream: &Stream, into: &mut [u8]) -> io::Result<Transferred> {
+        let mut incoming = self.incoming.lock();
+        let mut empty = 0;
+        loop {
+            let decrypted = incoming.decrypt(&self.connection, into);
+            let is_full = matches!(decrypted, Ok(Transferred::Bytes(count)) if count == into.len());
+            let has_left = is_full || incoming.failed.is_some();
+            self.left.store(has_left, Ordering::Release);
+            incoming.rest();
+            if !matches!(decrypted, Ok(Transferred::Blocked)) {
+                return decrypted;
+            }
+            match incoming.fill(stream)? {
+                // Endless empty records would keep this thread busy.
+                Transferred::Bytes(_) if empty > MAX_EMPTY => {
+                    return Err(io::Error::other(
+                        "records without data, one after the other",
+                    ));
+                }
+                Transferred::Bytes(count) if count > 0 => empty += count,
+                ended_or_blocked => return Ok(ended_or_blocked),
+            }
+        }
+    }
+
+    /// Sends `bytes`, or the first of them. `Blocked`: the same are to be offered again.
+    pub(crate) fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<Transferred> {
+        let mut outgoing = self.outgoing.lock();
+        if outgoing.of == 0 {
+            let mut connection = self.connection.lock();
+            let piece = &bytes[..bytes.len().min(SEALED_AT_ONCE)];
+            // An empty send only flushes records, such as the alert after an error.
+            if !piece.is_empty() {
+                outgoing.of = connection.writer().write(piece)?;
+            }
+            if outgoing.bytes.is_empty() {
+                outgoing.bytes = spare::take(&ENCRYPTING).unwrap_or_default();
+            }
+            // This includes handshake records and alerts.
+            while connection.wants_write() {
+                connection.write_tls(&mut outgoing.bytes)?;
+            }
+        }
+        while outgoing.sent < outgoing.bytes.len() {
+            match stream.send(&outgoing.bytes[outgoing.sent..])? {
+                Transferred::Bytes(count) => outgoing.sent += count,
+                Transferred::Blocked => return Ok(Transferred::Blocked),
+            }
+        }
+        outgoing.bytes.clear();
+        spare::give_back(&ENCRYPTING, &mut outgoing.bytes);
+        let Outgoing { of, .. } = std::mem::take(&mut *outgoing);
+        Ok(Transferred::Bytes(of))
+    }
+}
+
+impl Incoming {
+    /// Decrypts as much as `into` has room for. No bytes: the peer has said that nothing more
+    /// comes.
+    fn decrypt(
+        &mut self,
+        connection: &Mutex<Connection>,
+        into: &mut [u8],
+    ) -> io::Result<Transferred> {
+        let mut connection = connection.lock();
+        let mut filled = 0;
+        while filled < into.len() {
+            match connection.reader().read(&mut into[filled..]) {
+                Ok(0) if filled == 0 => return Ok(Transferred::Bytes(0)),
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) if self.failed.is_some() => break,
+                Err(_) => match self.advance(&mut connection) {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(error) => self.failed = Some(error),
+                },
+            }
+        }
+        match self.failed.take_if(|_| filled == 0) {
+            Some(error) => Err(error),
+            None if filled == 0 => Ok(Transferred::Blocked),
+            None => Ok(Transferred::Bytes(filled)),
+        }
+    }
+
+    /// Feeds more received bytes to rustls. False: none are left.
+    fn advance(&mut self, connection: &mut Connection) -> io::Result<bool> {
+        let mut rest = &self.bytes[self.taken..self.end];
+        if rest.is_empty() {
+            return Ok(false);
+        }
+        self.taken += connection.read_tls(&mut rest)?;
+        connection.process_new_packets().map_err(io::Error::other)?;
+        Ok(true)
+    }
+
+    /// Receives once. All earlier bytes must have been fed to rustls.
+    fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
+        self.bytes = spare::take(&DECRYPTING).unwrap_or_else(|| vec![0; RECEIVED_AT_ONCE]);
+        (self.taken, self.end) = (0, 0);
+        let moved = stream.receive(&mut self.bytes)?;
+        if let Transferred::Bytes(count) = moved {
+            self.end = count;
+        }
+        self.rest();
+        Ok(moved)
+    }
+
+    /// Gives the buffer back if rustls has all its bytes.
+    fn rest(&mut self) {
+        if self.taken == self.end {
+            (self.taken, self.end) = (0, 0);
+            spare::give_back(&DECRYPTING, &mut self.bytes);
+        }
+    }
+}

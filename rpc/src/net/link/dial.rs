@@ -1,0 +1,84 @@
+//! Opens a stream to an address by one transport.
+//!
+//! # Invariants
+//! 1. Any user can take the name of an abstract socket. So the owner is checked before a byte is
+//!    exchanged, and another user's socket is passed over.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+
+use crate::net::auth::same_user;
+use crate::net::polling::PollMode;
+use crate::net::transport::Transport;
+use crate::net::transport::shm::ShmStream;
+use crate::net::transport::stream::Stream;
+use crate::protocol::hello::HANDSHAKE_DEADLINE;
+
+/// The timeout for connecting to one address, without lookup and handshake. It is shorter than the
+/// kernel's first retransmission, so a new attempt is quicker than waiting.
+const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
+
+/// Where a stream leads, and what carries it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Endpoint<'a> {
+    Ip(SocketAddr, Transport),
+    Path(&'a Path),
+}
+
+impl Endpoint<'_> {
+    /// Connects, so that the handshake can begin.
+    pub(super) async fn dial(self, mode: PollMode) -> io::Result<Stream> {
+        let socket = match self {
+            Self::Ip(address, Transport::Tcp) => {
+                let socket = within(CONNECT_DEADLINE, TcpStream::connect(address)).await?;
+                return Stream::tcp(socket.into_std()?);
+            }
+            Self::Ip(address, transport) => {
+                within(CONNECT_DEADLINE, dial_beside(address, transport)).await?
+            }
+            Self::Path(path) => within(CONNECT_DEADLINE, UnixStream::connect(path)).await?,
+        };
+        let (user, socket) = (socket.peer_cred()?.uid(), socket.into_std()?);
+        if let Self::Ip(_, Transport::Shm) = self {
+            let rings = within(HANDSHAKE_DEADLINE, ShmStream::take(socket.into())).await?;
+            return Ok(Stream::shm(rings, mode, user));
+        }
+        Stream::unix(socket, user)
+    }
+}
+
+async fn within<T>(time: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+    timeout(time, step).await.unwrap_or_else(late)
+}
+
+/// Connects to a process of this user that listens at `address`, or at its port on all addresses.
+async fn dial_beside(address: SocketAddr, transport: Transport) -> io::Result<UnixStream> {
+    let any: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    if address.ip().is_loopback() || source_for(address, any)? == address.ip() {
+        for bound in [address, SocketAddr::new(any, address.port())] {
+            if let Ok(socket) = UnixStream::connect_addr(&transport.beside(bound)?).await
+                && same_user::is_mine(socket.peer_cred()?.uid(), false)
+            {
+                return Ok(socket);
+            }
+        }
+    }
+    Err(io::Error::other("no process of this user offers it here"))
+}
+
+/// The address from which this machine would send to `address`: the same if it is its own. Sends
+/// nothing.
+fn source_for(address: SocketAddr, any: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(address)?;
+    Ok(socket.local_addr()?.ip())
+}

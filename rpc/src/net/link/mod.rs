@@ -1,0 +1,15 @@
+//! The connecting side: making links, sharing them, and waiting for what they bring.
+
+pub mod caller;
+mod connect;
+mod dial;
+mod driver;
+mod names;
+mod sharing;
+mod wait;
+
+pub use connect::ConnectError;
+pub use driver::{OutboundDriver, OutboundHandler};
+pub use names::{LookupError, unresolved_names};
+pub use sharing::{Link, SendError};
+pub use wait::{WaitError, poll_until};

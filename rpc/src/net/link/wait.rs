@@ -1,0 +1,186 @@
+//! Waiting for envelopes on a link.
+//!
+//! One of the waiting tasks leads: it polls the socket or sleeps on it, and dispatches envelopes to
+//! all tasks. Each other task sleeps until its envelope is dispatched or the lead is free.
+//!
+//! # Invariants
+//! 1. While any task waits, one task leads or has been notified that the lead is free.
+//! 2. A notified task tries to take the lead, or passes the notification on.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use ramkeep_wire::Micros;
+use ramkeep_wire::envelope::Envelope;
+
+use super::sharing::Link;
+use crate::net::clock;
+use crate::net::polling::{Pace, pause};
+use crate::protocol::closed::Closed;
+
+/// Polls of the socket between two yields to the runtime.
+const SPINS_PER_YIELD: u32 = 16;
+
+/// Why a wait ended without its result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WaitError {
+    /// The link is closed.
+    #[error(transparent)]
+    Closed(#[from] Closed),
+    /// The deadline has passed.
+    #[error("no answer before the deadline")]
+    Deadline,
+}
+
+/// Waits until `check` is ready, the link is closed or `deadline` has passed, receiving meanwhile:
+/// polling for as long as the link's traffic makes it worth it, then asleep.
+///
+/// Envelopes go to `dispatch`, which wakes those that wait for them. `check` is like a future's
+/// `poll`: when it isn't ready, it has arranged for the context's waker to be woken.
+///
+/// # Errors
+/// When the link is closed or the deadline has passed, after a last `check`.
+pub async fn poll_until<T>(
+    link: &Link,
+    deadline: Option<Micros>,
+    mut dispatch: impl FnMut(Envelope<'_>),
+    mut check: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Result<T, WaitError> {
+    loop {
+        if let Some(lead) = Lead::take(link) {
+            return lead.wait(deadline, &mut dispatch, &mut check).await;
+        }
+        // If this is dropped after it was notified, it passes the notification on.
+        let lead_is_free = link.inner().lead_is_free.notified();
+        if let Some(outcome) = sleep(lead_is_free, deadline, &mut check).await {
+            return outcome;
+        }
+    }
+}
+
+/// Sleeps until `check` is ready, `event` happens (`None`), or the deadline passes.
+async fn sleep<T>(
+    event: impl Future<Output = ()>,
+    deadline: Option<Micros>,
+    check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Option<Result<T, WaitError>> {
+    let mut event = pin!(event);
+    let mut late = pin!(sleep_until(deadline));
+    poll_fn(|cx| {
+        if let Poll::Ready(found) = check(cx) {
+            return Poll::Ready(Some(Ok(found)));
+        }
+        if event.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(None);
+        }
+        late.as_mut()
+            .poll(cx)
+            .map(|()| Some(Err(WaitError::Deadline)))
+    })
+    .await
+}
+
+fn ready_or<T>(polled: Poll<T>, error: WaitError) -> Result<T, WaitError> {
+    match polled {
+        Poll::Ready(found) => Ok(found),
+        Poll::Pending => Err(error),
+    }
+}
+
+async fn sleep_until(deadline: Option<Micros>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep(deadline.since(clock::now())).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The duty to receive for all waiting tasks. Dropping it notifies the next task.
+struct Lead<'a> {
+    link: &'a Link,
+    pace: Pace,
+}
+
+impl Drop for Lead<'_> {
+    fn drop(&mut self) {
+        let inner = self.link.inner();
+        *inner.pace.lock() = self.pace;
+        inner.led.store(false, Ordering::Release);
+        inner.lead_is_free.notify_one();
+    }
+}
+
+/// What a leader does next.
+enum WaitStep<T> {
+    Done(Result<T, WaitError>),
+    Yield,
+    Sleep,
+}
+
+impl<'a> Lead<'a> {
+    fn take(link: &'a Link) -> Option<Self> {
+        let inner = link.inner();
+        if inner.led.swap(true, Ordering::Acquire) {
+            return None;
+        }
+        let mut pace = *inner.pace.lock();
+        pace.start(clock::now());
+        Some(Self { link, pace })
+    }
+
+    async fn wait<T>(
+        mut self,
+        deadline: Option<Micros>,
+        dispatch: &mut impl FnMut(Envelope<'_>),
+        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Result<T, WaitError> {
+        loop {
+            match poll_fn(|cx| Poll::Ready(self.spin(cx, dispatch, check))).await {
+                WaitStep::Done(outcome) => return outcome,
+                WaitStep::Yield => {
+                    tokio::task::yield_now().await;
+                    if deadline.is_some_and(|deadline| clock::now() >= deadline) {
+                        let last = poll_fn(|cx| Poll::Ready(check(cx))).await;
+                        return ready_or(last, WaitError::Deadline);
+                    }
+                }
+                WaitStep::Sleep => {
+                    if let Some(outcome) = sleep(self.link.ready(), deadline, check).await {
+                        return outcome;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Polls the socket a few times.
+    fn spin<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        dispatch: &mut impl FnMut(Envelope<'_>),
+        check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> WaitStep<T> {
+        if let Poll::Ready(found) = check(cx) {
+            return WaitStep::Done(Ok(found));
+        }
+        for _ in 0..SPINS_PER_YIELD {
+            if self.link.try_receive(dispatch) > 0 {
+                self.pace.traffic(clock::now());
+                return match check(cx) {
+                    Poll::Ready(found) => WaitStep::Done(Ok(found)),
+                    // The woken tasks run before the next poll.
+                    Poll::Pending => WaitStep::Yield,
+                };
+            }
+            if let Some(reason) = self.link.inner().closed.get() {
+                return WaitStep::Done(ready_or(check(cx), reason.clone().into()));
+            }
+            if !self.pace.keeps_on(clock::now()) {
+                return WaitStep::Sleep;
+            }
+            pause();
+        }
+        WaitStep::Yield
+    }
+}

@@ -1,0 +1,185 @@
+//! When to poll and when to sleep.
+//!
+//! Waking a thread is the largest cost of a small request. But polling through a long gap costs
+//! more. So a thread polls only while the recent gaps in its traffic were short.
+
+pub(super) mod poller;
+pub(super) mod yielding;
+
+use std::fmt;
+use std::str::FromStr;
+
+use ramkeep_wire::Micros;
+
+pub use yielding::{is_core_busy, pause};
+
+/// How a process waits for its sockets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PollMode {
+    /// Polls while traffic is dense, and sleeps otherwise.
+    #[default]
+    Adaptive,
+    /// Never sleeps.
+    Always,
+    /// Sleeps whenever there is nothing to do.
+    Never,
+}
+
+/// Text that names no poll mode.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not a poll mode: use adaptive, always or never")]
+pub struct PollModeError(String);
+
+impl FromStr for PollMode {
+    type Err = PollModeError;
+
+    fn from_str(text: &str) -> Result<Self, PollModeError> {
+        match text {
+            "adaptive" => Ok(Self::Adaptive),
+            "always" => Ok(Self::Always),
+            "never" => Ok(Self::Never),
+            other => Err(PollModeError(other.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for PollMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Adaptive => "adaptive",
+            Self::Always => "always",
+            Self::Never => "never",
+        })
+    }
+}
+
+/// A thread polls while its mean gap is below this many microseconds. Two peers that both sleep
+/// must get below it, so it is above the time of two wakes.
+const DENSE_GAP_MICROS: u64 = 60;
+/// One wait polls for at most this many dense gaps.
+const MAX_POLLED_GAPS: u64 = 3;
+/// One gap counts as at most this many dense gaps, so that a single pause does not end polling.
+const MAX_COUNTED_GAPS: u64 = 8;
+/// The mean follows about this many gaps.
+const GAPS_REMEMBERED: u64 = 16;
+/// Gaps below this many microseconds lie between the steps of one request. They start no polling.
+const STEP_MICROS: u64 = 3;
+/// What a doorbell costs both sides, in microseconds.
+const DOORBELL_MICROS: u64 = 4;
+/// Received bytes that are worth a microsecond of polling: about one small write.
+const BYTES_PER_MICRO: u64 = 200;
+/// Empty looks after which a ring is no longer polled. Together they cost as much as one doorbell.
+pub(crate) const MAX_EMPTY_LOOKS: u32 = 1_024;
+
+/// Decides how long a wait polls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    mode: PollMode,
+    /// The moving mean of the gaps, times [`GAPS_REMEMBERED`].
+    gaps: u64,
+    dense_gap: u64,
+    since: Micros,
+}
+
+impl Pace {
+    pub(crate) fn new(mode: PollMode, now: Micros) -> Self {
+        Self {
+            mode,
+            gaps: DENSE_GAP_MICROS * GAPS_REMEMBERED,
+            dense_gap: DENSE_GAP_MICROS,
+            since: now,
+        }
+    }
+
+    /// A wait begins.
+    pub(crate) fn start(&mut self, now: Micros) {
+        self.since = now;
+    }
+
+    /// Longer gaps are worth polling through with many polled `rings`, because sleeping costs a
+    /// doorbell for each. So they are after many `bytes`, whose operations share the cost.
+    pub(crate) fn weigh(&mut self, rings: usize, bytes: usize) {
+        let for_batch = DENSE_GAP_MICROS.min(bytes as u64 / BYTES_PER_MICRO);
+        self.dense_gap = DENSE_GAP_MICROS + DOORBELL_MICROS * rings as u64 + for_batch;
+    }
+
+    /// Bytes came, and a new wait begins.
+    pub(crate) fn traffic(&mut self, now: Micros) {
+        let gap = now.0.saturating_sub(self.since.0);
+        if gap >= STEP_MICROS || self.is_dense() {
+            self.gaps -= self.gaps / GAPS_REMEMBERED;
+            self.gaps += gap.min(MAX_COUNTED_GAPS * DENSE_GAP_MICROS);
+        }
+        self.start(now);
+    }
+
+    fn is_dense(&self) -> bool {
+        self.gaps < self.dense_gap * GAPS_REMEMBERED
+    }
+
+    /// Whether to poll again after an empty look, rather than sleep.
+    pub(crate) fn keeps_on(&self, now: Micros) -> bool {
+        match self.mode {
+            PollMode::Never => false,
+            PollMode::Always => true,
+            PollMode::Adaptive => {
+                self.is_dense()
+                    && now.0 < self.since.0 + MAX_POLLED_GAPS * self.dense_gap
+                    && !is_core_busy(now)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Microseconds of polling after traffic with these gaps, up to 1,000.
+    fn polled_after(mode: PollMode, gaps: &[u64]) -> usize {
+        let (mut pace, mut now) = (Pace::new(mode, Micros(0)), 0);
+        for gap in gaps {
+            now += gap;
+            pace.traffic(Micros(now));
+        }
+        (now..now + 1_000)
+            .take_while(|at| pace.keeps_on(Micros(*at)))
+            .count()
+    }
+
+    #[test]
+    fn a_thread_polls_only_while_traffic_is_dense() {
+        let polled = |gaps: &[&[u64]]| polled_after(PollMode::Adaptive, &gaps.concat());
+        assert_eq!(polled(&[&[1_000; 99], &[40; 99]]), 180);
+        assert_eq!(polled(&[&[5; 99], &[1_000_000]]), 180, "one pause");
+        assert_eq!(polled(&[&[5; 99], &[1_000; 3]]), 0);
+        assert_eq!(polled(&[&[100; 99]]), 0);
+        let durable_write = [1_000, 0, 1, 30, 0, 5, 1, 0, 0, 0];
+        assert_eq!(polled(&[&durable_write.repeat(99)]), 0);
+    }
+
+    #[test]
+    fn a_batch_is_worth_a_longer_gap_but_not_any() {
+        let polls = |gap: u64, bytes| {
+            let mut pace = Pace::new(PollMode::Adaptive, Micros(0));
+            (1..100).for_each(|arrival| pace.traffic(Micros(arrival * gap)));
+            pace.weigh(0, bytes);
+            pace.keeps_on(Micros(100 * gap))
+        };
+        assert!(polls(90, 10_000) && !polls(90, 200) && !polls(150, 1 << 20));
+    }
+
+    #[test]
+    fn modes_other_than_adaptive_ignore_the_traffic() {
+        assert_eq!(polled_after(PollMode::Never, &[5; 99]), 0);
+        assert_eq!(polled_after(PollMode::Always, &[9_999; 99]), 1_000);
+    }
+
+    #[test]
+    fn modes_survive_printing() {
+        for mode in [PollMode::Adaptive, PollMode::Always, PollMode::Never] {
+            assert_eq!(mode.to_string().parse(), Ok(mode));
+        }
+        assert!("sometimes".parse::<PollMode>().is_err());
+    }
+}

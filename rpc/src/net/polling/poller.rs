@@ -1,0 +1,139 @@
+//! The task that polls the rings of a program with a current-thread runtime.
+//!
+//! While traffic is dense, the poller keeps its thread awake and looks at the rings that had
+//! traffic lately. Other tasks wait until they have work.
+//!
+//! # Invariants
+//! 1. A ring that a task waits for is on the poller's list, or its doorbell is armed.
+//! 2. The poller sleeps only with an empty list.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use ramkeep_memory::Awaited;
+use ramkeep_wire::Micros;
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
+
+use crate::net::clock;
+use crate::net::polling::{MAX_EMPTY_LOOKS, Pace, PollMode, pause};
+use crate::protocol::wake::Wake;
+
+thread_local! {
+    static CURRENT: RefCell<Option<(Id, Weak<Poller>)>> = const { RefCell::new(None) };
+}
+
+/// What the poller needs from a pair of rings.
+pub(crate) trait Watched: Send + Sync {
+    /// Whether the wait for `what` is over.
+    fn has(&self, what: Awaited) -> bool;
+    /// Nobody polls for `what` any more: wakes the waiting task, or arms the doorbell.
+    fn let_go(&self, what: Awaited);
+}
+
+struct RingWait {
+    rings: Arc<dyn Watched>,
+    what: Awaited,
+    empty_looks: u32,
+}
+
+/// The poller of a current-thread runtime.
+#[derive(Default)]
+pub(crate) struct Poller {
+    waits: Mutex<Vec<RingWait>>,
+    /// Raised by work since the last look, the first of which began at `work_at`.
+    work: Wake,
+    work_at: AtomicU64,
+}
+
+impl Poller {
+    /// The poller of the current runtime, if it has one.
+    fn current() -> Option<Arc<Self>> {
+        let (runtime, poller) = CURRENT.with_borrow(Clone::clone)?;
+        (runtime == Handle::current().id()).then(|| poller.upgrade())?
+    }
+
+    /// The poller for rings on the current runtime. Starts one if `mode` allows polling.
+    pub(crate) fn for_rings(mode: PollMode) -> Option<Arc<Self>> {
+        Self::current().or_else(|| {
+            let has_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+            let wanted = has_one_thread && mode != PollMode::Never;
+            wanted.then(|| Arc::<Self>::default().start())
+        })
+    }
+
+    /// Runs the poller on the current runtime, for as long as that lives.
+    fn start(self: Arc<Self>) -> Arc<Self> {
+        CURRENT.set(Some((Handle::current().id(), Arc::downgrade(&self))));
+        tokio::spawn(self.clone().run());
+        self
+    }
+
+    /// A task has work.
+    #[inline]
+    pub(crate) fn note_work(&self) {
+        if !self.work.is_raised() {
+            self.work_at.store(clock::now().0, Ordering::Relaxed);
+            self.work.wake();
+        }
+    }
+
+    /// Polls `rings` for a while, then calls [`Watched::let_go`].
+    pub(crate) fn watch(&self, rings: Arc<dyn Watched>, what: Awaited) {
+        self.waits.lock().push(RingWait {
+            rings,
+            what,
+            empty_looks: 0,
+        });
+        self.note_work();
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut pace = Pace::new(PollMode::Adaptive, clock::now());
+        loop {
+            let worked = self.work.take();
+            if !worked {
+                pause();
+            }
+            let (found, rings) = self.look();
+            let now = clock::now();
+            if worked {
+                pace.traffic(Micros(self.work_at.load(Ordering::Relaxed)));
+                pace.start(now);
+                pace.weigh(rings, 0);
+            }
+            if found || pace.keeps_on(now) {
+                tokio::task::yield_now().await;
+            } else {
+                self.sleep().await;
+            }
+        }
+    }
+
+    /// Looks at each ring once. Returns whether a wait is over, and the number of rings.
+    fn look(&self) -> (bool, usize) {
+        let mut waits = self.waits.lock();
+        let (mut found, rings) = (false, waits.len());
+        waits.retain_mut(|wait| {
+            let is_over = wait.rings.has(wait.what);
+            found |= is_over;
+            wait.empty_looks += 1;
+            let leaves = is_over || wait.empty_looks == MAX_EMPTY_LOOKS;
+            if leaves {
+                wait.rings.let_go(wait.what);
+            }
+            !leaves
+        });
+        (found, rings)
+    }
+
+    /// Arms all doorbells, and waits for work.
+    async fn sleep(&self) {
+        for wait in self.waits.lock().drain(..) {
+            wait.rings.let_go(wait.what);
+        }
+        poll_fn(|cx| self.work.poll_raised(cx)).await;
+    }
+}

@@ -1,0 +1,384 @@
+//! One connection: read, handle, reply, on the worker that owns it. Its handshake and its end
+//! run on the pool's runtime.
+//!
+//! # Invariants
+//! 1. All whole envelopes of one read are handled in one go, and their replies go out together.
+//! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
+//!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. A connection waits for its own
+//!    peer only.
+//! 3. A connection runs only when it has bytes, room, a wake or unfinished work. Between two of
+//!    its turns, the other connections of the worker have theirs.
+//! 4. A peer that half-closes its socket still gets its replies, within [`HALF_CLOSED_GRACE`].
+//! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
+//! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
+//!    reads.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::{Micros, Role};
+
+use super::shared::{ConnectionPermit, ListenerState, Unread};
+use crate::net::auth::handshake::{self, HandshakeError};
+use crate::net::clock;
+use crate::net::throttle::LogThrottle;
+use crate::net::transport::buffer::ReceiveBuffer;
+use crate::net::transport::send::SendQueue;
+use crate::net::transport::socket::{Socket, Transferred, Unwatched};
+use crate::net::worker::{EventSource, NextTurn, WorkerHandle};
+use crate::protocol::closed::Parting;
+use crate::protocol::direct::DirectSender;
+use crate::protocol::dispatch::{Dispatch, Outbox};
+use crate::protocol::hello::{Opened, refusal_envelope};
+use crate::protocol::service::{Peer, PrefetchStep};
+
+/// The polling interval of a connection that is about to end.
+const ENDING_TICK: Duration = Duration::from_millis(1);
+/// How long replies may take that are held or unsent when no more requests are taken.
+const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
+
+pub(super) struct Connection {
+    socket: Socket,
+    shared: Arc<ListenerState>,
+    place: ConnectionPermit,
+    received: ReceiveBuffer,
+    /// Bytes were received that no session has seen.
+    unseen: bool,
+    /// Something was sent or handled in this turn.
+    moved: bool,
+    /// Set when the connection takes no more requests.
+    ending: Option<Box<CloseReason>>,
+    out: SendQueue,
+    /// None for servers and coordinators.
+    unread: Option<Unread>,
+    dispatch: Dispatch,
+    /// The value of `Identity::blockings` when the peer was last checked.
+    admitted: u64,
+}
+
+/// Why a connection ends.
+enum CloseReason {
+    /// The peer sends nothing more: it closed, or ended its side and waits for replies.
+    Silent,
+    /// The socket failed.
+    Gone(io::Error),
+    /// The peer said why it closes.
+    Told(Refusal),
+    /// This side refuses.
+    Refuse(Refusal),
+    /// The listener stops.
+    Stopping,
+    /// The connection is evicted.
+    Evicted,
+}
+
+impl From<io::Error> for CloseReason {
+    fn from(error: io::Error) -> Self {
+        Self::Gone(error)
+    }
+}
+
+impl From<Parting> for CloseReason {
+    fn from(parting: Parting) -> Self {
+        match parting {
+            Parting::Told(refusal) => Self::Told(refusal),
+            Parting::Refuse(refusal) => Self::Refuse(refusal),
+        }
+    }
+}
+
+impl Connection {
+    /// Opens `socket`, which was the `number`th to be accepted, and gives it to `worker`.
+    pub(super) async fn serve(
+        socket: Unwatched,
+        number: u64,
+        shared: Arc<ListenerState>,
+        worker: WorkerHandle,
+        place: ConnectionPermit,
+    ) {
+        let socket = match socket.watch() {
+            Ok(stream) => Socket::from(stream),
+            Err(error) => {
+                static FAILED: LogThrottle = LogThrottle::new();
+                let has_left = error.kind() == io::ErrorKind::BrokenPipe;
+                if !has_left && let Some(times) = FAILED.count(clock::now()) {
+                    tracing::warn!(%error, times, "cannot set up a connection");
+                }
+                return;
+            }
+        };
+        let address = socket.stream().describe_peer();
+        let opened = tokio::select! {
+            opened = Self::open(&socket, &shared, &place, &address) => opened,
+            () = place.evicted() => None,
+        };
+        if let Some(opened) = opened {
+            let peer = Peer {
+                party: opened.peer,
+                proved: opened.proved,
+                cluster: opened.cluster,
+                version: opened.version,
+                address,
+                number,
+            };
+            let wake = place.wake.clone();
+            worker.add(Self::new(socket, shared, place, peer, &opened.rest), wake);
+        }
+    }
+
+    /// Runs the handshake. On failure gives the peer time to read the refusal, and returns `None`.
+    async fn open(
+        socket: &Socket,
+        shared: &ListenerState,
+        place: &ConnectionPermit,
+        address: &str,
+    ) -> Option<Opened> {
+        match handshake::accept(socket, &shared.identity).await {
+            Ok(opened) if place.prove(clock::now(), &opened) => return Some(opened),
+            Ok(opened) => {
+                let refusal = refusal_envelope(&Refusal::Busy, opened.local, opened.peer);
+                // Best effort: else the peer sees it closed.
+                let _ = socket.send(&refusal);
+            }
+            Err(error) => {
+                error.log(&address);
+                // Do not linger for a silent peer: there may be thousands of them.
+                if matches!(error, HandshakeError::Timeout) {
+                    return None;
+                }
+            }
+        }
+        handshake::linger(socket).await;
+        None
+    }
+
+    fn new(
+        socket: Socket,
+        shared: Arc<ListenerState>,
+        place: ConnectionPermit,
+        peer: Peer,
+        first: &[u8],
+    ) -> Self {
+        let role = peer.proved.role(peer.party);
+        let is_served = !matches!(role, Role::Server | Role::Coordinator);
+        Self {
+            socket,
+            dispatch: Dispatch::new(shared.router.clone(), peer, place.wake.clone()),
+            // The first turn checks the peer again if any name was ever blocked.
+            admitted: 0,
+            unread: is_served.then(|| Unread::new(&place)),
+            place,
+            unseen: !first.is_empty(),
+            received: ReceiveBuffer::new(first),
+            moved: false,
+            ending: None,
+            out: SendQueue::default(),
+            shared,
+        }
+    }
+
+    /// Its peer may have been blocked since it connected.
+    #[inline]
+    fn admit(&mut self) -> Result<(), CloseReason> {
+        let identity = &self.shared.identity;
+        let blockings = identity.blockings();
+        if self.admitted != blockings {
+            let admitted = identity.admit(&self.dispatch.peer().proved);
+            admitted.map_err(CloseReason::Refuse)?;
+            self.admitted = blockings;
+        }
+        Ok(())
+    }
+
+    /// Takes a step of a turn, unless an earlier step has ended the connection.
+    #[inline]
+    fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), CloseReason>) {
+        if self.ending.is_none()
+            && let Err(reason) = step(self)
+        {
+            self.ending = Some(Box::new(reason));
+        }
+    }
+
+    #[inline]
+    fn flush(&mut self) -> Result<(), CloseReason> {
+        self.moved |= self.out.unsent() > 0 && self.out.flush(&self.socket)? > 0;
+        Ok(())
+    }
+
+    /// Releases held replies, and offers the received bytes to the sessions.
+    #[inline]
+    fn answer(&mut self, now: Micros, is_woken: bool) -> Result<(), CloseReason> {
+        if self.shared.stopping.load(Ordering::Acquire) {
+            return Err(CloseReason::Stopping);
+        }
+        if self.place.is_evicted() {
+            return Err(CloseReason::Evicted);
+        }
+        self.admit()?;
+        self.flush()?;
+        if (is_woken || self.dispatch.holds()) && self.dispatch.poll(now, &mut self.out) {
+            self.moved = true;
+        }
+        if (self.unseen || self.dispatch.left()) && self.may_read() {
+            self.unseen = false;
+            let local = self.shared.identity.party();
+            let pending = self.received.pending();
+            let send = |front: &_, back: &_| self.socket.send_parts(front, back);
+            let direct =
+                (self.out.unsent() == 0).then(|| DirectSender::new(&send, self.out.most()));
+            let (out, direct) = (&mut self.out, direct.as_ref());
+            let dispatched = self.dispatch.handle_with(now, local, pending, out, direct);
+            self.received.consume(dispatched.taken, dispatched.needed);
+            self.moved |= dispatched.outcome?;
+        }
+        Ok(())
+    }
+
+    /// Frees the receive buffer of a connection that takes no more requests.
+    fn drop_requests(&mut self) {
+        self.received = ReceiveBuffer::default();
+        self.place.set_unhandled(0);
+    }
+
+    /// Replies that are held count, too: they take memory like others.
+    #[inline]
+    fn count_unread(&mut self) {
+        if let Some(unread) = &mut self.unread {
+            unread.set(self.out.unsent(), self.dispatch.held());
+        }
+    }
+
+    fn may_read(&mut self) -> bool {
+        if let Some(unread) = &self.unread {
+            self.out.limit(unread.most());
+        }
+        Dispatch::may_offer(&self.out)
+    }
+
+    /// Lets held replies go out, within [`HALF_CLOSED_GRACE`] and by the deadline of a stop.
+    async fn finish_held(&mut self) {
+        let by = clock::now() + HALF_CLOSED_GRACE;
+        while self.admit().is_ok() {
+            let now = clock::now();
+            self.dispatch.poll(now, &mut self.out);
+            if self.out.flush(&self.socket).is_err() {
+                return;
+            }
+            self.count_unread();
+            let by = by.min(self.shared.stop_by());
+            let is_done = !self.dispatch.holds() && self.out.unsent() == 0;
+            let is_cut = self.place.is_evicted() && (!self.dispatch.holds() || !self.may_read());
+            if is_done || is_cut || now >= by {
+                return;
+            }
+            tokio::time::sleep(ENDING_TICK).await;
+        }
+    }
+
+    async fn end(mut self: Box<Self>, end: CloseReason) {
+        use CloseReason::{Evicted, Gone, Refuse, Silent, Stopping, Told};
+        if matches!(end, Silent | Stopping | Evicted) {
+            self.finish_held().await;
+        }
+        let Peer { address, party, .. } = self.dispatch.peer();
+        let unread = self.out.unsent();
+        let refusal = match end {
+            Silent => return tracing::debug!(%address, "the peer closed"),
+            Gone(error) => return tracing::debug!(%address, %error, "the connection broke"),
+            Told(refusal) => return tracing::info!(%address, %refusal, "the peer refused"),
+            Evicted if unread > 0 => {
+                return tracing::warn!(%address, unread, "closed: the peer does not read what it asked for");
+            }
+            Evicted => Refusal::Busy,
+            Stopping => Refusal::Stopping,
+            Refuse(refusal) => refusal,
+        };
+        tracing::info!(%address, %refusal, "refused the peer");
+        let bytes = refusal_envelope(&refusal, self.shared.identity.party(), *party);
+        self.out.buffer().extend_from_slice(&bytes);
+        // Best effort: a peer that doesn't read isn't waited for.
+        if self.out.flush(&self.socket).is_ok() {
+            drop(self.dispatch);
+            handshake::linger(&self.socket).await;
+        }
+    }
+}
+
+impl EventSource for Connection {
+    fn socket(&self) -> Option<&Socket> {
+        Some(&self.socket)
+    }
+
+    fn is_client(&self) -> bool {
+        self.unread.is_some()
+    }
+
+    fn receive(&mut self) -> Option<usize> {
+        if self.unseen || self.dispatch.left() || !self.socket.may_have_bytes() || !self.may_read()
+        {
+            return None;
+        }
+        let mut came = Some(0);
+        self.step(|this| {
+            match this.received.fill(&this.socket)? {
+                Transferred::Bytes(0) => return Err(CloseReason::Silent),
+                Transferred::Bytes(count) => (this.unseen, came) = (true, Some(count)),
+                Transferred::Blocked => came = None,
+            }
+            Ok(())
+        });
+        came
+    }
+
+    fn prefetch(&mut self, step: PrefetchStep) {
+        self.dispatch.prefetch(step, self.received.pending());
+    }
+
+    fn handle(&mut self, now: Micros, is_woken: bool) {
+        self.step(|this| this.answer(now, is_woken));
+    }
+
+    fn finish(&mut self, now: Micros) -> NextTurn {
+        let had_replies = self.out.unsent() > 0;
+        self.step(Self::flush);
+        let moved = std::mem::take(&mut self.moved);
+        if moved {
+            self.place.use_at(now);
+        }
+        self.count_unread();
+        self.out.rest();
+        self.received.shrink();
+        self.place.set_unhandled(self.received.pinned());
+        if self.ending.is_some() || self.place.is_evicted() {
+            return NextTurn::Never;
+        }
+        let (reads, left) = (self.may_read(), self.dispatch.left());
+        // Sessions may have stopped for lack of room.
+        if (reads && self.unseen) || (moved && (left || (had_replies && self.dispatch.holds()))) {
+            return NextTurn::Soon;
+        }
+        NextTurn::When {
+            bytes: reads && !left,
+            room: self.out.unsent() > 0,
+        }
+    }
+
+    fn leave(mut self: Box<Self>) {
+        self.drop_requests();
+        let reason = self
+            .ending
+            .take()
+            .map_or(CloseReason::Evicted, |reason| *reason);
+        tokio::spawn(async move {
+            self.socket
+                .stream()
+                .rings()
+                .inspect(|rings| rings.join_runtime());
+            self.end(reason).await;
+        });
+    }
+}

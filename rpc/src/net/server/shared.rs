@@ -1,0 +1,218 @@
+//! What the connections of one listener share.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_wire::Micros;
+use ramkeep_wire::limits::{MAX_UNHANDLED, MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
+use tokio::sync::Notify;
+
+use super::slots::{PlaceId, Places, Tenant, Use};
+use crate::net::clock;
+use crate::net::transport::stream::Source;
+use crate::protocol::hello::Opened;
+use crate::protocol::identity::Identity;
+use crate::protocol::service::Router;
+use crate::protocol::wake::Wake;
+
+/// Above [`MAX_UNREAD`] unread bytes, each new reply evicts one client that has read nothing for
+/// this long.
+const STALLED: Duration = Duration::from_secs(2);
+/// The same above twice `MAX_UNREAD`. A client that reads makes progress within this time, even on
+/// a busy machine.
+const STALLED_AT_WORST: Duration = Duration::from_millis(100);
+
+pub(super) struct ListenerState {
+    pub(super) identity: Identity,
+    pub(super) router: Arc<Router>,
+    pub(super) stopping: AtomicBool,
+    /// When a connection must be closed, once stopping.
+    stop_by: Mutex<Micros>,
+    places: Mutex<Places>,
+    changed: Notify,
+    /// Bytes of replies that clients have not read.
+    unread: AtomicUsize,
+    /// Bytes of buffers that incomplete or waiting requests pin.
+    unhandled: AtomicUsize,
+}
+
+/// A connection's place among those open, given back when dropped.
+pub(super) struct ConnectionPermit {
+    shared: Arc<ListenerState>,
+    id: PlaceId,
+    used: Arc<Use>,
+    pub(super) wake: Wake,
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.set_unhandled(0);
+        self.shared.places.lock().give_back(self.id);
+        self.shared.changed.notify_waiters();
+    }
+}
+
+impl ConnectionPermit {
+    /// Records the authenticated peer. False: there is no place for the peer.
+    pub(super) fn prove(&self, now: Micros, opened: &Opened) -> bool {
+        let tenant = Tenant::new(opened.role(), &opened.proved);
+        self.use_at(now);
+        self.shared.places.lock().prove(self.id, now, tenant)
+    }
+
+    /// Something was sent or received.
+    #[inline]
+    pub(super) fn use_at(&self, now: Micros) {
+        self.used.at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Sets the bytes that this connection's requests pin. May evict this connection or others.
+    #[inline]
+    pub(super) fn set_unhandled(&self, bytes: usize) {
+        let had = self.used.unhandled.load(Ordering::Relaxed);
+        if bytes == had {
+            return;
+        }
+        self.used.unhandled.store(bytes, Ordering::Relaxed);
+        // A decrease wraps around, and so does `fetch_add`.
+        let more = bytes.wrapping_sub(had);
+        let before = self.shared.unhandled.fetch_add(more, Ordering::Relaxed);
+        if bytes > had && before + more > MAX_UNHANDLED {
+            let mut places = self.shared.places.lock();
+            places.evict_unhandled(clock::now(), self.id, before + more);
+        }
+    }
+
+    /// Waits until the connection is evicted.
+    pub(super) async fn evicted(&self) {
+        poll_fn(|cx| {
+            while !self.is_evicted() {
+                ready!(self.wake.poll(cx));
+            }
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    /// Whether the connection is evicted.
+    pub(super) fn is_evicted(&self) -> bool {
+        self.used.leaves.load(Ordering::Relaxed)
+    }
+}
+
+/// One client's share of the listener's unread bytes.
+pub(super) struct Unread {
+    shared: Arc<ListenerState>,
+    used: Arc<Use>,
+    bytes: usize,
+}
+
+impl Unread {
+    /// Starts at zero.
+    pub(super) fn new(place: &ConnectionPermit) -> Self {
+        Self {
+            shared: place.shared.clone(),
+            used: place.used.clone(),
+            bytes: 0,
+        }
+    }
+
+    /// Sets this client's bytes of unsent and of held replies.
+    #[inline]
+    pub(super) fn set(&mut self, unsent: usize, held: usize) {
+        self.used.unread.store(unsent, Ordering::Relaxed);
+        let bytes = unsent + held;
+        if bytes == self.bytes {
+            return;
+        }
+        // A decrease wraps around, and so does `fetch_add`.
+        let more = bytes.wrapping_sub(self.bytes);
+        let before = self.shared.unread.fetch_add(more, Ordering::Relaxed);
+        if bytes > self.bytes && before > MAX_UNREAD {
+            self.shared.evict_stalled(clock::now(), before);
+        }
+        self.bytes = bytes;
+    }
+
+    /// The bytes that one client may leave unread now. Never zero, so that a client that reads
+    /// always makes progress.
+    #[inline]
+    pub(super) fn most(&self) -> usize {
+        if self.shared.unread.load(Ordering::Relaxed) > MAX_UNREAD {
+            MIN_UNSENT
+        } else {
+            MAX_UNSENT
+        }
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.set(0, 0);
+    }
+}
+
+impl ListenerState {
+    pub(super) fn new(identity: &Identity, router: Router) -> Arc<Self> {
+        Arc::new(Self {
+            identity: identity.clone(),
+            router: Arc::new(router),
+            stopping: AtomicBool::new(false),
+            stop_by: Mutex::new(Micros::NEVER),
+            places: Mutex::default(),
+            changed: Notify::new(),
+            unread: AtomicUsize::new(0),
+            unhandled: AtomicUsize::new(0),
+        })
+    }
+
+    /// A permit for a connection that was just accepted; see [`Places::take`].
+    pub(super) fn place(
+        shared: &Arc<Self>,
+        now: Micros,
+        source: Source,
+        are_scarce: bool,
+    ) -> Option<ConnectionPermit> {
+        let wake = Wake::new();
+        let mut places = shared.places.lock();
+        let (id, used) = places.take(now, source, &wake, are_scarce)?;
+        Some(ConnectionPermit {
+            shared: shared.clone(),
+            id,
+            used,
+            wake,
+        })
+    }
+
+    /// Evicts one client that does not read. `unread` is the total of all clients.
+    fn evict_stalled(&self, now: Micros, unread: usize) {
+        let patience = match unread > 2 * MAX_UNREAD {
+            true => STALLED_AT_WORST,
+            false => STALLED,
+        };
+        self.places.lock().evict_stalled(now, patience);
+    }
+
+    pub(super) fn stop_by(&self) -> Micros {
+        *self.stop_by.lock()
+    }
+
+    /// Tells all connections to close, at `by` at the latest, and waits until they have.
+    pub(super) async fn stop(&self, by: Micros) {
+        *self.stop_by.lock() = by;
+        self.stopping.store(true, Ordering::Release);
+        loop {
+            let changed = self.changed.notified();
+            tokio::pin!(changed);
+            changed.as_mut().enable();
+            if !self.places.lock().wake_all() {
+                return;
+            }
+            changed.await;
+        }
+    }
+}

@@ -1,0 +1,533 @@
+//! Limits the number of connections, and chooses which one to evict. Each connection has a place.
+//!
+//! # Invariants
+//! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more places are
+//!    kept for servers, coordinators, operators and unauthenticated peers.
+//! 2. When places or file descriptors run out, an authenticated peer evicts the client that was
+//!    idle longest, if that was idle for at least [`IDLE`]. Otherwise the peer takes a place from
+//!    the [`Tenant`] that has the most, if that makes their shares more even.
+//! 3. A new connection evicts an unauthenticated one before any client: the oldest from the source
+//!    that has the most.
+//! 4. A server, coordinator or operator with at most [`ASSURED_CONNECTIONS`] gets in, and is never
+//!    evicted for lack of places. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] places.
+//! 5. The unhandled requests of all other peers pin at most [`MAX_UNHANDLED`] bytes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use ramkeep_wire::limits::{
+    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, MAX_UNHANDLED,
+    MAX_UNHANDLED_AT_WORST, RESERVED_CONNECTIONS,
+};
+use ramkeep_wire::{Micros, Role};
+
+use crate::net::transport::stream::Source;
+use crate::protocol::proved::Proved;
+use crate::protocol::wake::Wake;
+
+/// A connection on which nothing moved for this long may be closed for another.
+const IDLE: Duration = Duration::from_secs(1);
+/// The places for authenticated peers.
+const MAX_PROVED: usize = MAX_CONNECTIONS + RESERVED_CONNECTIONS - HANDSHAKE_CONNECTIONS;
+
+/// Names a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PlaceId(u64);
+
+/// The state that a connection shares with [`Places`].
+#[derive(Debug, Default)]
+pub(super) struct Use {
+    /// When something was last sent or received.
+    pub(super) at: AtomicU64,
+    /// Bytes of unsent replies; 0 for servers and coordinators.
+    pub(super) unread: AtomicUsize,
+    /// Bytes of buffer that incomplete or waiting requests pin.
+    pub(super) unhandled: AtomicUsize,
+    /// The connection is evicted and must close.
+    pub(super) leaves: AtomicBool,
+}
+
+/// The peers whose connections are counted together: those with one role and one name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Tenant {
+    role: Role,
+    /// The name in the certificate; none for trusted peers.
+    name: Option<String>,
+}
+
+impl Tenant {
+    pub(super) fn new(role: Role, proved: &Proved) -> Self {
+        let name = match proved {
+            Proved::Trusted => None,
+            Proved::Certified { name, .. } => Some(name.clone()),
+        };
+        Self { role, name }
+    }
+
+    fn is_client(&self) -> bool {
+        matches!(self.role, Role::Client | Role::Unknown)
+    }
+
+    /// Whether the tenant may have this many connections whatever others need. Trusted servers and
+    /// coordinators have no names to tell them apart, so they have no limit.
+    fn is_assured(&self, connections: usize) -> bool {
+        !self.is_client() && (self.name.is_none() || connections <= ASSURED_CONNECTIONS)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Standing {
+    /// Not authenticated yet.
+    Unproved(Source),
+    Proved(Tenant),
+    /// Evicted, but not closed yet.
+    Leaving,
+}
+
+struct Occupant {
+    standing: Standing,
+    used: Arc<Use>,
+    wake: Wake,
+}
+
+impl Occupant {
+    fn idle(&self, now: Micros) -> Duration {
+        now.since(Micros(self.used.at.load(Ordering::Relaxed)))
+    }
+
+    fn unread(&self) -> usize {
+        self.used.unread.load(Ordering::Relaxed)
+    }
+}
+
+/// The places of one listener.
+#[derive(Default)]
+pub(super) struct Places {
+    taken: BTreeMap<PlaceId, Occupant>,
+    unproved: BTreeMap<Source, BTreeSet<PlaceId>>,
+    tenants: BTreeMap<Tenant, BTreeSet<PlaceId>>,
+    /// The number of connections in `tenants`, and how many of them are clients.
+    proved: usize,
+    clients: usize,
+    /// The number of evicted connections in `taken`.
+    leaving: usize,
+    /// Few file descriptors are left.
+    are_scarce: bool,
+    last: u64,
+}
+
+impl Places {
+    #[cfg(test)]
+    fn len(&self) -> usize {
+        self.taken.len()
+    }
+
+    /// Takes a place for a new connection, if there is one. While file descriptors `are_scarce`,
+    /// also evicts an unauthenticated connection.
+    pub(super) fn take(
+        &mut self,
+        now: Micros,
+        source: Source,
+        wake: &Wake,
+        are_scarce: bool,
+    ) -> Option<(PlaceId, Arc<Use>)> {
+        let staying = self.taken.len() - self.leaving;
+        let are_taken = staying >= MAX_CONNECTIONS + RESERVED_CONNECTIONS;
+        let makes_room = (are_taken || are_scarce) && self.evict_unproved();
+        if are_taken && !makes_room && !self.evict_idle(now) {
+            return None;
+        }
+        self.are_scarce = are_scarce;
+        self.last += 1;
+        let id = PlaceId(self.last);
+        let used = Arc::new(Use::default());
+        let entry = Occupant {
+            standing: Standing::Unproved(source),
+            used: used.clone(),
+            wake: wake.clone(),
+        };
+        self.taken.insert(id, entry);
+        self.unproved.entry(source).or_default().insert(id);
+        Some((id, used))
+    }
+
+    /// Records the authenticated peer, and returns whether the connection may stay. May evict
+    /// another connection.
+    pub(super) fn prove(&mut self, id: PlaceId, now: Micros, tenant: Tenant) -> bool {
+        let waits = |entry: &Occupant| matches!(entry.standing, Standing::Unproved(_));
+        if !self.taken.get(&id).is_some_and(waits) || !self.make_room(now, &tenant) {
+            return false;
+        }
+        self.proved += 1;
+        self.clients += usize::from(tenant.is_client());
+        self.tenants.entry(tenant.clone()).or_default().insert(id);
+        self.change(id, Standing::Proved(tenant));
+        true
+    }
+
+    /// Returns whether `tenant` may have one more connection, and evicts another if necessary.
+    fn make_room(&mut self, now: Micros, tenant: &Tenant) -> bool {
+        let needs_client_place = tenant.is_client() && self.clients >= MAX_CONNECTIONS;
+        let is_short = self.are_scarce || needs_client_place || self.proved >= MAX_PROVED;
+        if !is_short || self.evict_idle(now) {
+            return true;
+        }
+        let wanted = self.tenants.get(tenant).map_or(0, BTreeSet::len) + 1;
+        let is_assured = tenant.is_assured(wanted);
+        let largest = self
+            .evictable()
+            .filter(|(other, _)| other.is_client() || !needs_client_place)
+            .max_by_key(|(_, ids)| ids.len())
+            .filter(|(_, ids)| is_assured || ids.len() > wanted);
+        match largest.and_then(|(_, ids)| self.idlest(now, ids.iter())) {
+            Some(id) => self.evict(id),
+            None => is_assured,
+        }
+    }
+
+    /// The tenants that may lose a connection to others, with their places.
+    fn evictable(&self) -> impl Iterator<Item = (&Tenant, &BTreeSet<PlaceId>)> {
+        let tenants = self.tenants.iter();
+        tenants.filter(|(tenant, ids)| !tenant.is_assured(ids.len()))
+    }
+
+    /// The connection among `ids` that was idle longest.
+    fn idlest<'a>(&self, now: Micros, ids: impl Iterator<Item = &'a PlaceId>) -> Option<PlaceId> {
+        ids.copied()
+            .max_by_key(|id| (self.taken[id].idle(now), Reverse(*id)))
+    }
+
+    /// Evicts an unauthenticated connection, if there is one.
+    fn evict_unproved(&mut self) -> bool {
+        let of_one = |ids: &BTreeSet<PlaceId>| Some((ids.len(), Reverse(*ids.first()?)));
+        match self.unproved.values().filter_map(of_one).max() {
+            Some((_, Reverse(oldest))) => self.evict(oldest),
+            None => false,
+        }
+    }
+
+    /// Evicts the client that was idle longest, if it was idle for at least [`IDLE`].
+    fn evict_idle(&mut self, now: Micros) -> bool {
+        let clients = self.tenants.iter().filter(|(tenant, _)| tenant.is_client());
+        match self.idlest(now, clients.flat_map(|(_, ids)| ids)) {
+            Some(id) if self.taken[&id].idle(now) >= IDLE => self.evict(id),
+            _ => false,
+        }
+    }
+
+    /// Of the connections that were idle for `patience`, evicts the one with the most unread bytes.
+    pub(super) fn evict_stalled(&mut self, now: Micros, patience: Duration) -> bool {
+        let stalls = |entry: &Occupant| {
+            let stays = entry.standing != Standing::Leaving;
+            stays && entry.unread() > 0 && entry.idle(now) >= patience
+        };
+        let stalled = self.taken.iter().filter(|(_, entry)| stalls(entry));
+        match stalled.max_by_key(|(_, entry)| entry.unread()) {
+            Some((id, _)) => self.evict(*id),
+            None => false,
+        }
+    }
+
+    /// Evicts connections until unhandled requests fit into [`MAX_UNHANDLED`]. The connection
+    /// `grown` has just raised the bytes of all connections to `total`.
+    pub(super) fn evict_unhandled(&mut self, now: Micros, grown: PlaceId, total: usize) {
+        // Evicted connections free their buffers only in their next turn.
+        if total > MAX_UNHANDLED_AT_WORST && self.evictable().any(|(_, ids)| ids.contains(&grown)) {
+            self.evict(grown);
+        }
+        while let Some(id) = self.next_over_budget(now, grown) {
+            self.evict(id);
+        }
+    }
+
+    /// A connection of the tenant that pins the most, if all together pin too much.
+    fn next_over_budget(&self, now: Micros, grown: PlaceId) -> Option<PlaceId> {
+        let pinned = |id: &PlaceId| self.taken[id].used.unhandled.load(Ordering::Relaxed);
+        let sum = |ids: &BTreeSet<PlaceId>| ids.iter().map(pinned).sum::<usize>();
+        if self.evictable().map(|(_, ids)| sum(ids)).sum::<usize>() <= MAX_UNHANDLED {
+            return None;
+        }
+        let (_, ids) = self.evictable().max_by_key(|(_, ids)| sum(ids))?;
+        let idlest = self.idlest(now, ids.iter().filter(|id| pinned(id) > 0))?;
+        // If a tenant's new requests displaced its moving ones, none might ever complete.
+        let yields = ids.contains(&grown) && self.taken[&idlest].idle(now) < IDLE;
+        Some(if yields { grown } else { idlest })
+    }
+
+    /// Tells the connection to close.
+    fn evict(&mut self, id: PlaceId) -> bool {
+        self.leaving += 1;
+        let entry = self.change(id, Standing::Leaving);
+        entry.used.leaves.store(true, Ordering::Relaxed);
+        entry.wake.wake();
+        true
+    }
+
+    fn change(&mut self, id: PlaceId, to: Standing) -> &Occupant {
+        let entry = self.taken.get_mut(&id).expect("it has a place");
+        let was = std::mem::replace(&mut entry.standing, to);
+        self.uncount(id, was);
+        &self.taken[&id]
+    }
+
+    fn uncount(&mut self, id: PlaceId, was: Standing) {
+        match was {
+            Standing::Unproved(source) => remove_place(&mut self.unproved, &source, id),
+            Standing::Proved(tenant) => {
+                self.proved -= 1;
+                self.clients -= usize::from(tenant.is_client());
+                remove_place(&mut self.tenants, &tenant, id);
+            }
+            Standing::Leaving => self.leaving -= 1,
+        }
+    }
+
+    pub(super) fn give_back(&mut self, id: PlaceId) {
+        if let Some(entry) = self.taken.remove(&id) {
+            self.uncount(id, entry.standing);
+        }
+    }
+
+    /// Wakes all connections. Returns false if there are none.
+    pub(super) fn wake_all(&self) -> bool {
+        self.taken.values().for_each(|entry| entry.wake.wake());
+        !self.taken.is_empty()
+    }
+}
+
+/// Removes a place from its group, and the group once it is empty.
+fn remove_place<K: Ord>(groups: &mut BTreeMap<K, BTreeSet<PlaceId>>, key: &K, id: PlaceId) {
+    if let Some(ids) = groups.get_mut(key) {
+        ids.remove(&id);
+        if ids.is_empty() {
+            groups.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Micros = Micros(10_000_000);
+    const HERE: Source = Source::User(1);
+
+    struct Taken {
+        id: PlaceId,
+        used: Arc<Use>,
+    }
+
+    impl Taken {
+        fn leaves(&self) -> bool {
+            self.used.leaves.load(Ordering::Relaxed)
+        }
+    }
+
+    fn take(places: &mut Places, source: Source, are_scarce: bool) -> Option<Taken> {
+        let (id, used) = places.take(NOW, source, &Wake::new(), are_scarce)?;
+        used.at.store(NOW.0, Ordering::Relaxed);
+        Some(Taken { id, used })
+    }
+
+    fn come(places: &mut Places, now: Micros, role: Role) -> Option<(Taken, bool)> {
+        let taken = take(places, HERE, false)?;
+        taken.used.at.store(now.0, Ordering::Relaxed);
+        let stays = places.prove(taken.id, now, trusted(role));
+        if !stays {
+            places.give_back(taken.id);
+        }
+        Some((taken, stays))
+    }
+
+    fn trusted(role: Role) -> Tenant {
+        Tenant::new(role, &Proved::Trusted)
+    }
+
+    /// Connects with a certificate. `None`: the peer is refused.
+    fn enter(places: &mut Places, role: Role, name: &str, are_scarce: bool) -> Option<Taken> {
+        let taken = take(places, HERE, are_scarce)?;
+        let name = Some(name.to_owned());
+        if places.prove(taken.id, NOW, Tenant { role, name }) {
+            return Some(taken);
+        }
+        places.give_back(taken.id);
+        None
+    }
+
+    fn with_clients(count: usize) -> (Places, Vec<Taken>) {
+        let mut places = Places::default();
+        let client = |_| come(&mut places, NOW, Role::Client);
+        let clients: Vec<_> = (0..count).filter_map(client).collect();
+        assert!(clients.iter().all(|(_, stays)| *stays));
+        (
+            places,
+            clients.into_iter().map(|(taken, _)| taken).collect(),
+        )
+    }
+
+    fn full() -> (Places, Vec<Taken>) {
+        with_clients(MAX_CONNECTIONS)
+    }
+
+    fn that_leave(all: &[Taken]) -> Vec<usize> {
+        let leaves = |(at, one): (usize, &Taken)| one.leaves().then_some(at);
+        all.iter().enumerate().filter_map(leaves).collect()
+    }
+
+    #[test]
+    fn members_get_in_when_clients_have_taken_every_place() {
+        let (mut places, clients) = full();
+        let (_, stays) = come(&mut places, NOW, Role::Client).unwrap();
+        assert!(!stays, "all clients have just moved something");
+        let members = [Role::Server, Role::Coordinator, Role::Operator];
+        for role in members
+            .into_iter()
+            .cycle()
+            .take(MAX_PROVED - MAX_CONNECTIONS)
+        {
+            assert!(come(&mut places, NOW, role).unwrap().1);
+        }
+        assert_eq!(that_leave(&clients), []);
+        assert!(come(&mut places, NOW, Role::Server).unwrap().1);
+        assert_eq!(that_leave(&clients), [0]);
+    }
+
+    #[test]
+    fn who_says_nothing_keeps_nobody_out() {
+        let (mut places, _clients) = full();
+        let silent: Vec<_> = (0..RESERVED_CONNECTIONS)
+            .map(|_| take(&mut places, HERE, false).unwrap())
+            .collect();
+        for _ in 0..3 {
+            assert!(come(&mut places, NOW, Role::Server).unwrap().1);
+        }
+        assert_eq!(that_leave(&silent), [0, 1, 2]);
+        assert!(!places.prove(silent[0].id, NOW, trusted(Role::Server)));
+        silent.iter().for_each(|one| places.give_back(one.id));
+        assert_eq!((places.len(), places.leaving), (MAX_CONNECTIONS + 3, 0));
+        assert!(places.unproved.is_empty());
+    }
+
+    #[test]
+    fn who_floods_turns_out_only_its_own() {
+        let mut places = Places::default();
+        let honest = take(&mut places, Source::User(2), false).unwrap();
+        let flood: Vec<_> = (0..20)
+            .map(|number| take(&mut places, HERE, number >= 10).unwrap())
+            .collect();
+        assert_eq!(that_leave(&flood), (0..10).collect::<Vec<_>>());
+        assert!(places.prove(honest.id, NOW, trusted(Role::Server)));
+    }
+
+    #[test]
+    fn while_files_are_scarce_members_get_in_and_clients_in_the_place_of_idle_ones() {
+        let (mut places, clients) = with_clients(4);
+        let mut come = |role| {
+            let one = take(&mut places, HERE, true).unwrap();
+            let stays = places.prove(one.id, NOW, trusted(role));
+            if !stays {
+                places.give_back(one.id);
+            }
+            stays
+        };
+        assert!(come(Role::Server) && !come(Role::Client), "all are in use");
+        for (idle, role) in [(1, Role::Client), (2, Role::Operator)] {
+            let long_ago = NOW.0 - 2 * IDLE.as_micros() as u64;
+            clients[idle].used.at.store(long_ago, Ordering::Relaxed);
+            assert!(come(role) && clients[idle].leaves());
+        }
+        assert!(!come(Role::Client));
+        assert_eq!(that_leave(&clients), [0, 1, 2]);
+    }
+
+    #[test]
+    fn of_those_who_read_nothing_the_one_with_most_is_sent_away() {
+        let (mut places, clients) = with_clients(4);
+        let patience = Duration::from_secs(2);
+        for (client, (unread, seconds)) in clients.iter().zip([(9, 1), (5, 3), (6, 3), (0, 3)]) {
+            client.used.unread.store(unread, Ordering::Relaxed);
+            let at = NOW.0 - seconds * 1_000_000;
+            client.used.at.store(at, Ordering::Relaxed);
+        }
+        assert!(places.evict_stalled(NOW, patience));
+        assert_eq!(that_leave(&clients), [2]);
+        assert!(places.evict_stalled(NOW, patience));
+        assert!(!places.evict_stalled(NOW, patience));
+        assert_eq!(that_leave(&clients), [1, 2]);
+    }
+
+    #[test]
+    fn the_client_that_was_idle_the_longest_makes_room() {
+        let (mut places, clients) = full();
+        clients[7].used.at.store(NOW.0 - 5, Ordering::Relaxed);
+        let later = NOW + IDLE;
+        let (_, stays) = come(&mut places, later, Role::Client).unwrap();
+        assert!(stays);
+        assert_eq!(that_leave(&clients), [7]);
+        places.give_back(clients[7].id);
+        assert_eq!(places.len(), MAX_CONNECTIONS);
+    }
+
+    #[test]
+    fn a_place_that_is_given_back_is_there_for_the_next() {
+        let (mut places, clients) = full();
+        places.give_back(clients[0].id);
+        assert!(come(&mut places, NOW, Role::Client).unwrap().1);
+        assert!(!come(&mut places, NOW, Role::Client).unwrap().1);
+    }
+
+    #[test]
+    fn one_name_that_takes_every_place_keeps_nobody_out() {
+        let roles = [
+            Role::Client,
+            Role::Operator,
+            Role::Server,
+            Role::Coordinator,
+        ];
+        for (greedy, files) in roles
+            .into_iter()
+            .flat_map(|role| [(role, 100), (role, usize::MAX)])
+        {
+            let mut places = Places::default();
+            let more = |open| enter(&mut places, greedy, "greedy", open >= files);
+            let held: Vec<_> = (0..2 * MAX_PROVED).map_while(more).collect();
+            assert!(held.len() <= files.min(MAX_PROVED));
+            let are_scarce = held.len() == files;
+            let honest = roles.map(|role| enter(&mut places, role, "honest", are_scarce).unwrap());
+            assert!(enter(&mut places, greedy, "greedy", are_scarce).is_none());
+            assert_eq!(that_leave(&honest), []);
+            held.iter()
+                .chain(&honest)
+                .for_each(|one| places.give_back(one.id));
+            assert_eq!((places.proved, places.clients, places.leaving), (0, 0, 0));
+            assert!(places.tenants.is_empty());
+        }
+    }
+
+    #[test]
+    fn the_name_with_the_most_unfinished_requests_loses_them() {
+        let mut places = Places::default();
+        let mut all = Vec::new();
+        let mut begin = |role, name, now, total| {
+            let one = enter(&mut places, role, name, false).unwrap();
+            one.used
+                .unhandled
+                .store(MAX_UNHANDLED / 4, Ordering::Relaxed);
+            places.evict_unhandled(now, one.id, total);
+            all.push(one);
+            that_leave(&all)
+        };
+        let (over, far_over) = (MAX_UNHANDLED + 1, MAX_UNHANDLED_AT_WORST + 1);
+        for _ in 0..4 {
+            assert_eq!(begin(Role::Client, "greedy", NOW, over), []);
+        }
+        assert_eq!(begin(Role::Client, "greedy", NOW, over), [4]);
+        assert_eq!(begin(Role::Client, "honest", NOW, over), [0, 4]);
+        assert_eq!(begin(Role::Client, "greedy", NOW + IDLE, over), [0, 1, 4]);
+        assert_eq!(begin(Role::Server, "honest", NOW, far_over), [0, 1, 4]);
+        assert_eq!(begin(Role::Client, "late", NOW, far_over), [0, 1, 4, 8]);
+    }
+}

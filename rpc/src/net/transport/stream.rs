@@ -1,0 +1,372 @@
+//! A connected stream that never blocks: TCP, a Unix socket, or shared memory.
+//!
+//! Reads and writes go straight to the system call; readiness is only for waiting.
+//!
+//! # Invariants
+//! 1. A wait clears the readiness before the caller reads or writes. So no later event is missed.
+//! 2. A read that does not fill its buffer has emptied the socket. So one arrival costs one read.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream as StdTcp};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream as StdUnix;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use ramkeep_memory::Awaited;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags, sockopt};
+use socket2::SockRef;
+use tokio::io::Interest;
+
+use crate::net::auth::same_user;
+use crate::net::polling::PollMode;
+use crate::net::polling::poller::Poller;
+use crate::net::transport::Transport;
+use crate::net::transport::shm::ShmStream;
+use crate::net::transport::watched::WatchedSocket;
+
+/// Bytes that a Unix socket takes before its peer reads, as far as the system allows.
+const SOCKET_BUFFER: usize = 1 << 20;
+
+/// A TCP connection is closed when its peer acknowledges or reads nothing for this long. After a
+/// cut has healed, a new connection is up within a second. The old one would wait up to two minutes
+/// for its next retransmission.
+const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+/// Idle time before the first TCP keepalive probe.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
+/// Time between keepalive probes.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+/// Unanswered keepalive probes after which the connection is closed.
+const KEEPALIVE_TRIES: u32 = 3;
+
+/// The origin of a connection, by which unauthenticated connections are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    /// An IPv4 address, or an IPv6 /64 network: one machine can use any address in its network.
+    Address(IpAddr),
+    /// A user of this machine, by a Unix socket.
+    User(u32),
+}
+
+impl From<IpAddr> for Source {
+    fn from(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            // Every local user can send from all of 127.0.0.0/8.
+            IpAddr::V4(address) if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+            address @ IpAddr::V4(_) => address,
+        })
+    }
+}
+
+/// A connected stream, watched by the tokio runtime that it was made on, or by a worker.
+pub(crate) struct Stream {
+    medium: Medium,
+    /// The socket may hold bytes for which no event will come.
+    left: AtomicBool,
+    /// The user at the other end of a Unix socket, as the kernel named it. It is read while tokio has
+    /// the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
+    peer_user: Option<u32>,
+}
+
+enum Medium {
+    Tcp(WatchedSocket),
+    Unix(WatchedSocket),
+    Shm(ShmStream, Option<Arc<Poller>>),
+}
+
+/// A connected stream on its way to the runtime that will watch it. It comes from tokio's
+/// `into_std`, so it is non-blocking.
+#[derive(Debug)]
+pub(crate) enum Unwatched {
+    Tcp(StdTcp),
+    /// With the peer's user.
+    Unix(StdUnix, u32),
+    /// The same, and the peer waits for shared memory.
+    Shm(StdUnix, u32),
+}
+
+impl AsFd for Unwatched {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(stream) => stream.as_fd(),
+            Self::Unix(stream, _) | Self::Shm(stream, _) => stream.as_fd(),
+        }
+    }
+}
+
+impl Unwatched {
+    /// The stream, watched by the current runtime.
+    pub(crate) fn watch(self) -> io::Result<Stream> {
+        match self {
+            Self::Tcp(stream) => Stream::tcp(stream),
+            Self::Unix(stream, user) => Stream::unix(stream, user),
+            Self::Shm(stream, user) => Ok(Stream::shm(
+                ShmStream::offer(stream.into())?,
+                PollMode::Never,
+                user,
+            )),
+        }
+    }
+
+    /// Writes what the socket takes, without waiting.
+    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        nonblocking(|| rustix::net::send(self, bytes, flags))
+    }
+}
+
+/// The result of a read or write on a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transferred {
+    /// This many bytes; zero of a read is the end of the stream.
+    Bytes(usize),
+    /// It would have blocked.
+    Blocked,
+}
+
+impl Stream {
+    /// Takes over a connected TCP stream.
+    pub(crate) fn tcp(stream: StdTcp) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        let fd = stream.as_fd();
+        let unacknowledged = u32::try_from(UNACKNOWLEDGED.as_millis()).unwrap_or(u32::MAX);
+        sockopt::set_tcp_user_timeout(fd, unacknowledged)?;
+        // Linear instead of exponential backoff at first, to recover quickly from a short cut.
+        SockRef::from(&fd).set_tcp_thin_linear_timeouts(true)?;
+        sockopt::set_socket_keepalive(fd, true)?;
+        sockopt::set_tcp_keepidle(fd, KEEPALIVE_AFTER)?;
+        sockopt::set_tcp_keepintvl(fd, KEEPALIVE_EVERY)?;
+        sockopt::set_tcp_keepcnt(fd, KEEPALIVE_TRIES)?;
+        Ok(Self::new(Medium::Tcp(watched(stream.into())), None))
+    }
+
+    /// Takes over a connected Unix stream and enlarges its send buffer. The default is smaller than
+    /// one replication message, so each send would block halfway.
+    pub(crate) fn unix(stream: StdUnix, peer_user: u32) -> io::Result<Self> {
+        sockopt::set_socket_send_buffer_size(stream.as_fd(), SOCKET_BUFFER)?;
+        Ok(Self::new(
+            Medium::Unix(watched(stream.into())),
+            Some(peer_user),
+        ))
+    }
+
+    /// Takes over rings. `mode` counts only on a runtime that has no poller yet.
+    pub(crate) fn shm(rings: ShmStream, mode: PollMode, peer_user: u32) -> Self {
+        Self::new(Medium::Shm(rings, Poller::for_rings(mode)), Some(peer_user))
+    }
+
+    fn new(medium: Medium, peer_user: Option<u32>) -> Self {
+        let left = AtomicBool::new(false);
+        Self {
+            medium,
+            left,
+            peer_user,
+        }
+    }
+
+    pub(crate) fn transport(&self) -> Transport {
+        match self.medium {
+            Medium::Tcp(_) => Transport::Tcp,
+            Medium::Unix(_) => Transport::Unix,
+            Medium::Shm(..) => Transport::Shm,
+        }
+    }
+
+    /// Whether the peer runs on this machine as the same user, or as root if `or_root`. Root often
+    /// forwards remote connections, so a process with credentials does not set `or_root`.
+    pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
+        let owner = match &self.medium {
+            Medium::Tcp(socket) => same_user::owner(
+                peer_of(socket)?,
+                rustix::net::getsockname(socket)?.try_into()?,
+            )?,
+            _ => self.peer_user,
+        };
+        Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
+    }
+
+    /// The peer's address, for messages.
+    pub(crate) fn describe_peer(&self) -> String {
+        match &self.medium {
+            Medium::Tcp(socket) => match peer_of(socket) {
+                Ok(address) => address.to_string(),
+                Err(_) => "a closed connection".to_owned(),
+            },
+            Medium::Unix(_) => "a Unix socket".to_owned(),
+            Medium::Shm(..) => "shared memory".to_owned(),
+        }
+    }
+
+    /// The socket.
+    #[inline]
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
+        match &self.medium {
+            Medium::Tcp(socket) | Medium::Unix(socket) => socket.as_fd(),
+            Medium::Shm(rings, _) => rings.socket(),
+        }
+    }
+
+    /// Whether the socket may hold bytes for which no event will come.
+    #[inline]
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.load(Ordering::Acquire)
+    }
+
+    /// Whether a read would block, as far as that is known without a system call.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rings().is_some_and(|rings| !rings.has(Awaited::Bytes))
+    }
+
+    /// Reads what is there.
+    #[inline]
+    pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
+        if let Some(rings) = self.rings() {
+            return nonblocking(|| rings.receive(into));
+        }
+        self.left.store(false, Ordering::Release);
+        let moved = nonblocking(|| {
+            rustix::net::recv(self.fd(), &mut *into, RecvFlags::DONTWAIT).map(|(_, len)| len)
+        })?;
+        if moved == Transferred::Bytes(into.len()) {
+            self.left.store(true, Ordering::Release);
+        }
+        Ok(moved)
+    }
+
+    /// Writes what the stream takes.
+    #[inline]
+    pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        nonblocking(|| match &self.medium {
+            Medium::Shm(rings, _) => rings.send(bytes, &[]),
+            _ => rustix::net::send(self.fd(), bytes, flags),
+        })
+    }
+
+    /// Writes what the stream takes of `front` and then `back`, with at most one system call.
+    pub(crate) fn send_both(&self, front: &[u8], back: &[u8]) -> io::Result<Transferred> {
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        let parts = [front, back].map(IoSlice::new);
+        nonblocking(|| match &self.medium {
+            Medium::Shm(rings, _) => rings.send(front, back),
+            _ => rustix::net::sendmsg(self.fd(), &parts, &mut Default::default(), flags),
+        })
+    }
+
+    /// Waits for bytes and reads them. 0: the stream has ended.
+    pub(crate) async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            tokio::task::coop::cooperative(poll_fn(|cx| self.poll_readable(cx))).await?;
+            if let Transferred::Bytes(count) = self.receive(into)? {
+                return Ok(count);
+            }
+        }
+    }
+
+    /// Ready when a read may not block. Only the task that polled last is woken.
+    #[inline]
+    pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.has_left() {
+            ready!(self.poll(cx, Awaited::Bytes))?;
+            let is_socket = self.transport() != Transport::Shm;
+            self.left.store(is_socket, Ordering::Release);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// After a blocked write: ready when a write may not block.
+    pub(crate) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(cx, Awaited::Room)
+    }
+
+    #[inline]
+    fn poll(&self, cx: &mut Context<'_>, what: Awaited) -> Poll<io::Result<()>> {
+        match &self.medium {
+            Medium::Tcp(socket) | Medium::Unix(socket) => socket.poll(cx, what),
+            Medium::Shm(rings, poller) => rings.poll(cx, what, poller.as_deref()).map(Ok),
+        }
+    }
+
+    /// See [`WatchedSocket::unwatch`].
+    pub(crate) fn unwatch(&self) {
+        if let Medium::Tcp(socket) | Medium::Unix(socket) = &self.medium {
+            socket.unwatch();
+        }
+    }
+
+    /// Takes the stream from the runtime, for a worker. Call this on the runtime's one thread.
+    pub(crate) fn leave_runtime(&self) {
+        self.rings()
+            .map_or_else(|| self.unwatch(), ShmStream::leave_runtime);
+    }
+
+    /// Bytes may have arrived on a socket. Not for rings.
+    #[inline]
+    pub(crate) fn note_arrival(&self) {
+        self.left.store(true, Ordering::Release);
+    }
+
+    /// The peer has closed [`Self::fd`]. Reads go on until they find the end.
+    pub(crate) fn note_end(&self) {
+        self.rings()
+            .map_or_else(|| self.note_arrival(), ShmStream::end);
+    }
+
+    /// The rings, if this is shared memory.
+    #[inline]
+    pub(crate) fn rings(&self) -> Option<&ShmStream> {
+        match &self.medium {
+            Medium::Shm(rings, _) => Some(rings),
+            _ => None,
+        }
+    }
+
+    /// Sends nothing more, or ends both directions.
+    pub(crate) fn shutdown(&self, how: Shutdown) {
+        // The peer may have closed before; either way the direction is shut.
+        let _ = SockRef::from(&self.fd()).shutdown(how);
+    }
+}
+
+fn watched(socket: OwnedFd) -> WatchedSocket {
+    WatchedSocket::new(socket, Interest::READABLE | Interest::WRITABLE)
+}
+
+fn peer_of(socket: &WatchedSocket) -> rustix::io::Result<SocketAddr> {
+    rustix::net::getpeername(socket)?
+        .ok_or(Errno::NOTCONN)?
+        .try_into()
+}
+
+#[inline]
+fn nonblocking(
+    mut operation: impl FnMut() -> rustix::io::Result<usize>,
+) -> io::Result<Transferred> {
+    loop {
+        match operation() {
+            Ok(bytes) => return Ok(Transferred::Bytes(bytes)),
+            Err(Errno::AGAIN) => return Ok(Transferred::Blocked),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_ipv4_loopback_addresses_are_one_source() {
+        let source = |text: &str| Source::from(text.parse::<IpAddr>().unwrap());
+        assert_eq!(source("127.0.0.1"), source("127.8.9.1"));
+        assert_eq!(source("127.0.0.1"), source("::ffff:127.0.0.2"));
+        assert_ne!(source("192.0.2.1"), source("192.0.2.2"));
+    }
+}

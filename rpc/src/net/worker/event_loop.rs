@@ -1,0 +1,530 @@
+//! The event loop of a worker: finds the sources that are ready, and gives each a turn.
+//!
+//! While traffic is dense the loop polls. One `epoll_wait` covers all sockets, and the rings that
+//! had traffic lately need no system call.
+//!
+//! # Invariants
+//! 1. A source has at most one turn in a round.
+//! 2. Rings that a source waits for are polled, or their doorbell is armed.
+//! 3. Every socket but the lone one is in epoll. The loop sleeps without polled rings and without a
+//!    lone socket.
+//! 4. A round begins with a check of epoll if the last check is [`EPOLL_MICROS`] old.
+//! 5. A key may be reused while a waker still names it. That only gives a needless turn.
+//! 6. However many clients are ready, timers and other servers wait for [`ROUND_MICROS`] and a few
+//!    groups at most. So a busy server still sends heartbeats. Clients keep their order.
+
+use std::io;
+use std::mem::{MaybeUninit, replace, take};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use ramkeep_memory::Awaited;
+use ramkeep_wire::Micros;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+use rustix::time::Timespec;
+use slab::Slab;
+
+use super::alarm::LoopAlarm;
+use super::inbox::{LoopInbox, LoopMessage};
+use super::{EventSource, NextTurn};
+use crate::net::clock;
+use crate::net::polling::{MAX_EMPTY_LOOKS, Pace, PollMode, pause};
+use crate::net::transport::socket::Socket;
+use crate::net::transport::stream::Stream;
+use crate::protocol::service::PrefetchStep;
+use crate::protocol::wake::Wake;
+
+/// Time between two checks of epoll while no socket in it has traffic, in microseconds.
+const EPOLL_MICROS: u64 = 50;
+/// After traffic on a socket, every look checks epoll for this many microseconds.
+const SOCKETS_HOT_MICROS: u64 = 200;
+/// A round is cut short after this many microseconds. Its rest begins the next one.
+const ROUND_MICROS: u64 = 10_000;
+/// The same after this many bytes from clients: less than a connection sends in a turn. Otherwise many
+/// writers outrun replication, and the worker does little but refuse their writes.
+const ROUND_BYTES: usize = 128 << 10;
+/// A socket is *lone* after this many arrivals in a row without a sleep. It is then read directly.
+const ARRIVALS_ALONE: u32 = 16;
+/// Sockets that one check of epoll reports.
+const MAX_EVENTS: usize = 256;
+/// Checks in a row, so that the event of a server does not wait behind those of all clients.
+const MAX_CHECKS: usize = 16;
+/// Sources that take each step of their turns together. The code of a step then stays in the cache,
+/// and their lookups wait for memory at the same time. Each may borrow buffers meanwhile.
+const GROUP: usize = 8;
+/// The key of the loop's own descriptors, which only end its sleep.
+const NO_SOURCE: usize = usize::MAX;
+const ARRIVALS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventFlags::ET);
+
+/// A source, and what the loop knows of it.
+struct LoopEntry {
+    source: Box<dyn EventSource>,
+    wake: Wake,
+    next: NextTurn,
+    /// Empty looks at its rings or its lone socket since its last turn.
+    empty_looks: u32,
+    has_rings: bool,
+    is_client: bool,
+    is_ready: bool,
+    is_polled: bool,
+    is_woken: bool,
+    /// Epoll has reported the socket, which has no rings, since the last turn.
+    has_event: bool,
+    /// Epoll has reported the end of the socket.
+    has_ended: bool,
+    /// Epoll reports room too. A Unix socket does so after each read of its peer.
+    reports_room: bool,
+}
+
+impl LoopEntry {
+    fn stream(&self) -> Option<&Stream> {
+        self.source.socket().map(Socket::stream)
+    }
+
+    #[inline]
+    fn make_ready(&mut self, key: usize, ready: &mut Vec<usize>) {
+        if !replace(&mut self.is_ready, true) {
+            ready.push(key);
+        }
+    }
+
+    /// Whether the rings have what the source waits for. If `arms`, the peer is asked to ring.
+    #[inline]
+    fn look_at_rings(&self, arms: bool) -> bool {
+        let rings = self.stream().and_then(Stream::rings);
+        let (Some(rings), NextTurn::When { bytes, room }) = (rings, self.next) else {
+            return false;
+        };
+        let mut awaited = bytes
+            .then_some(Awaited::Bytes)
+            .into_iter()
+            .chain(room.then_some(Awaited::Room));
+        match arms {
+            true => rings.arm(awaited),
+            false => awaited.any(|what| rings.has(what)),
+        }
+    }
+}
+
+/// The state of one worker.
+pub(super) struct EventLoop {
+    entries: Slab<LoopEntry>,
+    /// The keys of the sources that have a turn in the next round.
+    ready: Vec<usize>,
+    /// The last round was cut short.
+    was_cut: bool,
+    /// The keys of the sources whose rings are polled.
+    polled: Vec<usize>,
+    /// The socket that received last, and how often in a row.
+    arrivals: (usize, u32),
+    lone: Option<usize>,
+    /// Bytes that were received in this round.
+    received: usize,
+    epoll: OwnedFd,
+    next_epoll: u64,
+    sockets_hot_until: u64,
+    /// The keys of the sources that wait for a time, and a time that is no later than theirs.
+    timed: Vec<usize>,
+    first_due: Micros,
+    alarm: LoopAlarm,
+    inbox: Arc<LoopInbox>,
+    messages: Vec<LoopMessage>,
+}
+
+impl EventLoop {
+    pub(super) fn new(inbox: Arc<LoopInbox>) -> io::Result<Self> {
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let alarm = LoopAlarm::new()?;
+        for own in [&alarm.fd, &inbox.bell] {
+            epoll::add(&epoll, own, event_data(NO_SOURCE), ARRIVALS)?;
+        }
+        Ok(Self {
+            entries: Slab::new(),
+            ready: Vec::new(),
+            was_cut: false,
+            polled: Vec::new(),
+            arrivals: (NO_SOURCE, 0),
+            lone: None,
+            received: 0,
+            epoll,
+            next_epoll: 0,
+            sockets_hot_until: 0,
+            timed: Vec::new(),
+            first_due: Micros::NEVER,
+            alarm,
+            inbox,
+            messages: Vec::new(),
+        })
+    }
+
+    /// Runs until [`LoopMessage::Stop`].
+    pub(super) fn run(mut self, mode: PollMode) {
+        let mut now = clock::now();
+        let (mut pace, mut round) = (Pace::new(mode, now), Vec::new());
+        while !self.inbox.has_mail() || self.read_mail() {
+            self.look(now, pace.keeps_on(now));
+            if self.ready.is_empty() {
+                match pace.keeps_on(now) {
+                    true => pause(),
+                    false => self.sleep(),
+                }
+                now = clock::now();
+                continue;
+            }
+            pace.traffic(now);
+            self.run_round(&mut round, now.0 + ROUND_MICROS);
+            now = clock::now();
+            pace.start(now);
+            pace.weigh(self.polled.len(), take(&mut self.received));
+        }
+    }
+
+    /// Gives the ready sources their turns, until the microsecond `until`. `round` is empty.
+    #[inline]
+    fn run_round(&mut self, round: &mut Vec<usize>, until: u64) {
+        std::mem::swap(round, &mut self.ready);
+        // Some client has its turn in each round.
+        let mut at_least = 0;
+        if take(&mut self.was_cut) {
+            let is_client = |key: &usize| self.entries[*key].is_client;
+            round.sort_by_key(is_client);
+            at_least = round.partition_point(|key| !is_client(key));
+        }
+        let (mut done, mut of_clients) = (0, 0);
+        while done < round.len() {
+            let keys = self.receive_group(&round[done..], &mut of_clients);
+            done += keys.len();
+            let is_long = self.give_turns(keys).0 >= until || of_clients >= ROUND_BYTES;
+            if is_long && done > at_least {
+                self.ready.splice(..0, round[done..].iter().copied());
+                self.was_cut = true;
+                break;
+            }
+        }
+        round.clear();
+    }
+
+    /// Returns false if the loop is to end.
+    fn read_mail(&mut self) -> bool {
+        let mut messages = take(&mut self.messages);
+        self.inbox.take(&mut messages);
+        for message in messages.drain(..) {
+            let key = match message {
+                LoopMessage::Add(source, wake) => self.add(source, wake),
+                LoopMessage::Woken(key) => key,
+                LoopMessage::Stop => return false,
+            };
+            if let Some(entry) = self.entries.get_mut(key) {
+                entry.is_woken = true;
+                entry.make_ready(key, &mut self.ready);
+            }
+        }
+        self.messages = messages;
+        true
+    }
+
+    fn add(&mut self, source: Box<dyn EventSource>, wake: Wake) -> usize {
+        wake.forward_to(self.inbox.waker(self.entries.vacant_key()));
+        let key = self.entries.insert(LoopEntry {
+            has_rings: (source.socket()).is_some_and(|socket| socket.stream().rings().is_some()),
+            is_client: source.is_client(),
+            source,
+            wake,
+            next: NextTurn::Soon,
+            empty_looks: 0,
+            is_ready: false,
+            is_polled: false,
+            is_woken: false,
+            has_event: false,
+            has_ended: false,
+            reports_room: false,
+        });
+        self.watch(key);
+        key
+    }
+
+    /// Puts a source's socket into epoll, which then reports what has arrived before.
+    fn watch(&mut self, key: usize) {
+        let entry = &mut self.entries[key];
+        let Some(stream) = entry.stream() else { return };
+        let mut flags = ARRIVALS;
+        flags.set(EventFlags::OUT, entry.reports_room);
+        if let Err(error) = epoll::add(&self.epoll, stream.fd(), event_data(key), flags) {
+            tracing::warn!(%error, "closed a connection that the system cannot watch");
+            stream.shutdown(std::net::Shutdown::Both);
+            entry.has_ended = true;
+            entry.make_ready(key, &mut self.ready);
+        }
+    }
+
+    /// Stops watching a source's socket, in epoll or as the lone one.
+    fn unwatch(&mut self, key: usize) {
+        self.lone.take_if(|lone| *lone == key);
+        if let Some(stream) = self.entries[key].stream() {
+            // It may not be there.
+            let _ = epoll::delete(&self.epoll, stream.fd());
+        }
+    }
+
+    /// Finds the sources that are ready, without waiting.
+    #[inline]
+    fn look(&mut self, now: Micros, polls: bool) {
+        self.look_at_rings(false);
+        if self.ready.is_empty() || now.0 >= self.next_epoll {
+            self.look_at_lone();
+        }
+        let is_hot = polls && now.0 < self.sockets_hot_until && self.ready.is_empty();
+        if is_hot || now.0 >= self.next_epoll {
+            (0..MAX_CHECKS).find(|_| self.check_epoll(Some(&Timespec::default())) < MAX_EVENTS);
+        }
+        self.ring_timers(now);
+    }
+
+    /// Looks at each polled ring once. Idle rings get a doorbell instead, and all do if `sleeps`.
+    #[inline]
+    fn look_at_rings(&mut self, sleeps: bool) {
+        self.polled.retain(|&key| {
+            let entry = &mut self.entries[key];
+            if entry.is_ready && !sleeps {
+                return true;
+            }
+            entry.empty_looks += 1;
+            entry.is_polled = !sleeps && entry.empty_looks < MAX_EMPTY_LOOKS;
+            if entry.look_at_rings(!entry.is_polled) {
+                entry.make_ready(key, &mut self.ready);
+            }
+            entry.is_polled
+        });
+    }
+
+    #[inline]
+    fn look_at_lone(&mut self) {
+        let Some(key) = self.lone else { return };
+        let entry = &mut self.entries[key];
+        entry.stream().inspect(|stream| stream.note_arrival());
+        entry.empty_looks += 1;
+        if let Some(bytes) = entry.source.receive() {
+            self.received += bytes;
+            entry.make_ready(key, &mut self.ready);
+        } else if entry.empty_looks >= MAX_EMPTY_LOOKS {
+            self.forget_arrivals();
+        }
+    }
+
+    /// Counts an arrival on a socket in epoll, which may make the socket the lone one.
+    #[inline]
+    fn count_arrival(&mut self, key: usize) {
+        if self.arrivals.0 != key {
+            self.forget_arrivals();
+        }
+        self.arrivals = (key, self.arrivals.1.saturating_add(1));
+        if self.arrivals.1 >= ARRIVALS_ALONE && !self.entries[key].reports_room {
+            self.unwatch(key);
+            self.lone = Some(key);
+        }
+    }
+
+    #[inline]
+    fn forget_arrivals(&mut self) {
+        self.arrivals.1 = 0;
+        if let Some(key) = self.lone.take() {
+            self.watch(key);
+        }
+    }
+
+    /// Returns the number of events.
+    fn check_epoll(&mut self, timeout: Option<&Timespec>) -> usize {
+        let mut room = [MaybeUninit::uninit(); MAX_EVENTS];
+        // Only a signal makes this fail.
+        let (events, _) = epoll::wait(&self.epoll, &mut room, timeout).unwrap_or_default();
+        let now = clock::now();
+        self.next_epoll = now.0 + EPOLL_MICROS;
+        for &Event { flags, data, .. } in &*events {
+            let key = data.u64() as usize;
+            let Some(entry) = self.entries.get_mut(key) else {
+                continue;
+            };
+            entry.has_ended |= !(EventFlags::IN | EventFlags::OUT).contains(flags);
+            entry.make_ready(key, &mut self.ready);
+            if !entry.has_rings {
+                entry.has_event = true;
+                entry.stream().inspect(|stream| stream.note_arrival());
+                self.sockets_hot_until = now.0 + SOCKETS_HOT_MICROS;
+            }
+        }
+        // The timer's one event may have been among these.
+        self.ring_timers(now);
+        events.len()
+    }
+
+    #[inline]
+    fn ring_timers(&mut self, now: Micros) {
+        if now < self.first_due {
+            return;
+        }
+        self.first_due = Micros::NEVER;
+        for &key in &self.timed {
+            let entry = &mut self.entries[key];
+            match entry.next {
+                NextTurn::At(due) if due > now => self.first_due = self.first_due.min(due),
+                _ => entry.make_ready(key, &mut self.ready),
+            }
+        }
+    }
+
+    /// Arms all doorbells, and waits for an event, a message or the alarm.
+    fn sleep(&mut self) {
+        self.forget_arrivals();
+        self.look_at_rings(true);
+        if self.ready.is_empty() && self.inbox.set_sleeping(true) {
+            self.alarm.set(self.first_due);
+            self.check_epoll(None);
+            self.inbox.set_sleeping(false);
+        }
+    }
+
+    /// Begins the turns of the first of `keys`, and returns these. Adds up the bytes of clients.
+    #[inline]
+    fn receive_group<'k>(&mut self, keys: &'k [usize], of_clients: &mut usize) -> &'k [usize] {
+        for (&key, count) in keys.iter().zip(1..) {
+            let entry = &mut self.entries[key];
+            let came = entry.source.receive();
+            self.received += came.unwrap_or(0);
+            *of_clients += came.filter(|_| entry.is_client).unwrap_or(0);
+            if take(&mut entry.has_event) && came.is_some() {
+                self.count_arrival(key);
+            }
+            if count == GROUP || *of_clients >= ROUND_BYTES {
+                return &keys[..count];
+            }
+        }
+        keys
+    }
+
+    /// Completes the turns of a group. Returns when its handling began.
+    #[inline]
+    fn give_turns(&mut self, keys: &[usize]) -> Micros {
+        if keys.len() > 1 {
+            for step in [PrefetchStep::Index, PrefetchStep::Data] {
+                keys.iter()
+                    .for_each(|key| self.entries[*key].source.prefetch(step));
+            }
+        }
+        let now = clock::now();
+        for &key in keys {
+            let entry = &mut self.entries[key];
+            let is_woken = take(&mut entry.is_woken) && entry.wake.take();
+            entry.source.handle(now, is_woken);
+        }
+        for &key in keys {
+            self.finish_turn(key, now);
+        }
+        now
+    }
+
+    #[inline]
+    fn finish_turn(&mut self, key: usize, now: Micros) {
+        let entry = &mut self.entries[key];
+        entry.next = entry.source.finish(now);
+        (entry.is_ready, entry.empty_looks) = (false, 0);
+        if entry.has_ended {
+            // The end of a stream gives one event, also if bytes lie before it.
+            entry.stream().inspect(|stream| stream.note_end());
+        }
+        match entry.next {
+            NextTurn::Soon => entry.make_ready(key, &mut self.ready),
+            NextTurn::When { bytes, room } => self.await_stream(key, bytes, room),
+            NextTurn::At(due) => {
+                self.first_due = self.first_due.min(due);
+                if !self.timed.contains(&key) {
+                    self.timed.push(key);
+                }
+            }
+            NextTurn::Never => {
+                self.unwatch(key);
+                self.polled.retain(|other| *other != key);
+                self.timed.retain(|other| *other != key);
+                self.entries.remove(key).source.leave();
+            }
+        }
+    }
+
+    #[inline]
+    fn await_stream(&mut self, key: usize, bytes: bool, room: bool) {
+        let entry = &mut self.entries[key];
+        if bytes && entry.source.socket().is_some_and(Socket::has_left) {
+            entry.make_ready(key, &mut self.ready);
+        }
+        if entry.has_rings {
+            if !replace(&mut entry.is_polled, true) {
+                self.polled.push(key);
+            }
+        } else if replace(&mut entry.reports_room, room) != room {
+            self.unwatch(key);
+            self.watch(key);
+        }
+    }
+}
+
+fn event_data(key: usize) -> EventData {
+    EventData::new_u64(key as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::net::worker::RepeatedCall;
+
+    /// Is always ready, and reports its turns. The first hundred are clients.
+    struct EagerSource {
+        key: usize,
+        bytes: usize,
+        turns: mpsc::Sender<usize>,
+    }
+
+    impl EventSource for EagerSource {
+        fn is_client(&self) -> bool {
+            self.key < 100
+        }
+
+        fn receive(&mut self) -> Option<usize> {
+            Some(self.bytes)
+        }
+
+        fn handle(&mut self, _: Micros, _: bool) {
+            self.turns.send(self.key).unwrap();
+        }
+
+        fn finish(&mut self, _: Micros) -> NextTurn {
+            NextTurn::Soon
+        }
+    }
+
+    #[test]
+    fn after_a_long_round_the_cluster_goes_first_and_clients_go_on_in_order() {
+        for (until, bytes, n) in [(0, 1, GROUP), (u64::MAX, ROUND_BYTES / 2, 2)] {
+            let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
+            let (turns, taken) = mpsc::channel();
+            for (key, turns) in vec![turns; 108].into_iter().enumerate() {
+                events.add(Box::new(EagerSource { key, bytes, turns }), Wake::new());
+                events.entries[key].make_ready(key, &mut events.ready);
+            }
+            (0..3).for_each(|_| events.run_round(&mut Vec::new(), until));
+            let expected = [0..n, 100..108, n..2 * n, 100..108, 2 * n..3 * n];
+            assert!(taken.try_iter().eq(expected.into_iter().flatten()));
+        }
+    }
+
+    #[test]
+    fn a_timer_that_rings_between_the_clock_and_the_check_of_epoll_is_not_lost() {
+        let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
+        let (call, due) = (|| Some(Micros(2)), None);
+        let key = events.add(Box::new(RepeatedCall { call, due }), Wake::new());
+        events.give_turns(&[key]);
+        events.alarm.set(events.first_due);
+        events.look(Micros(1), false);
+        assert_eq!(events.ready, [key]);
+    }
+}

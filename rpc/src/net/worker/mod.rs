@@ -1,0 +1,74 @@
+//! Worker threads. Each runs one event loop for its accepted connections, outbound connections and
+//! timers (`docs/design/network.md`).
+
+mod alarm;
+mod event_loop;
+mod inbox;
+mod pool;
+
+use ramkeep_wire::Micros;
+
+use crate::net::transport::socket::Socket;
+use crate::protocol::service::PrefetchStep;
+
+pub use pool::{WorkerHandle, WorkerPool};
+
+/// An accepted or outbound connection, or a timer. Its turn has these steps, none of which may block. The loop
+/// takes each step for a group of sources before it begins the next.
+pub(crate) trait EventSource: Send {
+    /// The socket that the loop watches; always the same.
+    fn socket(&self) -> Option<&Socket> {
+        None
+    }
+
+    /// Whether it is a client's connection. Other sources go first when clients are a burden.
+    fn is_client(&self) -> bool {
+        false
+    }
+
+    /// Reads ahead of [`Self::handle`]. Returns how many bytes came, or 0 for their end.
+    fn receive(&mut self) -> Option<usize> {
+        None
+    }
+
+    /// See [`crate::Session::prefetch`].
+    fn prefetch(&mut self, _step: PrefetchStep) {}
+
+    /// Does the work. `now` was read after [`Self::receive`].
+    fn handle(&mut self, now: Micros, is_woken: bool);
+
+    /// Sends, and says when the next turn is due. A wake always gives a turn.
+    fn finish(&mut self, now: Micros) -> NextTurn;
+
+    /// Called after [`NextTurn::Never`], when the loop no longer watches the socket.
+    fn leave(self: Box<Self>) {}
+}
+
+/// When a source wants its next turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextTurn {
+    /// After the other sources that are ready.
+    Soon,
+    /// When the socket has bytes or room, as far as these are asked for.
+    When { bytes: bool, room: bool },
+    /// At this time, or within the millisecond after it.
+    At(Micros),
+    /// The source has ended.
+    Never,
+}
+
+/// A function that returns when to call it again.
+struct RepeatedCall<F> {
+    call: F,
+    due: Option<Micros>,
+}
+
+impl<F: FnMut() -> Option<Micros> + Send> EventSource for RepeatedCall<F> {
+    fn handle(&mut self, _: Micros, _: bool) {
+        self.due = (self.call)();
+    }
+
+    fn finish(&mut self, _: Micros) -> NextTurn {
+        self.due.map_or(NextTurn::Never, NextTurn::At)
+    }
+}

@@ -1,0 +1,190 @@
+//! The states of a handshake: one type for each, holding the messages exchanged so far.
+
+use ramkeep_wire::envelope::{Header, Kind};
+use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey, Side, Welcome, mac};
+use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
+use subtle::ConstantTimeEq;
+
+use super::refusing::{HelloError, append, append_naming, refuse};
+use crate::mutants;
+use crate::protocol::identity::{Apart, Identity, PartyInCluster as One, is_for, may_meet};
+
+/// Where a handshake is.
+#[derive(Debug)]
+pub(super) enum HandshakeState {
+    AwaitHello(AwaitHello),
+    AwaitWelcome(AwaitWelcome),
+    AwaitProof(AwaitProof),
+    /// A connection is open, or refused.
+    Ended,
+}
+
+/// What follows from an envelope.
+pub(super) enum HandshakeStep {
+    Await(HandshakeState),
+    Open {
+        peer: Party,
+        local: Party,
+        cluster: ClusterId,
+        version: ProtocolVersion,
+    },
+}
+
+impl HandshakeState {
+    /// The kind of envelope that comes next.
+    pub(super) fn expects(&self) -> Kind {
+        match self {
+            Self::AwaitHello(_) => Kind::Hello,
+            Self::AwaitWelcome(_) => Kind::Welcome,
+            Self::AwaitProof(_) => Kind::Proof,
+            Self::Ended => panic!("a handshake that has ended was given more bytes"),
+        }
+    }
+}
+
+/// The accepting side, before the first message.
+#[derive(Debug)]
+pub(super) struct AwaitHello {
+    pub(super) identity: Identity,
+    pub(super) nonce: [u8; 16],
+}
+
+impl AwaitHello {
+    pub(super) fn handle(
+        self,
+        header: &Header,
+        hello: Hello,
+        out: &mut Vec<u8>,
+    ) -> Result<HandshakeStep, HelloError> {
+        // Read once: the process may enlist between two reads.
+        let (local, cluster) = (self.identity.party(), self.identity.cluster());
+        if header.from != hello.from || header.to != hello.to {
+            return refuse(Refusal::Malformed("hello unlike its header".to_owned()));
+        }
+        let accepting = One {
+            party: local,
+            cluster,
+        };
+        match may_meet(connecting(&hello), accepting) {
+            Err(Apart::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
+            Err(apart) => return refuse(apart.refusal(cluster)),
+            Ok(()) => {}
+        }
+        if !is_for(local, hello.to) {
+            return refuse(Refusal::Party(local));
+        }
+        let key = self.identity.key().cloned();
+        let mut welcome = Welcome {
+            cluster,
+            party: local,
+            nonce: self.nonce,
+            mac: [0; 32],
+        };
+        let theirs = named_by(header, self.identity.newest());
+        let ours = match theirs {
+            ProtocolVersion::V12 => theirs,
+            _ => self.identity.newest(),
+        };
+        let versions = [theirs, ours];
+        welcome.mac = mac(key.as_ref(), Side::Accepting, (&hello, &welcome), versions);
+        append_naming(out, Kind::Welcome, (local, hello.from), ours, &welcome);
+        let state = AwaitProof {
+            key,
+            hello,
+            welcome,
+            versions,
+        };
+        Ok(HandshakeStep::Await(HandshakeState::AwaitProof(state)))
+    }
+}
+
+/// The connecting side, which has said hello.
+#[derive(Debug)]
+pub(super) struct AwaitWelcome {
+    pub(super) key: Option<SharedKey>,
+    pub(super) hello: Hello,
+    /// The version that the hello named.
+    pub(super) ours: ProtocolVersion,
+}
+
+impl AwaitWelcome {
+    pub(super) fn handle(
+        self,
+        header: &Header,
+        welcome: &Welcome,
+        out: &mut Vec<u8>,
+    ) -> Result<HandshakeStep, HelloError> {
+        let Self { key, hello, ours } = self;
+        let theirs = named_by(header, ours);
+        let expected = |side| mac(key.as_ref(), side, (&hello, welcome), [ours, theirs]);
+        if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
+            return refuse(Refusal::Key);
+        }
+        let accepting = One {
+            party: welcome.party,
+            cluster: welcome.cluster,
+        };
+        if let Err(apart) = may_meet(connecting(&hello), accepting) {
+            return refuse(apart.refusal(hello.cluster));
+        }
+        if !is_for(welcome.party, hello.to) {
+            return refuse(Refusal::Party(welcome.party));
+        }
+        let proof = Proof {
+            mac: expected(Side::Connecting),
+        };
+        append(out, Kind::Proof, hello.from, hello.to, &proof);
+        Ok(HandshakeStep::Open {
+            peer: welcome.party,
+            local: hello.from,
+            cluster: welcome.cluster,
+            version: theirs,
+        })
+    }
+}
+
+/// The accepting side, which has said welcome.
+#[derive(Debug)]
+pub(super) struct AwaitProof {
+    key: Option<SharedKey>,
+    hello: Hello,
+    welcome: Welcome,
+    /// The versions that the two named.
+    versions: [ProtocolVersion; 2],
+}
+
+impl AwaitProof {
+    pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
+        let (hello, welcome, versions) = (&self.hello, &self.welcome, self.versions);
+        let expected = mac(
+            self.key.as_ref(),
+            Side::Connecting,
+            (hello, welcome),
+            versions,
+        );
+        if !bool::from(expected.ct_eq(&proof.mac)) {
+            return refuse(Refusal::Key);
+        }
+        Ok(HandshakeStep::Open {
+            peer: hello.from,
+            local: welcome.party,
+            cluster: hello.cluster,
+            version: versions[0],
+        })
+    }
+}
+
+/// The version in the header of a hello or welcome, as a side that speaks `ours` reads it.
+fn named_by(header: &Header, ours: ProtocolVersion) -> ProtocolVersion {
+    match ours {
+        ProtocolVersion::V12 => ours,
+        _ => ProtocolVersion::from_correlation(header.correlation),
+    }
+}
+
+fn connecting(hello: &Hello) -> One {
+    One {
+        party: hello.from,
+        cluster: hello.cluster,
+    }
+}
