@@ -74,7 +74,7 @@ enum CallSlot {
     Answered(Kind, Vec<u8>),
 }
 
-/// A call's place in the table, given back when dropped.
+/// A call's slot in the table, given back when dropped.
 struct CallGuard<'a> {
     inner: &'a CallerState,
     correlation: u64,

@@ -43,7 +43,7 @@ const HALF_CLOSED_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct Connection {
     socket: Socket,
     shared: Arc<ListenerState>,
-    place: ConnectionPermit,
+    permit: ConnectionPermit,
     received: ReceiveBuffer,
     /// Bytes were received that no session has seen.
     unseen: bool,
@@ -97,7 +97,7 @@ impl Connection {
         number: u64,
         shared: Arc<ListenerState>,
         worker: WorkerHandle,
-        place: ConnectionPermit,
+        permit: ConnectionPermit,
     ) {
         let socket = match socket.watch() {
             Ok(stream) => Socket::from(stream),
@@ -112,8 +112,8 @@ impl Connection {
         };
         let address = socket.stream().describe_peer();
         let opened = tokio::select! {
-            opened = Self::open(&socket, &shared, &place, &address) => opened,
-            () = place.evicted() => None,
+            opened = Self::open(&socket, &shared, &permit, &address) => opened,
+            () = permit.evicted() => None,
         };
         if let Some(opened) = opened {
             let peer = Peer {
@@ -124,8 +124,8 @@ impl Connection {
                 address,
                 number,
             };
-            let wake = place.wake.clone();
-            worker.add(Self::new(socket, shared, place, peer, &opened.rest), wake);
+            let wake = permit.wake.clone();
+            worker.add(Self::new(socket, shared, permit, peer, &opened.rest), wake);
         }
     }
 
@@ -133,11 +133,11 @@ impl Connection {
     async fn open(
         socket: &Socket,
         shared: &ListenerState,
-        place: &ConnectionPermit,
+        permit: &ConnectionPermit,
         address: &str,
     ) -> Option<Opened> {
         match handshake::accept(socket, &shared.identity).await {
-            Ok(opened) if place.prove(clock::now(), &opened) => return Some(opened),
+            Ok(opened) if permit.prove(clock::now(), &opened) => return Some(opened),
             Ok(opened) => {
                 let refusal = refusal_envelope(&Refusal::Busy, opened.local, opened.peer);
                 // Best effort: else the peer sees it closed.
@@ -158,7 +158,7 @@ impl Connection {
     fn new(
         socket: Socket,
         shared: Arc<ListenerState>,
-        place: ConnectionPermit,
+        permit: ConnectionPermit,
         peer: Peer,
         first: &[u8],
     ) -> Self {
@@ -166,11 +166,11 @@ impl Connection {
         let is_served = !matches!(role, Role::Server | Role::Coordinator);
         Self {
             socket,
-            dispatch: Dispatch::new(shared.router.clone(), peer, place.wake.clone()),
+            dispatch: Dispatch::new(shared.router.clone(), peer, permit.wake.clone()),
             // The first turn checks the peer again if any name was ever blocked.
             admitted: 0,
-            unread: is_served.then(|| Unread::new(&place)),
-            place,
+            unread: is_served.then(|| Unread::new(&permit)),
+            permit,
             unseen: !first.is_empty(),
             received: ReceiveBuffer::new(first),
             moved: false,
@@ -215,7 +215,7 @@ impl Connection {
         if self.shared.stopping.load(Ordering::Acquire) {
             return Err(CloseReason::Stopping);
         }
-        if self.place.is_evicted() {
+        if self.permit.is_evicted() {
             return Err(CloseReason::Evicted);
         }
         self.admit()?;
@@ -241,7 +241,7 @@ impl Connection {
     /// Frees the receive buffer of a connection that takes no more requests.
     fn drop_requests(&mut self) {
         self.received = ReceiveBuffer::default();
-        self.place.set_unhandled(0);
+        self.permit.set_unhandled(0);
     }
 
     /// Replies that are held count, too: they take memory like others.
@@ -271,7 +271,7 @@ impl Connection {
             self.count_unread();
             let by = by.min(self.shared.stop_by());
             let is_done = !self.dispatch.holds() && self.out.unsent() == 0;
-            let is_cut = self.place.is_evicted() && (!self.dispatch.holds() || !self.may_read());
+            let is_cut = self.permit.is_evicted() && (!self.dispatch.holds() || !self.may_read());
             if is_done || is_cut || now >= by {
                 return;
             }
@@ -347,13 +347,13 @@ impl EventSource for Connection {
         self.step(Self::flush);
         let moved = std::mem::take(&mut self.moved);
         if moved {
-            self.place.use_at(now);
+            self.permit.use_at(now);
         }
         self.count_unread();
         self.out.rest();
         self.received.shrink();
-        self.place.set_unhandled(self.received.pinned());
-        if self.ending.is_some() || self.place.is_evicted() {
+        self.permit.set_unhandled(self.received.pinned());
+        if self.ending.is_some() || self.permit.is_evicted() {
             return NextTurn::Never;
         }
         let (reads, left) = (self.may_read(), self.dispatch.left());

@@ -291,7 +291,7 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 
 impl Accept {
     fn give(&self, socket: Unwatched, source: Source) {
-        let Some(place) = self.place(&socket, source) else {
+        let Some(permit) = self.permit(&socket, source) else {
             let party = self.shared.identity.party();
             // Best effort: a new socket takes these few bytes, or the peer sees it closed.
             let _ = socket.send(&refusal_envelope(&Refusal::Busy, party, Party::NONE));
@@ -303,18 +303,18 @@ impl Accept {
         let on = worker.clone();
         worker
             .runtime
-            .spawn(Connection::serve(socket, turn as u64, shared, on, place));
+            .spawn(Connection::serve(socket, turn as u64, shared, on, permit));
     }
 
-    /// A permit for the new connection, if places and file descriptors allow it.
-    fn place(&self, socket: &Unwatched, source: Source) -> Option<ConnectionPermit> {
+    /// A permit for the new connection, if slots and file descriptors allow it.
+    fn permit(&self, socket: &Unwatched, source: Source) -> Option<ConnectionPermit> {
         let most = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let kept = FILES_KEPT.min(most / 8);
         // The system gives each file the lowest number that is free.
         let left = most.saturating_sub(socket.as_fd().as_raw_fd().unsigned_abs().into());
         let are_scarce = left <= 2 * kept;
         (left > kept)
-            .then(|| ListenerState::place(&self.shared, clock::now(), source, are_scarce))?
+            .then(|| ListenerState::permit(&self.shared, clock::now(), source, are_scarce))?
     }
 }
 

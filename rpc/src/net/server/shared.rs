@@ -11,7 +11,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::limits::{MAX_UNHANDLED, MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
 use tokio::sync::Notify;
 
-use super::slots::{PlaceId, Places, Tenant, Use};
+use super::slots::{ConnectionSlots, SlotId, SlotUsage, Tenant};
 use crate::net::clock;
 use crate::net::transport::stream::Source;
 use crate::protocol::hello::Opened;
@@ -32,7 +32,7 @@ pub(super) struct ListenerState {
     pub(super) stopping: AtomicBool,
     /// When a connection must be closed, once stopping.
     stop_by: Mutex<Micros>,
-    places: Mutex<Places>,
+    slots: Mutex<ConnectionSlots>,
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
@@ -40,28 +40,28 @@ pub(super) struct ListenerState {
     unhandled: AtomicUsize,
 }
 
-/// A connection's place among those open, given back when dropped.
+/// A connection's slot among those open, given back when dropped.
 pub(super) struct ConnectionPermit {
     shared: Arc<ListenerState>,
-    id: PlaceId,
-    used: Arc<Use>,
+    id: SlotId,
+    used: Arc<SlotUsage>,
     pub(super) wake: Wake,
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.set_unhandled(0);
-        self.shared.places.lock().give_back(self.id);
+        self.shared.slots.lock().give_back(self.id);
         self.shared.changed.notify_waiters();
     }
 }
 
 impl ConnectionPermit {
-    /// Records the authenticated peer. False: there is no place for the peer.
+    /// Records the authenticated peer. False: there is no slot for the peer.
     pub(super) fn prove(&self, now: Micros, opened: &Opened) -> bool {
         let tenant = Tenant::new(opened.role(), &opened.proved);
         self.use_at(now);
-        self.shared.places.lock().prove(self.id, now, tenant)
+        self.shared.slots.lock().prove(self.id, now, tenant)
     }
 
     /// Something was sent or received.
@@ -82,8 +82,8 @@ impl ConnectionPermit {
         let more = bytes.wrapping_sub(had);
         let before = self.shared.unhandled.fetch_add(more, Ordering::Relaxed);
         if bytes > had && before + more > MAX_UNHANDLED {
-            let mut places = self.shared.places.lock();
-            places.evict_unhandled(clock::now(), self.id, before + more);
+            let mut slots = self.shared.slots.lock();
+            slots.evict_unhandled(clock::now(), self.id, before + more);
         }
     }
 
@@ -107,16 +107,16 @@ impl ConnectionPermit {
 /// One client's share of the listener's unread bytes.
 pub(super) struct Unread {
     shared: Arc<ListenerState>,
-    used: Arc<Use>,
+    used: Arc<SlotUsage>,
     bytes: usize,
 }
 
 impl Unread {
     /// Starts at zero.
-    pub(super) fn new(place: &ConnectionPermit) -> Self {
+    pub(super) fn new(permit: &ConnectionPermit) -> Self {
         Self {
-            shared: place.shared.clone(),
-            used: place.used.clone(),
+            shared: permit.shared.clone(),
+            used: permit.used.clone(),
             bytes: 0,
         }
     }
@@ -163,23 +163,23 @@ impl ListenerState {
             router: Arc::new(router),
             stopping: AtomicBool::new(false),
             stop_by: Mutex::new(Micros::NEVER),
-            places: Mutex::default(),
+            slots: Mutex::default(),
             changed: Notify::new(),
             unread: AtomicUsize::new(0),
             unhandled: AtomicUsize::new(0),
         })
     }
 
-    /// A permit for a connection that was just accepted; see [`Places::take`].
-    pub(super) fn place(
+    /// A permit for a connection that was just accepted; see [`ConnectionSlots::take`].
+    pub(super) fn permit(
         shared: &Arc<Self>,
         now: Micros,
         source: Source,
         are_scarce: bool,
     ) -> Option<ConnectionPermit> {
         let wake = Wake::new();
-        let mut places = shared.places.lock();
-        let (id, used) = places.take(now, source, &wake, are_scarce)?;
+        let mut slots = shared.slots.lock();
+        let (id, used) = slots.take(now, source, &wake, are_scarce)?;
         Some(ConnectionPermit {
             shared: shared.clone(),
             id,
@@ -194,7 +194,7 @@ impl ListenerState {
             true => STALLED_AT_WORST,
             false => STALLED,
         };
-        self.places.lock().evict_stalled(now, patience);
+        self.slots.lock().evict_stalled(now, patience);
     }
 
     pub(super) fn stop_by(&self) -> Micros {
@@ -209,7 +209,7 @@ impl ListenerState {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if !self.places.lock().wake_all() {
+            if !self.slots.lock().wake_all() {
                 return;
             }
             changed.await;

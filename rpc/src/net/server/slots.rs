@@ -1,15 +1,15 @@
-//! Limits the number of connections, and chooses which one to evict. Each connection has a place.
+//! Limits the number of connections, and chooses which one to evict. Each connection has a slot.
 //!
 //! # Invariants
-//! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more places are
+//! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more slots are
 //!    kept for servers, coordinators, operators and unauthenticated peers.
-//! 2. When places or file descriptors run out, an authenticated peer evicts the client that was
-//!    idle longest, if that was idle for at least [`IDLE`]. Otherwise the peer takes a place from
+//! 2. When slots or file descriptors run out, an authenticated peer evicts the client that was
+//!    idle longest, if that was idle for at least [`IDLE`]. Otherwise the peer takes a slot from
 //!    the [`Tenant`] that has the most, if that makes their shares more even.
 //! 3. A new connection evicts an unauthenticated one before any client: the oldest from the source
 //!    that has the most.
 //! 4. A server, coordinator or operator with at most [`ASSURED_CONNECTIONS`] gets in, and is never
-//!    evicted for lack of places. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] places.
+//!    evicted for lack of slots. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] slots.
 //! 5. The unhandled requests of all other peers pin at most [`MAX_UNHANDLED`] bytes.
 
 use std::cmp::Reverse;
@@ -30,16 +30,16 @@ use crate::protocol::wake::Wake;
 
 /// A connection on which nothing moved for this long may be closed for another.
 const IDLE: Duration = Duration::from_secs(1);
-/// The places for authenticated peers.
+/// The slots for authenticated peers.
 const MAX_PROVED: usize = MAX_CONNECTIONS + RESERVED_CONNECTIONS - HANDSHAKE_CONNECTIONS;
 
-/// Names a place.
+/// Names a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PlaceId(u64);
+pub(super) struct SlotId(u64);
 
-/// The state that a connection shares with [`Places`].
+/// The state that a connection shares with [`ConnectionSlots`].
 #[derive(Debug, Default)]
-pub(super) struct Use {
+pub(super) struct SlotUsage {
     /// When something was last sent or received.
     pub(super) at: AtomicU64,
     /// Bytes of unsent replies; 0 for servers and coordinators.
@@ -89,7 +89,7 @@ enum Standing {
 
 struct Occupant {
     standing: Standing,
-    used: Arc<Use>,
+    used: Arc<SlotUsage>,
     wake: Wake,
 }
 
@@ -103,12 +103,12 @@ impl Occupant {
     }
 }
 
-/// The places of one listener.
+/// The slots of one listener.
 #[derive(Default)]
-pub(super) struct Places {
-    taken: BTreeMap<PlaceId, Occupant>,
-    unproved: BTreeMap<Source, BTreeSet<PlaceId>>,
-    tenants: BTreeMap<Tenant, BTreeSet<PlaceId>>,
+pub(super) struct ConnectionSlots {
+    taken: BTreeMap<SlotId, Occupant>,
+    unproved: BTreeMap<Source, BTreeSet<SlotId>>,
+    tenants: BTreeMap<Tenant, BTreeSet<SlotId>>,
     /// The number of connections in `tenants`, and how many of them are clients.
     proved: usize,
     clients: usize,
@@ -119,13 +119,13 @@ pub(super) struct Places {
     last: u64,
 }
 
-impl Places {
+impl ConnectionSlots {
     #[cfg(test)]
     fn len(&self) -> usize {
         self.taken.len()
     }
 
-    /// Takes a place for a new connection, if there is one. While file descriptors `are_scarce`,
+    /// Takes a slot for a new connection, if there is one. While file descriptors `are_scarce`,
     /// also evicts an unauthenticated connection.
     pub(super) fn take(
         &mut self,
@@ -133,7 +133,7 @@ impl Places {
         source: Source,
         wake: &Wake,
         are_scarce: bool,
-    ) -> Option<(PlaceId, Arc<Use>)> {
+    ) -> Option<(SlotId, Arc<SlotUsage>)> {
         let staying = self.taken.len() - self.leaving;
         let are_taken = staying >= MAX_CONNECTIONS + RESERVED_CONNECTIONS;
         let makes_room = (are_taken || are_scarce) && self.evict_unproved();
@@ -142,8 +142,8 @@ impl Places {
         }
         self.are_scarce = are_scarce;
         self.last += 1;
-        let id = PlaceId(self.last);
-        let used = Arc::new(Use::default());
+        let id = SlotId(self.last);
+        let used = Arc::new(SlotUsage::default());
         let entry = Occupant {
             standing: Standing::Unproved(source),
             used: used.clone(),
@@ -156,7 +156,7 @@ impl Places {
 
     /// Records the authenticated peer, and returns whether the connection may stay. May evict
     /// another connection.
-    pub(super) fn prove(&mut self, id: PlaceId, now: Micros, tenant: Tenant) -> bool {
+    pub(super) fn prove(&mut self, id: SlotId, now: Micros, tenant: Tenant) -> bool {
         let waits = |entry: &Occupant| matches!(entry.standing, Standing::Unproved(_));
         if !self.taken.get(&id).is_some_and(waits) || !self.make_room(now, &tenant) {
             return false;
@@ -170,8 +170,8 @@ impl Places {
 
     /// Returns whether `tenant` may have one more connection, and evicts another if necessary.
     fn make_room(&mut self, now: Micros, tenant: &Tenant) -> bool {
-        let needs_client_place = tenant.is_client() && self.clients >= MAX_CONNECTIONS;
-        let is_short = self.are_scarce || needs_client_place || self.proved >= MAX_PROVED;
+        let needs_client_slot = tenant.is_client() && self.clients >= MAX_CONNECTIONS;
+        let is_short = self.are_scarce || needs_client_slot || self.proved >= MAX_PROVED;
         if !is_short || self.evict_idle(now) {
             return true;
         }
@@ -179,7 +179,7 @@ impl Places {
         let is_assured = tenant.is_assured(wanted);
         let largest = self
             .evictable()
-            .filter(|(other, _)| other.is_client() || !needs_client_place)
+            .filter(|(other, _)| other.is_client() || !needs_client_slot)
             .max_by_key(|(_, ids)| ids.len())
             .filter(|(_, ids)| is_assured || ids.len() > wanted);
         match largest.and_then(|(_, ids)| self.idlest(now, ids.iter())) {
@@ -188,21 +188,21 @@ impl Places {
         }
     }
 
-    /// The tenants that may lose a connection to others, with their places.
-    fn evictable(&self) -> impl Iterator<Item = (&Tenant, &BTreeSet<PlaceId>)> {
+    /// The tenants that may lose a connection to others, with their slots.
+    fn evictable(&self) -> impl Iterator<Item = (&Tenant, &BTreeSet<SlotId>)> {
         let tenants = self.tenants.iter();
         tenants.filter(|(tenant, ids)| !tenant.is_assured(ids.len()))
     }
 
     /// The connection among `ids` that was idle longest.
-    fn idlest<'a>(&self, now: Micros, ids: impl Iterator<Item = &'a PlaceId>) -> Option<PlaceId> {
+    fn idlest<'a>(&self, now: Micros, ids: impl Iterator<Item = &'a SlotId>) -> Option<SlotId> {
         ids.copied()
             .max_by_key(|id| (self.taken[id].idle(now), Reverse(*id)))
     }
 
     /// Evicts an unauthenticated connection, if there is one.
     fn evict_unproved(&mut self) -> bool {
-        let of_one = |ids: &BTreeSet<PlaceId>| Some((ids.len(), Reverse(*ids.first()?)));
+        let of_one = |ids: &BTreeSet<SlotId>| Some((ids.len(), Reverse(*ids.first()?)));
         match self.unproved.values().filter_map(of_one).max() {
             Some((_, Reverse(oldest))) => self.evict(oldest),
             None => false,
@@ -233,7 +233,7 @@ impl Places {
 
     /// Evicts connections until unhandled requests fit into [`MAX_UNHANDLED`]. The connection
     /// `grown` has just raised the bytes of all connections to `total`.
-    pub(super) fn evict_unhandled(&mut self, now: Micros, grown: PlaceId, total: usize) {
+    pub(super) fn evict_unhandled(&mut self, now: Micros, grown: SlotId, total: usize) {
         // Evicted connections free their buffers only in their next turn.
         if total > MAX_UNHANDLED_AT_WORST && self.evictable().any(|(_, ids)| ids.contains(&grown)) {
             self.evict(grown);
@@ -244,9 +244,9 @@ impl Places {
     }
 
     /// A connection of the tenant that pins the most, if all together pin too much.
-    fn next_over_budget(&self, now: Micros, grown: PlaceId) -> Option<PlaceId> {
-        let pinned = |id: &PlaceId| self.taken[id].used.unhandled.load(Ordering::Relaxed);
-        let sum = |ids: &BTreeSet<PlaceId>| ids.iter().map(pinned).sum::<usize>();
+    fn next_over_budget(&self, now: Micros, grown: SlotId) -> Option<SlotId> {
+        let pinned = |id: &SlotId| self.taken[id].used.unhandled.load(Ordering::Relaxed);
+        let sum = |ids: &BTreeSet<SlotId>| ids.iter().map(pinned).sum::<usize>();
         if self.evictable().map(|(_, ids)| sum(ids)).sum::<usize>() <= MAX_UNHANDLED {
             return None;
         }
@@ -258,7 +258,7 @@ impl Places {
     }
 
     /// Tells the connection to close.
-    fn evict(&mut self, id: PlaceId) -> bool {
+    fn evict(&mut self, id: SlotId) -> bool {
         self.leaving += 1;
         let entry = self.change(id, Standing::Leaving);
         entry.used.leaves.store(true, Ordering::Relaxed);
@@ -266,26 +266,26 @@ impl Places {
         true
     }
 
-    fn change(&mut self, id: PlaceId, to: Standing) -> &Occupant {
-        let entry = self.taken.get_mut(&id).expect("it has a place");
+    fn change(&mut self, id: SlotId, to: Standing) -> &Occupant {
+        let entry = self.taken.get_mut(&id).expect("the connection has a slot");
         let was = std::mem::replace(&mut entry.standing, to);
         self.uncount(id, was);
         &self.taken[&id]
     }
 
-    fn uncount(&mut self, id: PlaceId, was: Standing) {
+    fn uncount(&mut self, id: SlotId, was: Standing) {
         match was {
-            Standing::Unproved(source) => remove_place(&mut self.unproved, &source, id),
+            Standing::Unproved(source) => remove_slot(&mut self.unproved, &source, id),
             Standing::Proved(tenant) => {
                 self.proved -= 1;
                 self.clients -= usize::from(tenant.is_client());
-                remove_place(&mut self.tenants, &tenant, id);
+                remove_slot(&mut self.tenants, &tenant, id);
             }
             Standing::Leaving => self.leaving -= 1,
         }
     }
 
-    pub(super) fn give_back(&mut self, id: PlaceId) {
+    pub(super) fn give_back(&mut self, id: SlotId) {
         if let Some(entry) = self.taken.remove(&id) {
             self.uncount(id, entry.standing);
         }
@@ -298,8 +298,8 @@ impl Places {
     }
 }
 
-/// Removes a place from its group, and the group once it is empty.
-fn remove_place<K: Ord>(groups: &mut BTreeMap<K, BTreeSet<PlaceId>>, key: &K, id: PlaceId) {
+/// Removes a slot from its group, and the group once it is empty.
+fn remove_slot<K: Ord>(groups: &mut BTreeMap<K, BTreeSet<SlotId>>, key: &K, id: SlotId) {
     if let Some(ids) = groups.get_mut(key) {
         ids.remove(&id);
         if ids.is_empty() {
@@ -316,8 +316,8 @@ mod tests {
     const HERE: Source = Source::User(1);
 
     struct Taken {
-        id: PlaceId,
-        used: Arc<Use>,
+        id: SlotId,
+        used: Arc<SlotUsage>,
     }
 
     impl Taken {
@@ -326,18 +326,18 @@ mod tests {
         }
     }
 
-    fn take(places: &mut Places, source: Source, are_scarce: bool) -> Option<Taken> {
-        let (id, used) = places.take(NOW, source, &Wake::new(), are_scarce)?;
+    fn take(slots: &mut ConnectionSlots, source: Source, are_scarce: bool) -> Option<Taken> {
+        let (id, used) = slots.take(NOW, source, &Wake::new(), are_scarce)?;
         used.at.store(NOW.0, Ordering::Relaxed);
         Some(Taken { id, used })
     }
 
-    fn come(places: &mut Places, now: Micros, role: Role) -> Option<(Taken, bool)> {
-        let taken = take(places, HERE, false)?;
+    fn come(slots: &mut ConnectionSlots, now: Micros, role: Role) -> Option<(Taken, bool)> {
+        let taken = take(slots, HERE, false)?;
         taken.used.at.store(now.0, Ordering::Relaxed);
-        let stays = places.prove(taken.id, now, trusted(role));
+        let stays = slots.prove(taken.id, now, trusted(role));
         if !stays {
-            places.give_back(taken.id);
+            slots.give_back(taken.id);
         }
         Some((taken, stays))
     }
@@ -347,28 +347,30 @@ mod tests {
     }
 
     /// Connects with a certificate. `None`: the peer is refused.
-    fn enter(places: &mut Places, role: Role, name: &str, are_scarce: bool) -> Option<Taken> {
-        let taken = take(places, HERE, are_scarce)?;
+    fn enter(
+        slots: &mut ConnectionSlots,
+        role: Role,
+        name: &str,
+        are_scarce: bool,
+    ) -> Option<Taken> {
+        let taken = take(slots, HERE, are_scarce)?;
         let name = Some(name.to_owned());
-        if places.prove(taken.id, NOW, Tenant { role, name }) {
+        if slots.prove(taken.id, NOW, Tenant { role, name }) {
             return Some(taken);
         }
-        places.give_back(taken.id);
+        slots.give_back(taken.id);
         None
     }
 
-    fn with_clients(count: usize) -> (Places, Vec<Taken>) {
-        let mut places = Places::default();
-        let client = |_| come(&mut places, NOW, Role::Client);
+    fn with_clients(count: usize) -> (ConnectionSlots, Vec<Taken>) {
+        let mut slots = ConnectionSlots::default();
+        let client = |_| come(&mut slots, NOW, Role::Client);
         let clients: Vec<_> = (0..count).filter_map(client).collect();
         assert!(clients.iter().all(|(_, stays)| *stays));
-        (
-            places,
-            clients.into_iter().map(|(taken, _)| taken).collect(),
-        )
+        (slots, clients.into_iter().map(|(taken, _)| taken).collect())
     }
 
-    fn full() -> (Places, Vec<Taken>) {
+    fn full() -> (ConnectionSlots, Vec<Taken>) {
         with_clients(MAX_CONNECTIONS)
     }
 
@@ -378,9 +380,9 @@ mod tests {
     }
 
     #[test]
-    fn members_get_in_when_clients_have_taken_every_place() {
-        let (mut places, clients) = full();
-        let (_, stays) = come(&mut places, NOW, Role::Client).unwrap();
+    fn members_get_in_when_clients_have_taken_every_slot() {
+        let (mut slots, clients) = full();
+        let (_, stays) = come(&mut slots, NOW, Role::Client).unwrap();
         assert!(!stays, "all clients have just moved something");
         let members = [Role::Server, Role::Coordinator, Role::Operator];
         for role in members
@@ -388,48 +390,48 @@ mod tests {
             .cycle()
             .take(MAX_PROVED - MAX_CONNECTIONS)
         {
-            assert!(come(&mut places, NOW, role).unwrap().1);
+            assert!(come(&mut slots, NOW, role).unwrap().1);
         }
         assert_eq!(that_leave(&clients), []);
-        assert!(come(&mut places, NOW, Role::Server).unwrap().1);
+        assert!(come(&mut slots, NOW, Role::Server).unwrap().1);
         assert_eq!(that_leave(&clients), [0]);
     }
 
     #[test]
     fn who_says_nothing_keeps_nobody_out() {
-        let (mut places, _clients) = full();
+        let (mut slots, _clients) = full();
         let silent: Vec<_> = (0..RESERVED_CONNECTIONS)
-            .map(|_| take(&mut places, HERE, false).unwrap())
+            .map(|_| take(&mut slots, HERE, false).unwrap())
             .collect();
         for _ in 0..3 {
-            assert!(come(&mut places, NOW, Role::Server).unwrap().1);
+            assert!(come(&mut slots, NOW, Role::Server).unwrap().1);
         }
         assert_eq!(that_leave(&silent), [0, 1, 2]);
-        assert!(!places.prove(silent[0].id, NOW, trusted(Role::Server)));
-        silent.iter().for_each(|one| places.give_back(one.id));
-        assert_eq!((places.len(), places.leaving), (MAX_CONNECTIONS + 3, 0));
-        assert!(places.unproved.is_empty());
+        assert!(!slots.prove(silent[0].id, NOW, trusted(Role::Server)));
+        silent.iter().for_each(|one| slots.give_back(one.id));
+        assert_eq!((slots.len(), slots.leaving), (MAX_CONNECTIONS + 3, 0));
+        assert!(slots.unproved.is_empty());
     }
 
     #[test]
     fn who_floods_turns_out_only_its_own() {
-        let mut places = Places::default();
-        let honest = take(&mut places, Source::User(2), false).unwrap();
+        let mut slots = ConnectionSlots::default();
+        let honest = take(&mut slots, Source::User(2), false).unwrap();
         let flood: Vec<_> = (0..20)
-            .map(|number| take(&mut places, HERE, number >= 10).unwrap())
+            .map(|number| take(&mut slots, HERE, number >= 10).unwrap())
             .collect();
         assert_eq!(that_leave(&flood), (0..10).collect::<Vec<_>>());
-        assert!(places.prove(honest.id, NOW, trusted(Role::Server)));
+        assert!(slots.prove(honest.id, NOW, trusted(Role::Server)));
     }
 
     #[test]
-    fn while_files_are_scarce_members_get_in_and_clients_in_the_place_of_idle_ones() {
-        let (mut places, clients) = with_clients(4);
+    fn while_files_are_scarce_members_get_in_and_clients_replace_idle_ones() {
+        let (mut slots, clients) = with_clients(4);
         let mut come = |role| {
-            let one = take(&mut places, HERE, true).unwrap();
-            let stays = places.prove(one.id, NOW, trusted(role));
+            let one = take(&mut slots, HERE, true).unwrap();
+            let stays = slots.prove(one.id, NOW, trusted(role));
             if !stays {
-                places.give_back(one.id);
+                slots.give_back(one.id);
             }
             stays
         };
@@ -445,42 +447,42 @@ mod tests {
 
     #[test]
     fn of_those_who_read_nothing_the_one_with_most_is_sent_away() {
-        let (mut places, clients) = with_clients(4);
+        let (mut slots, clients) = with_clients(4);
         let patience = Duration::from_secs(2);
         for (client, (unread, seconds)) in clients.iter().zip([(9, 1), (5, 3), (6, 3), (0, 3)]) {
             client.used.unread.store(unread, Ordering::Relaxed);
             let at = NOW.0 - seconds * 1_000_000;
             client.used.at.store(at, Ordering::Relaxed);
         }
-        assert!(places.evict_stalled(NOW, patience));
+        assert!(slots.evict_stalled(NOW, patience));
         assert_eq!(that_leave(&clients), [2]);
-        assert!(places.evict_stalled(NOW, patience));
-        assert!(!places.evict_stalled(NOW, patience));
+        assert!(slots.evict_stalled(NOW, patience));
+        assert!(!slots.evict_stalled(NOW, patience));
         assert_eq!(that_leave(&clients), [1, 2]);
     }
 
     #[test]
     fn the_client_that_was_idle_the_longest_makes_room() {
-        let (mut places, clients) = full();
+        let (mut slots, clients) = full();
         clients[7].used.at.store(NOW.0 - 5, Ordering::Relaxed);
         let later = NOW + IDLE;
-        let (_, stays) = come(&mut places, later, Role::Client).unwrap();
+        let (_, stays) = come(&mut slots, later, Role::Client).unwrap();
         assert!(stays);
         assert_eq!(that_leave(&clients), [7]);
-        places.give_back(clients[7].id);
-        assert_eq!(places.len(), MAX_CONNECTIONS);
+        slots.give_back(clients[7].id);
+        assert_eq!(slots.len(), MAX_CONNECTIONS);
     }
 
     #[test]
-    fn a_place_that_is_given_back_is_there_for_the_next() {
-        let (mut places, clients) = full();
-        places.give_back(clients[0].id);
-        assert!(come(&mut places, NOW, Role::Client).unwrap().1);
-        assert!(!come(&mut places, NOW, Role::Client).unwrap().1);
+    fn a_slot_that_is_given_back_is_there_for_the_next() {
+        let (mut slots, clients) = full();
+        slots.give_back(clients[0].id);
+        assert!(come(&mut slots, NOW, Role::Client).unwrap().1);
+        assert!(!come(&mut slots, NOW, Role::Client).unwrap().1);
     }
 
     #[test]
-    fn one_name_that_takes_every_place_keeps_nobody_out() {
+    fn one_name_that_takes_every_slot_keeps_nobody_out() {
         let roles = [
             Role::Client,
             Role::Operator,
@@ -491,32 +493,32 @@ mod tests {
             .into_iter()
             .flat_map(|role| [(role, 100), (role, usize::MAX)])
         {
-            let mut places = Places::default();
-            let more = |open| enter(&mut places, greedy, "greedy", open >= files);
+            let mut slots = ConnectionSlots::default();
+            let more = |open| enter(&mut slots, greedy, "greedy", open >= files);
             let held: Vec<_> = (0..2 * MAX_PROVED).map_while(more).collect();
             assert!(held.len() <= files.min(MAX_PROVED));
             let are_scarce = held.len() == files;
-            let honest = roles.map(|role| enter(&mut places, role, "honest", are_scarce).unwrap());
-            assert!(enter(&mut places, greedy, "greedy", are_scarce).is_none());
+            let honest = roles.map(|role| enter(&mut slots, role, "honest", are_scarce).unwrap());
+            assert!(enter(&mut slots, greedy, "greedy", are_scarce).is_none());
             assert_eq!(that_leave(&honest), []);
             held.iter()
                 .chain(&honest)
-                .for_each(|one| places.give_back(one.id));
-            assert_eq!((places.proved, places.clients, places.leaving), (0, 0, 0));
-            assert!(places.tenants.is_empty());
+                .for_each(|one| slots.give_back(one.id));
+            assert_eq!((slots.proved, slots.clients, slots.leaving), (0, 0, 0));
+            assert!(slots.tenants.is_empty());
         }
     }
 
     #[test]
     fn the_name_with_the_most_unfinished_requests_loses_them() {
-        let mut places = Places::default();
+        let mut slots = ConnectionSlots::default();
         let mut all = Vec::new();
         let mut begin = |role, name, now, total| {
-            let one = enter(&mut places, role, name, false).unwrap();
+            let one = enter(&mut slots, role, name, false).unwrap();
             one.used
                 .unhandled
                 .store(MAX_UNHANDLED / 4, Ordering::Relaxed);
-            places.evict_unhandled(now, one.id, total);
+            slots.evict_unhandled(now, one.id, total);
             all.push(one);
             that_leave(&all)
         };
