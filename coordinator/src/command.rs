@@ -6,7 +6,7 @@
 //! 2. Applying a command twice has the same effect as applying it once. Nonces identify enlistments
 //!    and client leases, replication epochs and floors only rise, and the results of client
 //!    requests ([`Once`]) are kept with the client's lease.
-//! 3. A command on behalf of a server decided crashed is refused (SAFETY 4).
+//! 3. A command on behalf of a server declared crashed is refused (SAFETY 4).
 //! 4. A recovery command names its try. Commands for an abandoned try are refused.
 //! 5. A command, its limits and its effect never change, for every release replays old journals.
 //!    Variants are appended, and proposed only once the cluster version allows them (SAFETY 39).
@@ -47,7 +47,7 @@ pub enum Command {
         /// Above every earlier one.
         ballot: Ballot,
     },
-    /// A server joins; the one it replaces is decided crashed.
+    /// A server joins; the one it replaces is declared crashed.
     Enlist {
         /// The server's request.
         request: Enlist,

@@ -72,10 +72,10 @@ pub const CLIENT_LEASE: Duration = Duration::from_secs(60);
 pub const LEASE_CHECK: Duration = Duration::from_secs(1);
 /// Between two probes of a suspected server.
 pub const PROBE_EVERY: Duration = Duration::from_millis(100);
-/// Probes without an answer before a suspected server can be decided crashed; and connections
+/// Probes without an answer before a suspected server can be declared crashed; and connections
 /// refused before its port counts as closed.
 pub const MIN_PROBES: u32 = 3;
-/// A server is decided crashed when it stays silent this much longer than `Settings::suspect_us`.
+/// A server is declared crashed when it stays silent this much longer than `Settings::suspect_us`.
 pub const LEAST_GRACE: Duration = Duration::from_millis(300);
 /// The same after long stalls of living processes, or while most servers are suspected.
 pub const MOST_GRACE: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ pub const MOST_GRACE: Duration = Duration::from_secs(2);
 pub const GRACE_PER_STALL: u32 = 3;
 /// The grace then shrinks by one second in this many seconds.
 pub const GRACE_FADES: u32 = 30;
-/// A server whose port refuses connections for so long is decided crashed. A slow server does not
+/// A server whose port refuses connections for so long is declared crashed. A slow server does not
 /// refuse, and the next process on that port is another server.
 pub const CLOSED_CRASH_AFTER: Duration = Duration::from_millis(150);
 /// Between two probes of a server whose connections close.

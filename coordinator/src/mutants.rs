@@ -3,7 +3,7 @@
 planted::mutants! {
     /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.
     KEEP_OLD_SESSIONS = "keep-old-sessions",
-    /// Coordinator: a living server is decided crashed when a copy of its directory enlists.
+    /// Coordinator: a living server is declared crashed when a copy of its directory enlists.
     KILL_THE_ORIGINAL = "kill-the-original",
     /// Coordinator: a copy of a coordinator's directory takes part beside its original.
     START_COPIES = "start-copies",
@@ -25,7 +25,7 @@ planted::mutants! {
     ANSWER_BEFORE_SYNC = "answer-before-sync",
     /// Coordinator: takes an epoch that is not above the recorded one.
     RECORD_ANY_EPOCH = "record-any-epoch",
-    /// Coordinator: takes commands from a server decided crashed.
+    /// Coordinator: takes commands from a server declared crashed.
     HEAR_THE_DEAD = "hear-the-dead",
     /// Coordinator: a leader answers from its state when its lease has run out.
     ANSWER_WITHOUT_LEASE = "answer-without-lease",

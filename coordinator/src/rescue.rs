@@ -71,7 +71,7 @@ pub struct Rescue {
     pub taken: u64,
     /// Slots below the last for which the survivor has no entry.
     pub holes: Vec<u64>,
-    /// Servers that were not decided crashed.
+    /// Servers that were not declared crashed.
     pub servers: usize,
     /// The tables, by name.
     pub tables: Vec<String>,

@@ -164,7 +164,7 @@ pub enum ReplicateStatus {
     Closed = 4,
     /// No frame is free.
     NoFrame = 5,
-    /// The master is fenced: decided crashed. It must not go on.
+    /// The master is fenced: declared crashed. It must not go on.
     Fenced = 6,
     /// Over the segment's size, or bytes differ from those held.
     Refused = 7,

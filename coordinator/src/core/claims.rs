@@ -74,7 +74,7 @@ impl Coordinator {
         (!nowhere).then_some((original, elsewhere))
     }
 
-    /// Enlists the claimants whose originals are decided crashed, and probes the other originals.
+    /// Enlists the claimants whose originals are declared crashed, and probes the other originals.
     pub(super) fn check_claims(&mut self) {
         let state = &self.state;
         let gone = |claim: &mut DirectoryClaim| state.living(claim.original).is_err();

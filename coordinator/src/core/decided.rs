@@ -225,7 +225,7 @@ impl Coordinator {
             }
             Origin::Request(token) => self.answer_decided(token, command, outcome),
             Origin::Create(token, name, by) => self.create_decided(token, name, by, outcome),
-            Origin::Crash(server) => tracing::warn!(%server, "server decided crashed"),
+            Origin::Crash(server) => tracing::warn!(%server, "server declared crashed"),
             Origin::Report(server) => {
                 self.leader.reported.remove(&server);
             }

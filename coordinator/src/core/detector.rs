@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A heartbeat or any reply clears a suspicion.
-//! 2. A server is decided crashed only after it had time to answer several probes and did not.
+//! 2. A server is declared crashed only after it had time to answer several probes and did not.
 //! 3. Silence counts only while this coordinator runs and leads. Timers restart after an election
 //!    or a pause (SAFETY 8), and time without CPU is subtracted ([`Liveness::starved`]).
 //! 4. Another server's report only starts a suspicion, at most once per [`REPORT_SPACING`]. The

@@ -15,8 +15,8 @@ use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;
 use ramkeep_wire::order::{OrderCommand, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, ListVersion, LogPosition, Micros, ServerId, TableId, TryId};
 
-use super::lot::Lot;
 use super::recovery::{self, Recoveries};
+use super::tablet_batch::TabletBatch;
 use crate::limits::{RECOVER_POLL, RECOVER_SOON, RETRY_FIRST, RETRY_MOST, UPDATE_SPACING};
 use crate::mutants;
 use crate::state::{State, grant, takeover_of};
@@ -92,7 +92,7 @@ impl RetrySchedule {
 #[derive(Debug, Default)]
 pub(super) struct Duties {
     paces: BTreeMap<(ServerId, Duty), RetrySchedule>,
-    lots: BTreeMap<(ServerId, Duty), Lot>,
+    batches: BTreeMap<(ServerId, Duty), TabletBatch>,
     /// Dropped tables that a server took again because of a delayed order.
     late: BTreeSet<(ServerId, TableId)>,
 }
@@ -108,10 +108,10 @@ impl Duties {
     ) {
         let mut old = std::mem::take(&mut self.paces);
         let list = state.list_version();
-        let news = self.follow_lots(state);
-        let lots = self.lots.iter().filter(|(_, lot)| !lot.is_done());
-        let lots = lots.map(|(key, _)| *key);
-        for (server, duty) in lots.chain(others(state, &confirmed)) {
+        let news = self.follow_batches(state);
+        let batches = self.batches.iter().filter(|(_, batch)| !batch.is_done());
+        let batches = batches.map(|(key, _)| *key);
+        for (server, duty) in batches.chain(others(state, &confirmed)) {
             let first = match duty {
                 Duty::Update => confirmed(server).1,
                 _ => now,
@@ -129,8 +129,8 @@ impl Duties {
         }
     }
 
-    /// Updates the lots from the state. Returns those that got new pieces.
-    fn follow_lots(&mut self, state: &State) -> BTreeSet<(ServerId, Duty)> {
+    /// Updates the batches from the state. Returns those that got new pieces.
+    fn follow_batches(&mut self, state: &State) -> BTreeSet<(ServerId, Duty)> {
         let mut owed = owed(state);
         self.late
             .retain(|(server, _)| state.living(*server).is_ok());
@@ -138,10 +138,10 @@ impl Duties {
             let pieces = owed.entry((*server, Duty::Drop)).or_default();
             pieces.insert(whole(*table));
         }
-        self.lots.retain(|key, _| owed.contains_key(key));
+        self.batches.retain(|key, _| owed.contains_key(key));
         let mut news = BTreeSet::new();
         for (key, pieces) in owed {
-            if self.lots.entry(key).or_default().follow(pieces) {
+            if self.batches.entry(key).or_default().follow(pieces) {
                 news.insert(key);
             }
         }
@@ -163,11 +163,11 @@ impl Duties {
         pieces: &BTreeSet<TabletGrant>,
     ) -> BTreeSet<TabletGrant> {
         let key = (server, duty);
-        let Some(lot) = self.lots.get_mut(&key) else {
+        let Some(batch) = self.batches.get_mut(&key) else {
             return BTreeSet::new();
         };
-        let mut fresh = lot.confirm(pieces);
-        if lot.is_done() {
+        let mut fresh = batch.confirm(pieces);
+        if batch.is_done() {
             self.paces.remove(&key);
         } else if let Some(pace) = self.paces.get_mut(&key) {
             pace.sent = None;
@@ -192,11 +192,11 @@ impl Duties {
         pieces: &BTreeSet<TabletGrant>,
     ) {
         let key = (server, duty);
-        let Some(lot) = self.lots.get_mut(&key) else {
+        let Some(batch) = self.batches.get_mut(&key) else {
             return;
         };
-        lot.unconfirm(pieces);
-        if !lot.is_done() {
+        batch.unconfirm(pieces);
+        if !batch.is_done() {
             let pace = RetrySchedule::new(now + RETRY_FIRST, ListVersion(0));
             self.paces.entry(key).or_insert(pace);
         }
@@ -274,12 +274,12 @@ impl Duties {
             Duty::Update => return Some(OrderCommand::UpdateServers(state.server_list())),
             Duty::Take | Duty::TakeRecovered | Duty::Drop => {}
         }
-        let lot = self.lots.get_mut(&(server, duty))?;
+        let batch = self.batches.get_mut(&(server, duty))?;
         let most = match mutants::ORDERS_ONE_BY_ONE.is_planted() {
             true => 1,
             false => MAX_TABLETS_PER_ORDER,
         };
-        let pieces = lot.next(most);
+        let pieces = batch.next(most);
         if pieces.is_empty() {
             return None;
         }

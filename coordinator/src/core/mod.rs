@@ -20,10 +20,10 @@ mod damaged;
 mod decided;
 mod detector;
 mod duties;
-mod lot;
 mod reconcile;
 mod recovery;
 mod requests;
+mod tablet_batch;
 mod upgrade;
 mod waiting;
 

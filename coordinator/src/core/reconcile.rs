@@ -129,7 +129,7 @@ impl Coordinator {
         });
     }
 
-    /// The newest list that every server uses. A server that was decided crashed may use an older
+    /// The newest list that every server uses. A server that was declared crashed may use an older
     /// list until it is fenced.
     fn known_to_all(&self) -> ListVersion {
         let mut servers = self.state.servers().iter();

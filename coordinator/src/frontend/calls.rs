@@ -7,7 +7,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::order::OrderCommand;
 
 /// The id space of connections to servers.
-const ROOM: u8 = 1;
+const ID_SPACE: u8 = 1;
 
 /// Most orders and questions in flight to one server. The core keeps the rest.
 const MAX_IN_FLIGHT: usize = 32;
@@ -35,5 +35,5 @@ pub(super) fn none() -> Calls<ServerId, ServerRequest> {
         patience: PATIENCE,
         max_in_flight: MAX_IN_FLIGHT,
     };
-    Calls::new(ROOM, outbound, rules)
+    Calls::new(ID_SPACE, outbound, rules)
 }

@@ -18,7 +18,7 @@ fn lost_its_directory(id: paxos::PeerId, at: &str) -> String {
 
 impl Frontend {
     /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
-    pub(super) fn why_nobody_leads(&self) -> Option<String> {
+    pub(super) fn why_no_leader(&self) -> Option<String> {
         let node = self.core.node();
         let setup = node.setup();
         let Some(group) = node.group() else {
@@ -116,7 +116,7 @@ impl Frontend {
         if told || now.since(since) < TELL_AFTER {
             return;
         }
-        if let Some(why) = self.why_nobody_leads() {
+        if let Some(why) = self.why_no_leader() {
             tracing::warn!(%why, "nobody leads");
             self.leaderless = Some((since, true));
         }

@@ -1,5 +1,5 @@
 //! The frontend: the core of one coordinator with its connection logic. It tracks callers' requests,
-//! calls to servers, and the lines to other coordinators.
+//! calls to servers, and the connections to other coordinators.
 //!
 //! ```text
 //!  sessions' envelopes, what becomes of connections, disk, time
@@ -48,7 +48,7 @@ use callers::Callers;
 use calls::ServerRequest;
 use maps::EncodedMap;
 use moved::MoveCheck;
-use peers::PeerLines;
+use peers::PeerConnections;
 
 pub use crate::core::DiskJob;
 pub use callers::{MAX_UNANSWERED, SessionId};
@@ -103,7 +103,7 @@ pub struct Frontend {
     crowded: BTreeSet<ServerId>,
     /// The list version at which connections to crashed servers were last closed.
     server_requests_of: ListVersion,
-    peers: PeerLines,
+    peers: PeerConnections,
     maps: EncodedMap,
     /// The cluster of the last `KnowCluster`.
     cluster: ClusterId,
@@ -137,7 +137,7 @@ impl Frontend {
             server_requests: calls::none(),
             crowded: BTreeSet::new(),
             server_requests_of: ListVersion(0),
-            peers: PeerLines::new(),
+            peers: PeerConnections::new(),
             maps: EncodedMap::default(),
             cluster: ClusterId::default(),
             servers: ListVersion(0),
@@ -483,7 +483,7 @@ impl Frontend {
             leader: None, why, ..
         }) = &mut response.answer
         {
-            *why = self.why_nobody_leads();
+            *why = self.why_no_leader();
         }
         self.reply_encoded(token, &callers::encode(&response))
     }

@@ -14,7 +14,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
 /// The id space of the connection.
-const ROOM: u8 = 3;
+const ID_SPACE: u8 = 3;
 /// Without an answer in this time, the original counts as gone.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,7 @@ impl MoveCheck {
         Self {
             me,
             address,
-            outbound: OutboundTable::new(ROOM, rules),
+            outbound: OutboundTable::new(ID_SPACE, rules),
             until: None,
         }
     }

@@ -1,9 +1,9 @@
-//! One outgoing line to each other coordinator. Their messages arrive on their own lines.
+//! One outbound connection to each other coordinator. Their messages arrive on connections that they make.
 //!
 //! # Invariants
-//! 1. Messages to one coordinator leave in order while its line lasts. Messages that can't be sent,
+//! 1. Messages to one coordinator leave in order while its connection lasts. Messages that can't be sent,
 //!    or that fall between two attempts to connect, are lost. `paxos` expects that.
-//! 2. A broken line reconnects even when idle, so that a dead process is noticed.
+//! 2. A broken connection is made again even when idle, so that a dead process is noticed.
 //! 3. An unreachable peer is forgotten after [`FORGET_AFTER`] without a message for it. It may have
 //!    been replaced, or may never have been a coordinator.
 
@@ -19,7 +19,7 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 use ramkeep_wire::{Micros, Party, PeerId, postcards};
 
 /// The id space of connections to coordinators.
-const ROOM: u8 = 2;
+const ID_SPACE: u8 = 2;
 /// Messages that wait while a connection is made; older ones go first.
 pub(super) const MAX_WAITING: usize = 64;
 /// Between two attempts to connect.
@@ -33,9 +33,9 @@ const OVERHEAD: usize = 32 << 10;
 const _: () = assert!(PAGE_BYTES + OVERHEAD <= MAX_PAYLOAD && MAX_COMMAND <= MAX_BATCH_BYTES);
 const _: () = assert!(MAX_IN_FLIGHT * MAX_BATCH_BYTES + OVERHEAD <= MAX_PAYLOAD);
 
-/// The addresses and timers of one line.
+/// The addresses and timers of one coordinator.
 #[derive(Debug)]
-struct PeerLine {
+struct PeerRoute {
     addresses: Vec<String>,
     /// When the last message was sent.
     used: Micros,
@@ -43,22 +43,22 @@ struct PeerLine {
     made: Micros,
 }
 
-/// The lines.
+/// The connections to the other coordinators.
 #[derive(Debug)]
-pub(super) struct PeerLines {
+pub(super) struct PeerConnections {
     outbound: OutboundTable<PeerId>,
-    lines: BTreeMap<PeerId, PeerLine>,
+    routes: BTreeMap<PeerId, PeerRoute>,
 }
 
-impl PeerLines {
+impl PeerConnections {
     pub(super) fn new() -> Self {
         let rules = OutboundRules {
             rest: RETRY,
             max_waiting: MAX_WAITING,
         };
         Self {
-            outbound: OutboundTable::new(ROOM, rules),
-            lines: BTreeMap::new(),
+            outbound: OutboundTable::new(ID_SPACE, rules),
+            routes: BTreeMap::new(),
         }
     }
 
@@ -75,13 +75,13 @@ impl PeerLines {
         }
         // A connection tries the last first.
         addresses.reverse();
-        let made = self.lines.get(&to).map_or(now, |line| line.made);
-        let line = PeerLine {
+        let made = self.routes.get(&to).map_or(now, |route| route.made);
+        let route = PeerRoute {
             addresses,
             used: now,
             made,
         };
-        self.lines.insert(to, line);
+        self.routes.insert(to, route);
         self.keep(now, to);
         let payload = postcards::encode(message);
         if !self.outbound.send(&to, Kind::Group, 0, &payload) {
@@ -89,16 +89,16 @@ impl PeerLines {
         }
     }
 
-    /// Connects a line, unless it has a connection or waits for a retry.
+    /// Connects to a coordinator, unless there is a connection or a retry is not due yet.
     fn keep(&mut self, now: Micros, to: PeerId) {
-        let Some(line) = self.lines.get_mut(&to) else {
+        let Some(route) = self.routes.get_mut(&to) else {
             return;
         };
         let before = self.outbound.connection(&to);
         let party = Party::coordinator(to);
-        self.outbound.ensure(now, &to, &line.addresses, party);
+        self.outbound.ensure(now, &to, &route.addresses, party);
         if self.outbound.connection(&to) != before {
-            line.made = now;
+            route.made = now;
         }
     }
 
@@ -117,11 +117,11 @@ impl PeerLines {
     ) -> Option<PeerId> {
         let (to, _) = self.outbound.handle_down(now, connection)?;
         tracing::debug!(%to, %end, "no connection with a coordinator");
-        let line = self.lines.get(&to)?;
-        if now.since(line.used) > FORGET_AFTER {
-            self.lines.remove(&to);
+        let route = self.routes.get(&to)?;
+        if now.since(route.used) > FORGET_AFTER {
+            self.routes.remove(&to);
             self.outbound.forget(&to);
-        } else if now.since(line.made) >= RETRY {
+        } else if now.since(route.made) >= RETRY {
             // Reconnect at once after a lasting connection broke: that shows whether the process is
             // gone.
             self.outbound.forget(&to);
@@ -130,15 +130,15 @@ impl PeerLines {
         (*end == OutboundEnd::Nobody).then_some(to)
     }
 
-    /// Whether a line to this coordinator is up.
+    /// Whether a connection to this coordinator is up.
     pub(super) fn is_up(&self, peer: PeerId) -> bool {
         self.outbound.is_up(&peer)
     }
 
-    /// Reconnects the lines whose retry is due.
+    /// Reconnects to the coordinators whose retry is due.
     pub(super) fn handle_tick(&mut self, now: Micros) {
         if self.next_timeout().is_some_and(|due| due <= now) {
-            let all: Vec<PeerId> = self.lines.keys().copied().collect();
+            let all: Vec<PeerId> = self.routes.keys().copied().collect();
             all.into_iter().for_each(|to| self.keep(now, to));
         }
     }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A loss is accepted only for a crashed master whose tablets wait for its log. Accepting
 //!    abandons any earlier plan, so all later tries replay the same log.
-//! 2. A backup that is asserted dead was decided crashed, and no server has returned with its
+//! 2. A backup that is asserted dead was declared crashed, and no server has returned with its
 //!    frames.
 //! 3. Accepting the same loss again changes nothing, and abandons no plan.
 

@@ -5,7 +5,7 @@
 //!    same order give the same bytes on every peer.
 //! 2. Ids of servers, tables and clients grow and are never used twice.
 //! 3. The tablets of a table cover all hashes, each once.
-//! 4. Nothing changes on behalf of a server decided crashed (SAFETY 4).
+//! 4. Nothing changes on behalf of a server declared crashed (SAFETY 4).
 //! 5. Every change of the server list raises its version. The same holds for the tablet map.
 //! 6. A refused command changes nothing, except that its result may be stored.
 

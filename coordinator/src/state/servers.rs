@@ -109,7 +109,7 @@ impl Server {
         self.roles.master && self.state == ServerState::Up
     }
 
-    /// Whether it was decided crashed.
+    /// Whether it was declared crashed.
     #[must_use]
     pub fn is_crashed(&self) -> bool {
         self.state == ServerState::Crashed
@@ -150,7 +150,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// A server that was not decided crashed; otherwise why not.
+    /// A server that was not declared crashed; otherwise why not.
     pub fn living(&self, server: ServerId) -> Result<&Server, Refused> {
         match self.by_id.get(&server) {
             Some(found) if !found.is_crashed() => Ok(found),

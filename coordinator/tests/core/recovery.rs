@@ -30,7 +30,7 @@ pub(super) fn is_lost(world: &World, table: TableId) -> bool {
 fn a_crashed_masters_tablets_are_replayed_and_served_by_others() {
     let (mut world, [m, b, c, ..], table) = cast();
     world.kill(m);
-    world.until("decided crashed", |world| is_lost(world, table));
+    world.until("declared crashed", |world| is_lost(world, table));
     assert_eq!(world.holds(b, m), 2, "kept until it is recovered");
     let reports = world.reports();
     assert_eq!(reports.len(), 1);
@@ -240,7 +240,7 @@ fn masters_that_are_about_to_join_get_their_share() {
     world.run(1);
     world.kill(m);
     world.kill(b);
-    world.until("decided crashed", |world| {
+    world.until("declared crashed", |world| {
         world.state().tables().lost().count() > 1
     });
     world.run(300);
@@ -562,7 +562,7 @@ fn a_backup_that_dies_while_it_is_asked_is_left_out() {
 fn a_backup_that_joins_during_a_search_is_asked_once_it_refuses_the_master() {
     let (mut world, [m, ..], table) = cast();
     world.kill(m);
-    world.until("decided crashed", |world| is_lost(world, table));
+    world.until("declared crashed", |world| is_lost(world, table));
     world.run(20);
     // The world does not suffer a question before that.
     world.serve_unaware(9);

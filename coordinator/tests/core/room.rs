@@ -22,7 +22,7 @@ fn begin(
     world.server(m).live = reported;
     world.run(300);
     world.kill(m);
-    world.until("decided crashed", |world| is_lost(world, table));
+    world.until("declared crashed", |world| is_lost(world, table));
     (world, all, table)
 }
 

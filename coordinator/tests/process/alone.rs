@@ -68,7 +68,7 @@ fn a_table_is_served_when_its_owner_has_taken_it_and_stays_through_a_restart() {
 }
 
 #[test]
-fn a_server_whose_port_is_closed_is_decided_crashed() {
+fn a_server_whose_port_is_closed_is_declared_crashed() {
     let group = Group::alone();
     runtime().block_on(async {
         let mut caller = group.connect().await;

@@ -102,7 +102,7 @@ pub enum ServerState {
     Joining,
     /// In service.
     Up,
-    /// Decided dead.
+    /// Declared crashed.
     Crashed,
 }
 
@@ -573,8 +573,8 @@ pub enum Refused {
     /// No master is ready to own a tablet.
     #[error("no master is ready")]
     NoMaster,
-    /// This ServerId was decided crashed: the process must stop and may enlist anew.
-    #[error("this server was decided crashed")]
+    /// This ServerId was declared crashed: the process must stop and may enlist anew.
+    #[error("this server was declared crashed")]
     Crashed,
     /// No such server or client.
     #[error("not known here")]

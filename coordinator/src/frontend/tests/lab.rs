@@ -87,7 +87,7 @@ pub(super) struct Lab {
     /// Coordinators that nobody can connect to.
     pub(super) away: BTreeSet<u32>,
     /// Of connections between coordinators, by who made them: the session at the other end.
-    lines: BTreeMap<(usize, OutboundId), (usize, SessionId)>,
+    peer_sessions: BTreeMap<(usize, OutboundId), (usize, SessionId)>,
     pub(super) servers: BTreeMap<ServerId, Played>,
     /// What sessions were answered.
     pub(super) replies: Vec<(SessionId, u64, Response)>,
@@ -109,7 +109,7 @@ impl Lab {
             now: Micros(1_000_000),
             frontends: frontends.collect(),
             away: BTreeSet::new(),
-            lines: BTreeMap::new(),
+            peer_sessions: BTreeMap::new(),
             servers: BTreeMap::new(),
             replies: Vec::new(),
             others: Vec::new(),
@@ -192,7 +192,7 @@ impl Lab {
                 self.carry(at, connection, &bytes)
             }
             FrontendOutput::Outbound(OutboundAction::Close { connection }) => {
-                if let Some((to, session)) = self.lines.remove(&(at, connection)) {
+                if let Some((to, session)) = self.peer_sessions.remove(&(at, connection)) {
                     self.frontends[to].close_session(self.now, session);
                 }
             }
@@ -228,7 +228,8 @@ impl Lab {
                         cluster,
                         ProtocolVersion::NEWEST,
                     );
-                    self.lines.insert((at, connection), (other, session));
+                    self.peer_sessions
+                        .insert((at, connection), (other, session));
                 }
                 None => up = false,
             }
@@ -241,7 +242,7 @@ impl Lab {
     }
 
     fn carry(&mut self, at: usize, connection: OutboundId, bytes: &[u8]) {
-        if let Some((to, session)) = self.lines.get(&(at, connection)).copied() {
+        if let Some((to, session)) = self.peer_sessions.get(&(at, connection)).copied() {
             let envelope = parsed(bytes);
             let heard = self.frontends[to].handle_envelope(self.now, session, &envelope);
             return heard.unwrap();
@@ -256,7 +257,7 @@ impl Lab {
     pub(super) fn part(&mut self, one: usize, two: usize) {
         let ours = |(at, to): (usize, usize)| (at, to) == (one, two) || (at, to) == (two, one);
         let over = self
-            .lines
+            .peer_sessions
             .extract_if(.., |(at, _), (to, _)| ours((*at, *to)));
         let over: Vec<_> = over.collect();
         let end = OutboundEnd::Closed("reset".into());

@@ -222,8 +222,8 @@ fn the_last_of_a_group_says_who_is_missing_and_what_leads_out() {
         lab.part(leader, other);
     }
     lab.until(|lab| !lab.frontends[leader].core().leads());
-    lab.until(|lab| lab.frontends[leader].why_nobody_leads().is_some());
-    let said = lab.frontends[leader].why_nobody_leads().unwrap();
+    lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
+    let said = lab.frontends[leader].why_no_leader().unwrap();
     for part in [
         "2 of the 3",
         "does not answer",
@@ -637,7 +637,7 @@ fn an_order_without_room_leaves_as_soon_as_there_is_room() {
 }
 
 #[test]
-fn there_is_no_connection_to_a_server_that_is_decided_crashed() {
+fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
     let mut lab = Lab::new(1);
     let (dead, other) = (lab.join(1), lab.join(2));
     lab.until(|lab| lab.servers.len() == 2);

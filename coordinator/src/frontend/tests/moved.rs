@@ -143,8 +143,8 @@ fn who_lacks_a_moved_coordinator_says_from_where_it_calls_and_what_leads_out() {
     };
     lab.say(session, &message).unwrap();
     lab.until(|lab| !lab.frontends[leader].core().leads());
-    lab.until(|lab| lab.frontends[leader].why_nobody_leads().is_some());
-    let said = lab.frontends[leader].why_nobody_leads().unwrap();
+    lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
+    let said = lab.frontends[leader].why_no_leader().unwrap();
     let (from, flag) = (
         format!(
             "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"

@@ -1,4 +1,4 @@
-//! Lines to other coordinators, driven by hand.
+//! Connections to other coordinators, driven by hand.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{Micros, Party, PeerId, postcards};
 
-use super::super::peers::{FORGET_AFTER, MAX_WAITING, PeerLines, RETRY};
+use super::super::peers::{FORGET_AFTER, MAX_WAITING, PeerConnections, RETRY};
 use super::lab::parsed;
 
 const NOW: Micros = Micros(1_000_000);
@@ -32,8 +32,8 @@ fn at(address: &str) -> Vec<String> {
 }
 
 /// The connections that are to be made now.
-fn connects(lines: &mut PeerLines) -> Vec<OutboundId> {
-    let outputs = std::iter::from_fn(|| lines.poll_output());
+fn connects(peers: &mut PeerConnections) -> Vec<OutboundId> {
+    let outputs = std::iter::from_fn(|| peers.poll_output());
     let connect = |output| match output {
         OutboundAction::Connect { connection, .. } => Some(connection),
         _ => None,
@@ -41,57 +41,57 @@ fn connects(lines: &mut PeerLines) -> Vec<OutboundId> {
     outputs.filter_map(connect).collect()
 }
 
-fn nobody(lines: &mut PeerLines, now: Micros, connection: OutboundId) -> Option<PeerId> {
-    lines.handle_down(now, connection, &OutboundEnd::Nobody)
+fn nobody(peers: &mut PeerConnections, now: Micros, connection: OutboundId) -> Option<PeerId> {
+    peers.handle_down(now, connection, &OutboundEnd::Nobody)
 }
 
 #[test]
 fn one_who_is_never_there_is_forgotten() {
-    let mut lines = PeerLines::new();
+    let mut peers = PeerConnections::new();
     for to in 7..40 {
-        lines.send(NOW, at("nowhere"), &message(to, 0));
+        peers.send(NOW, at("nowhere"), &message(to, 0));
     }
-    let mut all = connects(&mut lines);
+    let mut all = connects(&mut peers);
     assert_eq!(all.len(), 33);
     let mut now = NOW;
     while now <= NOW + FORGET_AFTER {
         assert_eq!(all.len(), 33, "each is tried until then");
         for connection in all {
-            assert!(nobody(&mut lines, now, connection).is_some());
+            assert!(nobody(&mut peers, now, connection).is_some());
         }
-        assert_eq!(lines.next_timeout(), Some(now + RETRY));
+        assert_eq!(peers.next_timeout(), Some(now + RETRY));
         now = now + RETRY;
-        lines.handle_tick(now);
-        all = connects(&mut lines);
+        peers.handle_tick(now);
+        all = connects(&mut peers);
     }
     for connection in all {
-        nobody(&mut lines, now, connection);
+        nobody(&mut peers, now, connection);
     }
-    assert_eq!(lines.next_timeout(), None);
-    lines.handle_tick(now + FORGET_AFTER);
-    assert_eq!(connects(&mut lines), []);
+    assert_eq!(peers.next_timeout(), None);
+    peers.handle_tick(now + FORGET_AFTER);
+    assert_eq!(connects(&mut peers), []);
 }
 
 #[test]
 fn one_to_whom_something_is_said_is_not_forgotten() {
-    let mut lines = PeerLines::new();
-    lines.send(NOW, at("nowhere"), &message(7, 0));
-    let first = connects(&mut lines)[0];
-    lines.send(NOW + FORGET_AFTER, at("nowhere"), &message(7, 1));
-    nobody(&mut lines, NOW + FORGET_AFTER + RETRY, first);
-    assert_eq!(connects(&mut lines).len(), 1);
+    let mut peers = PeerConnections::new();
+    peers.send(NOW, at("nowhere"), &message(7, 0));
+    let first = connects(&mut peers)[0];
+    peers.send(NOW + FORGET_AFTER, at("nowhere"), &message(7, 1));
+    nobody(&mut peers, NOW + FORGET_AFTER + RETRY, first);
+    assert_eq!(connects(&mut peers).len(), 1);
 }
 
 #[test]
 fn what_waits_for_a_connection_is_bounded() {
-    let mut lines = PeerLines::new();
+    let mut peers = PeerConnections::new();
     for mark in 0..1_000 {
-        lines.send(NOW, at("there"), &message(7, mark));
+        peers.send(NOW, at("there"), &message(7, mark));
     }
-    let connection = connects(&mut lines)[0];
+    let connection = connects(&mut peers)[0];
     let peer = Party::coordinator(PeerId(7));
-    assert!(lines.handle_up(connection, ME, peer));
-    let sent: Vec<paxos::Envelope> = std::iter::from_fn(|| lines.poll_output())
+    assert!(peers.handle_up(connection, ME, peer));
+    let sent: Vec<paxos::Envelope> = std::iter::from_fn(|| peers.poll_output())
         .map(|output| match output {
             OutboundAction::Send {
                 connection: on,
@@ -111,51 +111,51 @@ fn what_waits_for_a_connection_is_bounded() {
 }
 
 #[test]
-fn a_line_rests_between_two_attempts_but_one_that_had_lasted_is_made_at_once() {
-    let mut lines = PeerLines::new();
-    lines.send(NOW, at("there"), &message(7, 0));
-    let first = connects(&mut lines)[0];
-    assert_eq!(nobody(&mut lines, NOW, first), Some(PeerId(7)));
-    lines.send(NOW, at("there"), &message(7, 1));
-    lines.handle_tick(NOW);
-    assert_eq!(connects(&mut lines), []);
+fn a_connection_rests_between_two_attempts_but_one_that_had_lasted_is_made_at_once() {
+    let mut peers = PeerConnections::new();
+    peers.send(NOW, at("there"), &message(7, 0));
+    let first = connects(&mut peers)[0];
+    assert_eq!(nobody(&mut peers, NOW, first), Some(PeerId(7)));
+    peers.send(NOW, at("there"), &message(7, 1));
+    peers.handle_tick(NOW);
+    assert_eq!(connects(&mut peers), []);
 
     let made = NOW + RETRY;
-    lines.handle_tick(made);
-    let second = connects(&mut lines)[0];
-    assert!(lines.handle_up(second, ME, Party::coordinator(PeerId(7))));
+    peers.handle_tick(made);
+    let second = connects(&mut peers)[0];
+    assert!(peers.handle_up(second, ME, Party::coordinator(PeerId(7))));
     let reset = OutboundEnd::Closed("reset".into());
-    assert_eq!(lines.handle_down(made + RETRY, second, &reset), None);
-    let third = connects(&mut lines)[0];
+    assert_eq!(peers.handle_down(made + RETRY, second, &reset), None);
+    let third = connects(&mut peers)[0];
     assert_ne!(second, third);
 
     // It breaks at once, again and again.
-    assert!(lines.handle_up(third, ME, Party::coordinator(PeerId(7))));
-    assert_eq!(lines.handle_down(made + RETRY, third, &reset), None);
-    assert_eq!(connects(&mut lines), []);
-    assert_eq!(lines.next_timeout(), Some(made + RETRY + RETRY));
+    assert!(peers.handle_up(third, ME, Party::coordinator(PeerId(7))));
+    assert_eq!(peers.handle_down(made + RETRY, third, &reset), None);
+    assert_eq!(connects(&mut peers), []);
+    assert_eq!(peers.next_timeout(), Some(made + RETRY + RETRY));
 }
 
 #[test]
 fn only_who_is_at_none_of_its_addresses_is_gone() {
-    let mut lines = PeerLines::new();
-    lines.send(NOW, at("there"), &message(7, 0));
-    let connection = connects(&mut lines)[0];
+    let mut peers = PeerConnections::new();
+    peers.send(NOW, at("there"), &message(7, 0));
+    let connection = connects(&mut peers)[0];
     let unclear = OutboundEnd::Unclear("slow".into());
-    assert_eq!(lines.handle_down(NOW, connection, &unclear), None);
+    assert_eq!(peers.handle_down(NOW, connection, &unclear), None);
     assert_eq!(
-        nobody(&mut lines, NOW, connection),
+        nobody(&mut peers, NOW, connection),
         None,
         "of an older life"
     );
 }
 
 #[test]
-fn a_coordinator_at_another_address_gets_another_line() {
-    let mut lines = PeerLines::new();
+fn a_coordinator_at_another_address_gets_another_connection() {
+    let mut peers = PeerConnections::new();
     let both = vec!["likely".to_owned(), "less so".to_owned()];
-    lines.send(NOW, both.clone(), &message(7, 0));
-    let connect = lines.poll_output();
+    peers.send(NOW, both.clone(), &message(7, 0));
+    let connect = peers.poll_output();
     let Some(OutboundAction::Connect {
         connection,
         addresses,
@@ -167,17 +167,17 @@ fn a_coordinator_at_another_address_gets_another_line() {
     // A connection tries the last first.
     assert_eq!(addresses, ["less so", "likely"]);
     assert_eq!(to, Party::coordinator(PeerId(7)));
-    lines.send(NOW, both, &message(7, 1));
-    assert_eq!(lines.poll_output(), None);
+    peers.send(NOW, both, &message(7, 1));
+    assert_eq!(peers.poll_output(), None);
 
-    lines.send(NOW + Duration::from_millis(1), at("moved"), &message(7, 2));
+    peers.send(NOW + Duration::from_millis(1), at("moved"), &message(7, 2));
     assert_eq!(
-        lines.poll_output(),
+        peers.poll_output(),
         Some(OutboundAction::Close { connection })
     );
-    assert_eq!(connects(&mut lines).len(), 1);
-    assert!(!lines.handle_up(connection, ME, to));
+    assert_eq!(connects(&mut peers).len(), 1);
+    assert!(!peers.handle_up(connection, ME, to));
 
-    lines.send(NOW, Vec::new(), &message(8, 0));
-    assert_eq!(lines.poll_output(), None, "nobody knows where it is");
+    peers.send(NOW, Vec::new(), &message(8, 0));
+    assert_eq!(peers.poll_output(), None, "nobody knows where it is");
 }

@@ -14,7 +14,7 @@ use ramkeep_wire::order::TabletGrant;
 
 /// One server's pending pieces of one kind. A piece is a tablet, or all hashes of a table.
 #[derive(Debug, Default)]
-pub(super) struct Lot {
+pub(super) struct TabletBatch {
     owed: BTreeSet<TabletGrant>,
     /// Of these: confirmed by the server, and not decided yet.
     confirmed: BTreeSet<TabletGrant>,
@@ -22,7 +22,7 @@ pub(super) struct Lot {
     last: Option<TabletGrant>,
 }
 
-impl Lot {
+impl TabletBatch {
     /// Replaces the pending pieces. Returns whether any piece is new.
     pub(super) fn follow(&mut self, owed: BTreeSet<TabletGrant>) -> bool {
         let news = !owed.is_subset(&self.owed);
@@ -75,33 +75,33 @@ mod tests {
         tables.into_iter().map(piece).collect()
     }
 
-    fn next(lot: &mut Lot) -> Vec<u32> {
-        let pieces = lot.next(2).into_iter();
+    fn next(batch: &mut TabletBatch) -> Vec<u32> {
+        let pieces = batch.next(2).into_iter();
         pieces.map(|piece| piece.table.0).collect()
     }
 
     #[test]
     fn orders_take_turns_so_that_what_is_refused_holds_up_nothing() {
-        let mut lot = Lot::default();
-        assert!(lot.follow(pieces(1..=5)));
-        assert_eq!(next(&mut lot), [1, 2]);
-        assert_eq!(next(&mut lot), [3, 4]);
-        assert_eq!(next(&mut lot), [5, 1]);
-        assert_eq!(lot.confirm(&pieces([3, 4, 7])), pieces([3, 4]));
-        assert_eq!(next(&mut lot), [2, 5]);
-        assert!(!lot.follow(pieces([1, 3])), "nothing is new");
-        assert_eq!(next(&mut lot), [1]);
+        let mut batch = TabletBatch::default();
+        assert!(batch.follow(pieces(1..=5)));
+        assert_eq!(next(&mut batch), [1, 2]);
+        assert_eq!(next(&mut batch), [3, 4]);
+        assert_eq!(next(&mut batch), [5, 1]);
+        assert_eq!(batch.confirm(&pieces([3, 4, 7])), pieces([3, 4]));
+        assert_eq!(next(&mut batch), [2, 5]);
+        assert!(!batch.follow(pieces([1, 3])), "nothing is new");
+        assert_eq!(next(&mut batch), [1]);
     }
 
     #[test]
     fn what_is_confirmed_is_owed_again_when_its_command_is_lost() {
-        let mut lot = Lot::default();
-        lot.follow(pieces(1..=2));
-        assert_eq!(lot.confirm(&pieces(1..=2)), pieces(1..=2));
-        assert_eq!(lot.confirm(&pieces(1..=2)), pieces([]), "once");
-        assert!(lot.is_done() && lot.next(2).is_empty());
-        lot.unconfirm(&pieces([2]));
-        assert!(!lot.is_done());
-        assert_eq!(next(&mut lot), [2]);
+        let mut batch = TabletBatch::default();
+        batch.follow(pieces(1..=2));
+        assert_eq!(batch.confirm(&pieces(1..=2)), pieces(1..=2));
+        assert_eq!(batch.confirm(&pieces(1..=2)), pieces([]), "once");
+        assert!(batch.is_done() && batch.next(2).is_empty());
+        batch.unconfirm(&pieces([2]));
+        assert!(!batch.is_done());
+        assert_eq!(next(&mut batch), [2]);
     }
 }
