@@ -36,17 +36,17 @@ pub struct Asking<O> {
 }
 
 impl<O: PartialEq> Asking<O> {
-    /// Talks to the coordinators at these addresses. `room` keeps its connection ids apart from others.
+    /// Talks to the coordinators at these addresses. `id_space` keeps its connection ids apart from others.
     #[must_use]
     pub fn new(
-        room: u8,
+        id_space: u8,
         identity: Identity,
         addresses: Vec<String>,
         sequencing: Sequencing,
     ) -> Self {
         Self {
             conversation: Conversation::new(identity, addresses, sequencing),
-            outbound: OutboundTable::new(room, RULES),
+            outbound: OutboundTable::new(id_space, RULES),
             payload: Vec::new(),
         }
     }

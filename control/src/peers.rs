@@ -58,7 +58,7 @@ struct KnownPeer {
     connecting: Option<Micros>,
     avoided_until: Micros,
     /// Why the last try failed. Cleared when the leader answers.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 /// The coordinators that a process knows, and the one whose turn it is.
@@ -89,7 +89,7 @@ pub struct Peers {
     ballot: Ballot,
     /// The highest version that a coordinator of this cluster told.
     cluster_version: ProtocolVersion,
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 impl Peers {
@@ -112,7 +112,7 @@ impl Peers {
             answered: false,
             ballot: Ballot::default(),
             cluster_version: ProtocolVersion::default(),
-            trouble: None,
+            last_error: None,
         };
         for address in addresses {
             peers.add(address).configured = true;
@@ -159,13 +159,13 @@ impl Peers {
 
     /// Why each coordinator failed that was tried since the leader last answered.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub fn last_error(&self) -> Option<&str> {
+        self.last_error.as_deref()
     }
 
     /// Records why the leader's answer was of no use.
-    pub fn set_trouble(&mut self, trouble: String) {
-        self.trouble = Some(trouble);
+    pub fn set_last_error(&mut self, last_error: String) {
+        self.last_error = Some(last_error);
     }
 
     /// Whether a request can be sent to the current coordinator.
@@ -423,9 +423,9 @@ impl Peers {
 
     fn move_on(&mut self, now: Micros, named: Option<usize>, reason: &str) {
         if let Some(peer) = self.get_mut(self.current) {
-            peer.trouble = Some(reason.to_owned());
+            peer.last_error = Some(reason.to_owned());
         }
-        self.trouble = Some(self.troubles());
+        self.last_error = Some(self.describe_errors());
         self.current = match named {
             Some(peer) => peer,
             None => self.take_turn(now),
@@ -476,10 +476,10 @@ impl Peers {
         counted.all(|peer| peer.silent)
     }
 
-    fn troubles(&self) -> String {
+    fn describe_errors(&self) -> String {
         let said = |peer: &KnownPeer| {
-            let trouble = peer.trouble.as_ref()?;
-            Some(format!("coordinator {}: {trouble}", peer.address))
+            let last_error = peer.last_error.as_ref()?;
+            Some(format!("coordinator {}: {last_error}", peer.address))
         };
         let all: Vec<_> = self.all.iter().filter_map(said).collect();
         all.join("; ")
@@ -489,13 +489,13 @@ impl Peers {
     fn clear_failures(&mut self) {
         self.turn = self.current;
         self.foreign = None;
-        if self.trouble.is_none() && self.left == 0 && self.rests == 0 {
+        if self.last_error.is_none() && self.left == 0 && self.rests == 0 {
             return;
         }
         (self.left, self.rests, self.answered) = (0, 0, false);
-        self.trouble = None;
+        self.last_error = None;
         for peer in &mut self.all {
-            (peer.trouble, peer.silent) = (None, false);
+            (peer.last_error, peer.silent) = (None, false);
         }
     }
 
@@ -529,8 +529,9 @@ impl Peers {
     /// When the current coordinator's [`HEAD_START`] ends, and which coordinator is tried then.
     fn rival(&self) -> Option<(Micros, usize)> {
         let since = self.is_new().then(|| self.connecting_since())??;
-        let is_untried =
-            |peer: &&KnownPeer| peer.connecting.is_none() && peer.trouble.is_none() && !peer.silent;
+        let is_untried = |peer: &&KnownPeer| {
+            peer.connecting.is_none() && peer.last_error.is_none() && !peer.silent
+        };
         Some((since + HEAD_START, self.all.iter().find(is_untried)?.number))
     }
 
@@ -609,7 +610,7 @@ mod tests {
         assert_eq!(peers.current(), 1);
         // But the leader is the leader, however late it says so.
         assert!(peers.judge(NOW, 0, &led(1)));
-        assert_eq!((peers.current(), peers.trouble()), (0, None));
+        assert_eq!((peers.current(), peers.last_error()), (0, None));
     }
 
     #[test]
@@ -633,18 +634,18 @@ mod tests {
     }
 
     #[test]
-    fn trouble_names_what_each_one_said() {
+    fn the_last_error_names_what_each_coordinator_said() {
         let mut peers = peers();
         peers.link_down(NOW, 0, "connection refused");
         peers.judge(NOW, 1, &elsewhere(1, None));
         peers.give_up(NOW, 2, "no answer");
-        let trouble = peers.trouble().unwrap();
+        let last_error = peers.last_error().unwrap();
         let said = [
             "coordinator a: connection refused",
             "coordinator b: it does not lead",
             "coordinator c: no answer",
         ];
-        assert_eq!(trouble, said.join("; "));
+        assert_eq!(last_error, said.join("; "));
         assert_eq!((peers.ready(NOW), peers.is_usable()), (None, false));
     }
 

@@ -164,8 +164,8 @@ fn the_end_of_a_connection_is_told_with_its_reason() {
     assert!(
         asking.handle_down(NOW, connection, &end) && !asking.handle_down(NOW, connection, &end)
     );
-    let trouble = asking.conversation().trouble();
-    assert_eq!(trouble, Some("coordinator a: reset"));
+    let last_error = asking.conversation().last_error();
+    assert_eq!(last_error, Some("coordinator a: reset"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The troubles of a process that do not keep it from serving.
+/// The faults of a process that do not keep it from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessReport {
     /// Lines that standard error and standard output did not take, since the start.

@@ -174,13 +174,24 @@ impl<O: PartialEq> Conversation<O> {
 
     /// Why the coordinators are unreachable or refuse requests, if they do.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        self.peers.trouble()
+    pub fn last_error(&self) -> Option<&str> {
+        self.peers.last_error()
     }
 
     /// Records why the leader's answer was of no use.
-    pub fn set_trouble(&mut self, trouble: String) {
-        self.peers.set_trouble(trouble);
+    pub fn set_last_error(&mut self, last_error: String) {
+        self.peers.set_last_error(last_error);
+    }
+
+    /// The same as [`Conversation::last_error`].
+    #[must_use]
+    pub fn trouble(&self) -> Option<&str> {
+        self.last_error()
+    }
+
+    /// The same as [`Conversation::set_last_error`].
+    pub fn set_trouble(&mut self, error: String) {
+        self.set_last_error(error);
     }
 
     /// The coordinator to which something is to be sent now.
@@ -349,9 +360,9 @@ impl<O: PartialEq> Conversation<O> {
             let ask = OpenRequest::new(now, Requester::Probe, Request::Map { known }, None);
             self.asks.push(ask);
         }
-        let trouble = self.peers.trouble().map(str::to_owned);
+        let last_error = self.peers.last_error().map(str::to_owned);
         for ask in self.remove(|ask| passed(ask.deadline)) {
-            let unanswered = ask.unanswered(trouble.clone());
+            let unanswered = ask.unanswered(last_error.clone());
             self.answered.extend(ask.end(Err(unanswered)));
         }
     }

@@ -23,8 +23,8 @@ use crate::{Asking, Sequencing, Unanswered, is_slow};
 
 /// The extra time for a request that [`is_slow`].
 const SLOW_PATIENCE: Duration = Duration::from_secs(10);
-/// Any room will do: the conversation is the only user of its wiring.
-const ROOM: u8 = 0;
+/// Any id space will do: the conversation is the only user of its driver.
+const ID_SPACE: u8 = 0;
 
 /// The coordinators that this process knows, and its connections to them.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Coordinators {
     pub fn new(addresses: &[Address], identity: Identity) -> Self {
         let addresses = addresses.iter().map(Address::to_string).collect();
         let state = ConversationState {
-            asking: Asking::new(ROOM, identity.clone(), addresses, Sequencing::AsGiven),
+            asking: Asking::new(ID_SPACE, identity.clone(), addresses, Sequencing::AsGiven),
             waiting: BTreeMap::new(),
             next: 1,
         };

@@ -82,9 +82,9 @@ pub struct Calls<K, T> {
 impl<K: Ord + Clone, T> Calls<K, T> {
     /// A table without connections or calls.
     #[must_use]
-    pub fn new(room: u8, outbound: OutboundRules, rules: CallRules) -> Self {
+    pub fn new(id_space: u8, outbound: OutboundRules, rules: CallRules) -> Self {
         Self {
-            outbound: OutboundTable::new(room, outbound),
+            outbound: OutboundTable::new(id_space, outbound),
             rules,
             under_way: BTreeMap::new(),
             last: 0,

@@ -2,7 +2,7 @@
 //! results. Sockets ([`crate::OutboundDriver`]) or the simulator's network carry out the outputs.
 //!
 //! # Invariants
-//! 1. Each key has at most one connection. A [`OutboundId`] is never reused. Events of a replaced or closed
+//! 1. Each key has at most one connection. An [`OutboundId`] is never reused. Events of a replaced or closed
 //!    connection are stale, and are ignored.
 //! 2. Envelopes on one connection leave in order. When a connection ends, queued envelopes and those in flight
 //!    are lost, and the sender is told of the end.
@@ -25,9 +25,9 @@ pub use table::{OutboundRules, OutboundTable};
 /// Identifies one outgoing connection, from the request to connect until its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OutboundId {
-    /// Which of the process's tables made it.
+    /// The id space of the table that made the connection.
     pub room: u8,
-    /// Its number there.
+    /// The connection's number in that id space.
     pub number: u64,
 }
 

@@ -49,7 +49,7 @@ struct OutboundEntry {
 /// Outbound connections by key.
 #[derive(Debug)]
 pub struct OutboundTable<K> {
-    room: u8,
+    id_space: u8,
     rules: OutboundRules,
     entries: BTreeMap<K, OutboundEntry>,
     keys: BTreeMap<OutboundId, K>,
@@ -58,11 +58,11 @@ pub struct OutboundTable<K> {
 }
 
 impl<K: Ord + Clone> OutboundTable<K> {
-    /// An empty table. `room` must be unique among the tables of a process.
+    /// An empty table. `id_space` must be unique among the tables of a process.
     #[must_use]
-    pub fn new(room: u8, rules: OutboundRules) -> Self {
+    pub fn new(id_space: u8, rules: OutboundRules) -> Self {
         Self {
-            room,
+            id_space,
             rules,
             entries: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
         }
         self.last += 1;
         let connection = OutboundId {
-            room: self.room,
+            room: self.id_space,
             number: self.last,
         };
         let entry = OutboundEntry {
