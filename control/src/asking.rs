@@ -1,12 +1,12 @@
 //! A conversation with the coordinators, together with its connections.
 //!
 //! Pure. After any input the caller drains [`Asking::poll_answered`] and [`Asking::poll_output`],
-//! then looks at [`Asking::next_timeout`]. `ramkeep_rpc::OutboundDriver` carries the outputs out over
-//! sockets.
+//! then looks at [`Asking::next_timeout`]. `ramkeep_rpc::OutboundDriver` carries the outputs out
+//! over sockets.
 //!
 //! # Invariants
-//! 1. There is one connection to a coordinator at most; an answer counts only from the connection that the
-//!    request left on.
+//! 1. There is one connection to a coordinator at most; an answer counts only from the connection
+//!    that the request left on.
 //! 2. A connection that delivers anything but an answer is closed.
 
 use ramkeep_rpc::Identity;
@@ -36,7 +36,8 @@ pub struct Asking<O> {
 }
 
 impl<O: PartialEq> Asking<O> {
-    /// Talks to the coordinators at these addresses. `id_space` keeps its connection ids apart from others.
+    /// Talks to the coordinators at these addresses. `id_space` keeps its connection ids apart from
+    /// others.
     #[must_use]
     pub fn new(
         id_space: u8,
@@ -89,7 +90,8 @@ impl<O: PartialEq> Asking<O> {
         self.conversation.pop_forgotten()
     }
 
-    /// A connection is up between these parties of this cluster. Returns false if the connection is outdated.
+    /// A connection is up between these parties of this cluster. Returns false if the connection is
+    /// outdated.
     pub fn handle_up(
         &mut self,
         now: Micros,

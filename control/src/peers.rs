@@ -316,7 +316,8 @@ impl Peers {
         }
     }
 
-    /// Notes a cluster version that `peer` tells. It counts once the process has joined that cluster.
+    /// Notes a cluster version that `peer` tells. It counts once the process has joined that
+    /// cluster.
     pub fn hear_version(&mut self, peer: usize, response: &Response) {
         let ours = self.identity.cluster();
         let Some(peer) = self.get_mut(peer) else {

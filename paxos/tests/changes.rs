@@ -1,4 +1,4 @@
-//! Regression tests for group changes, lost disks and founding.
+//! Tests of group changes, lost disks and founding.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]

@@ -78,7 +78,7 @@ impl Caller {
     }
 }
 
-/// Receives the wiring's events.
+/// Receives the driver's events.
 struct Ear(Arc<Caller>);
 
 impl OutboundHandler for Ear {

@@ -1,7 +1,7 @@
 //! CRC-32C, and arithmetic on it that saves passes over bytes.
 //!
-//! The library's loops are compiled with their caller, and are 30 times slower without optimisation.
-//! So they stay in this crate, which is optimised in debug builds too.
+//! The library's loops are compiled with their caller, and are 30 times slower without
+//! optimisation. So they stay in this crate, which is optimised in debug builds too.
 //!
 //! A CRC is the remainder of a polynomial, so it is linear: each part of a message adds its own
 //! remainder, times x to the number of bits that follow. The highest bit of a word stands for x^0.

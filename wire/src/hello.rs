@@ -11,8 +11,8 @@
 //! sides have said: see [`mac`]. Without a key both macs are zero.
 //!
 //! The headers of `Hello` and `Welcome` name their sender's newest version, in the correlation. The
-//! connection has the lower of the two. Version 12 sends 0 there and ignores what it gets, and it is
-//! answered with 0.
+//! connection has the lower of the two. Version 12 sends 0 there and ignores what it gets, and it
+//! is answered with 0.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
@@ -154,7 +154,8 @@ pub enum Side {
 }
 
 /// The mac of one side over the whole exchange: everything in `hello` and, but for its mac, in
-/// `welcome`. It covers the `versions` in their two headers if both are above 12. Zero without a key.
+/// `welcome`. It covers the `versions` in their two headers if both are above 12. Zero without a
+/// key.
 #[must_use]
 pub fn mac(
     key: Option<&SharedKey>,

@@ -1,4 +1,4 @@
-//! Protocol versions: what a build speaks, and what a cluster may use (`docs/design/020-upgrades.md`).
+//! Protocol versions: what a build speaks, and what a cluster may use (`docs/design/upgrades.md`).
 
 use std::fmt;
 

@@ -8,8 +8,7 @@ use crate::bench::{Bench, SECOND, create, map, map_after, not_leader, table};
 
 const ANOTHER: ClusterId = ClusterId([2; 16]);
 
-/// A follower of another cluster listens for a while at the client's first address. (Seed 2888 of
-/// the simulator.)
+/// A follower of another cluster listens for a while at the client's first address.
 pub(crate) fn first_met_is_another_clusters() -> Option<Result<Answer, Unanswered>> {
     let mut bench = Bench::leased(2);
     bench.foreign.insert(0, ANOTHER);

@@ -240,7 +240,8 @@ impl Coordinator {
 
     fn answer_decided(&mut self, token: u64, command: &Command, outcome: CommandOutcome) {
         match (outcome, command) {
-            // What the leader checked has changed since. The sender asks again, and is checked again.
+            // What the leader checked has changed since. The sender asks again, and is checked
+            // again.
             (Err(Refused::NotUpgraded(_)), _) => self.redirect(token),
             (Err(why), _) => self.reply_decided(token, Answer::Refused(why)),
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),

@@ -1,8 +1,8 @@
 //! Chooses the cluster version: when the cluster is made, and when an operator raises it.
 //!
 //! # Invariants
-//! 1. A raise is proposed only if every member of the group and every living server has lately shown
-//!    this leader that it speaks the version (SAFETY 39, 40).
+//! 1. A raise is proposed only if every member of the group and every living server has lately
+//!    shown this leader that it speaks the version (SAFETY 39, 40).
 //! 2. A server that is older than the cluster version is refused before anything changes.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The frontend: the core of one coordinator with its connection logic. It tracks callers' requests,
-//! calls to servers, and the connections to other coordinators.
+//! The frontend: the core of one coordinator with its connection logic. It tracks callers'
+//! requests, calls to servers, and the connections to other coordinators.
 //!
 //! ```text
 //!  sessions' envelopes, what becomes of connections, disk, time

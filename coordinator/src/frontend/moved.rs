@@ -68,7 +68,8 @@ impl MoveCheck {
         self.outbound.handle_up(connection, local, peer).is_some()
     }
 
-    /// Whether a connection's end shows that the original runs. `None`: the connection is not this check's.
+    /// Whether a connection's end shows that the original runs. `None`: the connection is not this
+    /// check's.
     pub(super) fn ended(
         &mut self,
         now: Micros,

@@ -1,8 +1,9 @@
-//! One outbound connection to each other coordinator. Their messages arrive on connections that they make.
+//! One outbound connection to each other coordinator. Their messages arrive on connections that
+//! they make.
 //!
 //! # Invariants
-//! 1. Messages to one coordinator leave in order while its connection lasts. Messages that can't be sent,
-//!    or that fall between two attempts to connect, are lost. `paxos` expects that.
+//! 1. Messages to one coordinator leave in order while its connection lasts. Messages that can't be
+//!    sent, or that fall between two attempts to connect, are lost. `paxos` expects that.
 //! 2. A broken connection is made again even when idle, so that a dead process is noticed.
 //! 3. An unreachable peer is forgotten after [`FORGET_AFTER`] without a message for it. It may have
 //!    been replaced, or may never have been a coordinator.
@@ -107,8 +108,8 @@ impl PeerConnections {
         self.outbound.handle_up(connection, local, peer).is_some()
     }
 
-    /// Handles a connection that ended or could not connect. Returns the coordinator if it is proved
-    /// absent.
+    /// Handles a connection that ended or could not connect. Returns the coordinator if it is
+    /// proved absent.
     pub(super) fn handle_down(
         &mut self,
         now: Micros,

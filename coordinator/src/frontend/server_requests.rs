@@ -3,7 +3,8 @@
 //! # Invariants
 //! 1. The core learns the outcome of every question, including its loss. Orders may be lost: the
 //!    core repeats them.
-//! 2. The core learns of a connection's end and its cause once, however many calls the connection carried.
+//! 2. The core learns of a connection's end and its cause once, however many calls the connection
+//!    carried.
 //! 3. There are no connections to servers that are not living.
 //! 4. A full queue drops nothing silently. The core learns when an order finds no room, and when
 //!    there is room again.
@@ -87,8 +88,8 @@ impl Frontend {
         self.has_room(now, server);
     }
 
-    /// Handles a connection that ended or could not connect. Returns false if it is not a connection to a
-    /// server.
+    /// Handles a connection that ended or could not connect. Returns false if it is not a
+    /// connection to a server.
     pub(super) fn server_requests_ended(
         &mut self,
         now: Micros,

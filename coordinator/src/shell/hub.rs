@@ -1,4 +1,5 @@
-//! Holds the frontend behind a mutex, and passes its outputs to sessions, connections and the journal.
+//! Holds the frontend behind a mutex, and passes its outputs to sessions, outbound connections and
+//! the journal.
 //!
 //! # Invariants
 //! 1. Outputs are carried out before the mutex is released, so they happen in order.
@@ -62,7 +63,7 @@ struct HubState {
 /// The frontend with its sockets, timer and journal queue.
 pub(super) struct Hub {
     inner: Mutex<HubState>,
-    /// This hub, for the tasks of connections.
+    /// This hub, for the tasks of outbound connections.
     me: Weak<Self>,
     driver: OutboundDriver,
     identity: Identity,

@@ -1,8 +1,8 @@
 //! The coordinator process: files, sockets and the clock around the frontend.
 //!
-//! One mutex holds the frontend. Each source of input (a connection's worker, the journal thread, the
-//! timer, a connection's task) locks it, calls the frontend, and carries out the outputs. A separate thread
-//! syncs the journal, so only answers that depend on the disk wait for it.
+//! One mutex holds the frontend. Each source of input (a session's worker, the journal thread, the
+//! timer, an outbound connection's task) locks it, calls the frontend, and carries out the outputs.
+//! A separate thread syncs the journal, so only answers that depend on the disk wait for it.
 //!
 //! # Invariants
 //! 1. The frontend is told that a record is persisted only after the disk has it for good.

@@ -172,7 +172,7 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
     assert_eq!(heard, Err(Refusal::Cluster(ours)));
 }
 
-/// What a coordinator that has no leader says why, and how the frontends of two others are to be.
+/// The reason that a frontend gives for having no leader.
 fn why(frontend: &mut Frontend) -> String {
     let session = SessionId(u64::MAX);
     frontend.open_session(

@@ -408,7 +408,7 @@ fn nobody_else_reads_the_keys_in_a_journal_or_snapshot() {
     let directory = above.path().join("a/b");
     written(&directory, 3);
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    // As an earlier build left it.
+    // Opening makes a journal private that others may read.
     let journal = directory.join(JOURNAL);
     std::fs::set_permissions(&journal, Permissions::from_mode(0o644)).unwrap();
     let (mut files, _) = open(&directory).unwrap();

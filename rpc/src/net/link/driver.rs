@@ -1,5 +1,5 @@
-//! Carries out a core's [`OutboundAction`]s on sockets. Each connection has a task that connects, receives
-//! and reports the end. In a process with workers, one of them receives.
+//! Carries out a core's [`OutboundAction`]s on sockets. Each connection has a task that connects,
+//! receives and reports the end. In a process with workers, one of them receives.
 //!
 //! # Invariants
 //! 1. A handler gets `up` before any envelope, and `down` once and last. After the core closes a
@@ -27,7 +27,8 @@ use crate::protocol::outbound::{Attempt, OutboundAction, OutboundEnd, OutboundId
 
 /// Receives the events of connections: on any thread, but never concurrently for one connection.
 pub trait OutboundHandler: Send + Sync + 'static {
-    /// A connection is up. The arguments are both parties and the peer's cluster, from the handshake.
+    /// A connection is up. The arguments are both parties and the peer's cluster, from the
+    /// handshake.
     fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId);
     /// An envelope came.
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>);
@@ -37,7 +38,7 @@ pub trait OutboundHandler: Send + Sync + 'static {
     fn down(&self, connection: OutboundId, end: OutboundEnd);
 }
 
-/// The connections of a process, with the sockets under them. Clones share them.
+/// The outbound connections of a process, with the sockets under them. Clones share them.
 #[derive(Clone, Debug)]
 pub struct OutboundDriver {
     identity: Identity,
@@ -66,7 +67,8 @@ impl OutboundDriver {
         }
     }
 
-    /// No connections yet. Their envelopes are handled on `worker`, so that they wake no other thread.
+    /// No connections yet. Their envelopes are handled on `worker`, so that they wake no other
+    /// thread.
     #[must_use]
     pub fn on_worker(identity: Identity, worker: &WorkerHandle) -> Self {
         Self {
@@ -132,7 +134,7 @@ impl OutboundDriver {
         }
     }
 
-    /// Connects one connection and receives until it ends.
+    /// Makes one connection and receives until it ends.
     async fn run(
         self,
         connection: OutboundId,

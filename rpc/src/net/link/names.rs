@@ -1,7 +1,8 @@
 //! Looks up host names, so that a slow resolver delays a connection and does not prevent it.
 //!
 //! # Invariants
-//! 1. A lookup runs on a thread of its own, for which neither a runtime nor the process's end waits.
+//! 1. A lookup runs on a thread of its own, for which neither a runtime nor the process's end
+//!    waits.
 //! 2. A name has at most one lookup under way. It goes on when its caller gives up, and the next
 //!    attempt to connect gets its answer.
 //! 3. The last addresses of a name stay in use while the resolver is slow or fails.
@@ -50,7 +51,8 @@ impl LookupError {
     }
 }
 
-/// The names for which this process has asked and has no address, each with the reason. Never waits.
+/// The names for which this process has asked and has no address, each with the reason. Never
+/// waits.
 #[must_use]
 pub fn unresolved_names() -> Vec<LookupError> {
     let names = NAMES.known.lock();

@@ -68,8 +68,8 @@ pub(crate) struct Stream {
     medium: Medium,
     /// The socket may hold bytes for which no event will come.
     left: AtomicBool,
-    /// The user at the other end of a Unix socket, as the kernel named it. It is read while tokio has
-    /// the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
+    /// The user at the other end of a Unix socket, as the kernel named it. It is read while tokio
+    /// has the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
     peer_user: Option<u32>,
 }
 

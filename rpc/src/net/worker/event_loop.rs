@@ -40,8 +40,8 @@ const EPOLL_MICROS: u64 = 50;
 const SOCKETS_HOT_MICROS: u64 = 200;
 /// A round is cut short after this many microseconds. Its rest begins the next one.
 const ROUND_MICROS: u64 = 10_000;
-/// The same after this many bytes from clients: less than a connection sends in a turn. Otherwise many
-/// writers outrun replication, and the worker does little but refuse their writes.
+/// The same after this many bytes from clients: less than an outbound connection sends in a turn.
+/// Otherwise many writers outrun replication, and the worker does little but refuse their writes.
 const ROUND_BYTES: usize = 128 << 10;
 /// A socket is *lone* after this many arrivals in a row without a sleep. It is then read directly.
 const ARRIVALS_ALONE: u32 = 16;

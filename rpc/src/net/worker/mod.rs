@@ -13,8 +13,8 @@ use crate::protocol::service::PrefetchStep;
 
 pub use pool::{WorkerHandle, WorkerPool};
 
-/// An accepted or outbound connection, or a timer. Its turn has these steps, none of which may block. The loop
-/// takes each step for a group of sources before it begins the next.
+/// An accepted or outbound connection, or a timer. Its turn has these steps, none of which may
+/// block. The loop takes each step for a group of sources before it begins the next.
 pub(crate) trait EventSource: Send {
     /// The socket that the loop watches; always the same.
     fn socket(&self) -> Option<&Socket> {

@@ -101,7 +101,7 @@ impl WorkerPool {
         &self.workers[0].runtime
     }
 
-    /// Worker 0, which also has the timers and connections of the process.
+    /// Worker 0, which also has the timers and outbound connections of the process.
     #[must_use]
     pub fn first_worker(&self) -> WorkerHandle {
         self.workers[0].clone()

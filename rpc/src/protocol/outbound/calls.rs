@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Every call that began ends once: answered, not answered in time, or with its connection.
-//! 2. An answer counts only on the connection that its request left on, and only if it is of the kind
-//!    that belongs to the request.
+//! 2. An answer counts only on the connection that its request left on, and only if it is of the
+//!    kind that belongs to the request.
 //! 3. At most [`CallRules::max_in_flight`] calls to one key are under way.
 
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ impl From<&OutboundEnd> for CallLost {
 pub struct EndedCalls<K, T> {
     /// The connection's key.
     pub key: K,
-    /// The connection had been connected.
+    /// The connection had been up.
     pub was_up: bool,
     /// What became of its calls.
     pub lost: CallLost,

@@ -71,8 +71,8 @@ impl<K: Ord + Clone> OutboundTable<K> {
         }
     }
 
-    /// Starts a connection to `to` at these addresses unless there is one. Replaces a connection to other
-    /// addresses. Returns false while the key rests.
+    /// Starts a connection to `to` at these addresses unless there is one. Replaces a connection to
+    /// other addresses. Returns false while the key rests.
     pub fn ensure(&mut self, now: Micros, key: &K, addresses: &[String], to: Party) -> bool {
         let known = self.entries.get(key);
         if known.is_some_and(|entry| entry.addresses != addresses) {
@@ -133,7 +133,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
         self.entries.keys()
     }
 
-    /// Whether a key's connection is connected.
+    /// Whether a key's connection is up.
     #[must_use]
     pub fn is_up(&self, key: &K) -> bool {
         let state = self.entries.get(key).map(|entry| &entry.state);
@@ -157,8 +157,8 @@ impl<K: Ord + Clone> OutboundTable<K> {
         }
     }
 
-    /// Sends an envelope, or queues it until the connection is up. False: there is no connection, and the
-    /// envelope is dropped.
+    /// Sends an envelope, or queues it until the connection is up. False: there is no connection,
+    /// and the envelope is dropped.
     pub fn send(&mut self, key: &K, kind: Kind, correlation: u64, payload: &[u8]) -> bool {
         match self.entries.get_mut(key).map(|entry| &mut entry.state) {
             Some(OutboundState::Up {
@@ -190,7 +190,8 @@ impl<K: Ord + Clone> OutboundTable<K> {
         }
     }
 
-    /// Marks a connection as up and sends its queue. Returns its key; `None`: the connection id is stale.
+    /// Marks a connection as up and sends its queue. Returns its key; `None`: the connection id is
+    /// stale.
     pub fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> Option<K> {
         let key = self.keys.get(&connection)?.clone();
         let state = OutboundState::Up {
@@ -207,7 +208,8 @@ impl<K: Ord + Clone> OutboundTable<K> {
         Some(key)
     }
 
-    /// Marks a connection as ended. Returns its key and whether it was up; `None`: the connection id is stale.
+    /// Marks a connection as ended. Returns its key and whether it was up; `None`: the connection
+    /// id is stale.
     pub fn handle_down(&mut self, now: Micros, connection: OutboundId) -> Option<(K, bool)> {
         let key = self.keys.get(&connection)?.clone();
         let entry = self.entries.get_mut(&key)?;

@@ -294,7 +294,6 @@ fn a_backup_that_invents_heads_is_skipped_after_a_few() {
     assert!(why.contains("server-2 does not send"), "{why}");
 }
 
-/// Seed 2950 of the simulator: the question was due, and was not put.
 #[test]
 fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
     let mut bench = Bench::new();

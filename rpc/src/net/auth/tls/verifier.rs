@@ -1,7 +1,8 @@
 //! Verifies client certificates against the clients' authority, and all others against the
 //! cluster's. So the clients' authority cannot sign for another role.
 //!
-//! A certificate that the other of the two has signed is refused for its name, not for its authority.
+//! A certificate that the other of the two has signed is refused for its name, not for its
+//! authority.
 
 use std::collections::BTreeSet;
 use std::error::Error;
