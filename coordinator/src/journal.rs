@@ -61,7 +61,7 @@ pub struct JournalOwner {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
     /// The file has another format.
-    #[error("not a {0} of a coordinator")]
+    #[error("this file is not a coordinator's {0}")]
     Foreign(&'static str),
     /// The file has a format from before the first release.
     #[error(
@@ -78,7 +78,7 @@ pub enum JournalError {
     )]
     Newer(&'static str),
     /// The bytes before the records don't fit their checksum.
-    #[error("the {0} is damaged: its checksum does not fit")]
+    #[error("the {0} is damaged: checksum mismatch")]
     Checksum(&'static str),
     /// A record is damaged although whole ones follow.
     #[error("the journal is damaged at byte {at}: a whole record follows at byte {next}")]
@@ -89,7 +89,7 @@ pub enum JournalError {
         next: usize,
     },
     /// A whole record has an unexpected index.
-    #[error("at byte {at} of the journal is record {found} where record {expected} must be")]
+    #[error("the journal has record {found} at byte {at}, where record {expected} must be")]
     Order {
         /// The record's offset.
         at: usize,

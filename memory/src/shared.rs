@@ -59,7 +59,7 @@ pub enum SharedFileError {
 
 /// A region overlaps one that is taken, or the end of the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bytes {} to {} are not free to take", range.start, range.end)]
+#[error("bytes {} to {} of the shared file are not free", range.start, range.end)]
 pub struct RegionTaken {
     /// The range asked for.
     pub range: Range<usize>,

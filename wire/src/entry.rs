@@ -228,7 +228,7 @@ pub enum EntryError {
     #[error("entry is cut short")]
     Short,
     /// Damaged.
-    #[error("entry checksum does not fit its bytes")]
+    #[error("entry checksum mismatch")]
     Checksum,
     /// A type this build doesn't know.
     #[error("unknown type of entry {0}")]
@@ -237,7 +237,7 @@ pub enum EntryError {
     #[error("unknown flags {0:#04x} of an entry")]
     Flags(u8),
     /// A segment's header names a format above this build's.
-    #[error("segment format {0}")]
+    #[error("unknown segment format {0}")]
     Format(u16),
     /// Lengths that don't add up, or over their limits.
     #[error("entry's lengths do not add up")]

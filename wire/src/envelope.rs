@@ -156,7 +156,7 @@ pub enum EnvelopeError {
     #[error("payload of {0} bytes is over the limit of {MAX_PAYLOAD}")]
     TooLong(u32),
     /// Bytes were damaged on the way.
-    #[error("envelope checksum does not fit its bytes")]
+    #[error("envelope checksum mismatch")]
     Checksum,
 }
 

@@ -135,16 +135,16 @@ pub enum ReplicateError {
     #[error("unknown kind of segment {0}")]
     Kind(u8),
     /// Offset, bytes and length do not add up.
-    #[error("offset and bytes do not add up to the length")]
+    #[error("the offset and bytes of a replication message do not add up to its length")]
     Length,
     /// Unknown status in an acknowledgement.
     #[error("unknown status {0} of an acknowledgement")]
     Status(u8),
     /// Bytes that have no meaning yet are not zero.
-    #[error("reserved bytes are not zero")]
+    #[error("reserved bytes of a replication message are not zero")]
     Reserved,
     /// Bytes after an acknowledgement.
-    #[error("bytes after the end")]
+    #[error("bytes after the end of an acknowledgement")]
     Trailing,
 }
 

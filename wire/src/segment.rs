@@ -41,7 +41,7 @@ pub struct ProvedSegment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentError {
     /// The certificate does not fit claim and contents.
-    #[error("certificate does not fit the segment's contents")]
+    #[error("the segment's contents do not match its certificate")]
     Certificate,
     /// An entry is damaged.
     #[error("entry at offset {offset}: {error}")]

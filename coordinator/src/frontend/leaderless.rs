@@ -117,7 +117,7 @@ impl Frontend {
             return;
         }
         if let Some(why) = self.why_no_leader() {
-            tracing::warn!(%why, "nobody leads");
+            tracing::warn!(%why, "no leader");
             self.leaderless = Some((since, true));
         }
     }

@@ -30,7 +30,7 @@ pub enum RescueFailure {
         error: RescueError,
     },
     /// A new member's directory is not empty.
-    #[error("{0} is not empty: name a directory that is not there yet")]
+    #[error("{0} is not empty: name a directory that does not exist yet")]
     NotEmpty(PathBuf),
     /// The system refuses.
     #[error(transparent)]

@@ -310,7 +310,7 @@ impl GroupWorld {
             .values()
             .filter(|peer| peer.holds_lease(self.now));
         let Some(leader) = leaders.last() else {
-            return Some("nobody leads".to_owned());
+            return Some("no leader".to_owned());
         };
         if let Some(client) = self.clients.iter().position(|client| !client.rests()) {
             return Some(format!("client {client} waits"));

@@ -88,7 +88,7 @@ pub enum ProposeError {
     #[error("this peer does not lead")]
     NotLeader(Option<PeerId>),
     /// The queue of commands is full.
-    #[error("too many commands wait")]
+    #[error("too many commands wait to be decided")]
     Full,
     /// The command is too long.
     #[error("a command has at most {} bytes", crate::limits::MAX_COMMAND)]

@@ -19,10 +19,10 @@ pub enum Closed {
     #[error("the connection broke: {0}")]
     Broken(String),
     /// The peer sent an invalid envelope, or an envelope for another process.
-    #[error("the peer sent what cannot be read: {0}")]
+    #[error("the peer sent a malformed message: {0}")]
     Malformed(Refusal),
     /// This side closed it.
-    #[error("the connection was closed here")]
+    #[error("this process closed the connection")]
     Here,
 }
 

@@ -576,8 +576,8 @@ pub enum Refused {
     /// This ServerId was declared crashed: the process must stop and may enlist anew.
     #[error("this server was declared crashed")]
     Crashed,
-    /// No such server or client.
-    #[error("not known here")]
+    /// No such server, client lease or recovery.
+    #[error("the coordinator knows no such server, client lease or recovery")]
     Unknown,
     /// A replication epoch that is not higher than the recorded one.
     #[error("replication epoch is not above the recorded one")]
@@ -609,8 +609,8 @@ pub enum Refused {
     },
     /// The sender has a copy of the directory of a server that still runs.
     #[error(
-        "its directory is that of {server}, which runs at {address}: a copy of a directory is no server \
-         of its own. Stop that one first, or start this one with an empty directory"
+        "this server's directory is that of {server}, which runs at {address}: a copy of a directory \
+         is no server of its own. Stop that one first, or start this one with an empty directory"
     )]
     Claimed {
         /// The running server.

@@ -20,7 +20,7 @@ pub enum DataError {
     #[error("unknown operation {0}")]
     Op(u8),
     /// Unknown flags, or reject rules for an operation that has none.
-    #[error("flags {0:#04x} of an item mean nothing here")]
+    #[error("invalid flags {0:#04x} of an item")]
     Flags(u8),
     /// Unknown status in a response.
     #[error("unknown status {0} of an item")]
@@ -32,10 +32,10 @@ pub enum DataError {
     #[error("bytes after the last item")]
     Trailing,
     /// A scan has no hash ranges or too many, or they are out of order or overlap.
-    #[error("a scan's ranges of hashes make no sense")]
+    #[error("a scan's ranges of hashes are invalid")]
     Ranges,
     /// Key or value of a length that can't be.
-    #[error("key or value of an impossible length")]
+    #[error("an item's key or value has an invalid length")]
     Length,
 }
 

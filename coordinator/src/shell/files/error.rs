@@ -76,6 +76,6 @@ pub enum FilesError {
         index: u64,
     },
     /// An earlier error left the disk in a state that is not known.
-    #[error("{0} failed before: start the process again")]
+    #[error("an earlier write to {0} failed: start the process again")]
     Failed(PathBuf),
 }

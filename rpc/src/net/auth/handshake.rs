@@ -40,7 +40,7 @@ pub enum HandshakeError {
     #[error(transparent)]
     Hello(#[from] HelloError),
     /// The peer wants to be told the cluster, which only a server does.
-    #[error("that is a server, not a coordinator; give the address of a coordinator")]
+    #[error("the peer is a server, not a coordinator; give the address of a coordinator")]
     NotACoordinator(Refusal),
     /// The peer was silent for too long.
     #[error("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}")]

@@ -12,7 +12,7 @@ pub enum HelloError {
     #[error("the peer refused the connection: {0}")]
     Refused(Refusal),
     /// This side refused the peer.
-    #[error("refused the peer: {0}")]
+    #[error("this process refused the peer: {0}")]
     Refuse(Refusal),
 }
 

@@ -42,7 +42,7 @@ impl Reach {
             to,
             nobody: !addresses.is_empty(),
             left: addresses,
-            end: OutboundEnd::Unclear("it has no address".to_owned()),
+            end: OutboundEnd::Unclear("the peer has no address".to_owned()),
         }
     }
 
