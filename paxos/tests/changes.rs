@@ -158,7 +158,7 @@ fn a_change_of_the_group_is_told_only_once_it_is_on_the_disk() {
 }
 
 #[test]
-fn who_was_away_when_the_leader_came_in_is_told_where_that_is() {
+fn a_member_that_was_away_when_the_leader_joined_is_told_its_address() {
     let mut lab = Lab::led_by_1(5);
     lab.kill(4);
     lab.kill(5);

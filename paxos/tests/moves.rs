@@ -52,7 +52,7 @@ fn once_one_other_was_told_the_moved_one_counts_and_the_group_has_its_address() 
 }
 
 #[test]
-fn who_was_away_when_the_group_took_the_address_on_is_told_by_the_moved_one() {
+fn a_member_that_missed_a_move_is_told_by_the_moved_member() {
     let mut lab = moved_in_a_minority();
     lab.name(1, 3, NEW);
     lab.restart(1);
@@ -155,7 +155,7 @@ fn a_whole_group_that_was_moved_is_found_where_all_were_told_that_it_is() {
 }
 
 #[test]
-fn who_is_no_member_says_nothing_of_where_one_is() {
+fn a_peer_outside_the_group_cannot_move_a_member() {
     let mut lab = Lab::led_by_1(3);
     let group = lab.node(1).group().map(|group| group.id);
     let says = |from: u32, incarnation: u8| Envelope {

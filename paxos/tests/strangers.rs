@@ -61,7 +61,7 @@ impl Stranger {
 }
 
 #[test]
-fn who_asks_to_join_learns_nothing_before_somebody_wants_it() {
+fn a_joining_peer_learns_nothing_before_an_operator_wants_it() {
     let mut stranger = Stranger::new(77, 9);
     for peer in 1..=3 {
         assert!(!stranger.asks_to_join(peer).is_empty());
@@ -101,7 +101,7 @@ fn nobody_learns_in_the_place_of_a_member_that_is_there() {
 }
 
 #[test]
-fn who_is_no_member_leads_nobody_and_decides_nothing() {
+fn a_peer_outside_the_group_neither_leads_nor_decides() {
     let mut stranger = Stranger::new(77, 9);
     let promised = [1, 2, 3].map(|id| stranger.lab.node(id).promised());
     let decided = stranger.lab.node(2).decided();

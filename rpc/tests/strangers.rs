@@ -124,7 +124,7 @@ async fn nobody_acts_in_a_role_that_its_certificate_does_not_name() {
 }
 
 #[tokio::test]
-async fn who_is_blocked_is_not_talked_to_also_on_a_connection_that_is_open() {
+async fn a_blocked_name_is_refused_also_on_an_open_connection() {
     let authority = Authority::new("ours");
     let member = authority.identity(Role::Server);
     let server = Server::start_as(PollMode::Never, &member);
@@ -205,7 +205,7 @@ fn is_disbelief(error: &ConnectError) -> bool {
 }
 
 #[tokio::test]
-async fn who_may_not_accept_is_not_connected_to() {
+async fn a_listener_with_the_certificate_of_a_client_or_operator_is_refused() {
     let authority = Authority::new("ours");
     for role in [Role::Client, Role::Operator] {
         let impostor = authority
@@ -243,7 +243,7 @@ async fn another_authority_or_key_is_not_believed_by_either_side() {
 }
 
 #[tokio::test]
-async fn who_falls_silent_in_the_middle_holds_up_nobody() {
+async fn a_peer_that_falls_silent_in_the_handshake_holds_up_no_other() {
     let server = Server::start_as(PollMode::Never, &server_identity(Some(key(1))));
     let silent: Vec<_> = (0..8).map(|_| begun(&server)).collect();
     let caller = connect(&server, &encrypting(&key(1))).await.unwrap();
@@ -499,7 +499,7 @@ fn another_user_of_the_machine_is_refused_in_plain() {
 }
 
 #[test]
-fn who_lets_everybody_in_talks_to_another_user_in_plain() {
+fn an_insecure_process_talks_to_another_user_in_plain() {
     let server = Server::start_as(
         PollMode::Never,
         &Identity::insecure().with_cluster(cluster(1)),
@@ -521,7 +521,7 @@ fn who_lets_everybody_in_talks_to_another_user_in_plain() {
 }
 
 #[tokio::test]
-async fn who_lets_everybody_in_is_talked_to_by_nobody_who_does_not() {
+async fn an_insecure_process_and_a_secure_one_refuse_each_other() {
     let insecure = || Identity::insecure().with_cluster(cluster(1));
     let ways: [fn() -> Identity; 2] = [|| member(None), || member(Some(key(1)))];
     let open = Server::start_as(PollMode::Never, &insecure());
@@ -547,7 +547,7 @@ fn believing(members: &str, clients: &str, by: &Authority, role: Role) -> Identi
 }
 
 #[tokio::test]
-async fn who_may_sign_for_clients_can_sign_for_nobody_else() {
+async fn the_authority_for_clients_signs_for_no_other_role() {
     let (members, clients) = (Authority::new("members"), Authority::new("clients"));
     let signed = |by, role| believing(&members.pem, &clients.pem, by, role);
     let server = Server::start_as(PollMode::Never, &signed(&members, Role::Server));

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn who_administers_a_table_takes_no_grants_of_others() {
+    fn the_grants_of_one_table_do_not_use_up_those_of_another() {
         let mut access = Access::default();
         let given = |user: usize| change(Some(&user.to_string()), Some(1), Rights::READ, true);
         let most = MAX_GRANTS_PER_TABLE;

@@ -193,7 +193,7 @@ mod tests {
     const PAGES: usize = MANY as usize / MAX_CLIENTS_NAMED + 1;
 
     #[test]
-    fn who_holds_no_lease_and_was_issued_has_ended() {
+    fn an_issued_client_id_without_a_lease_has_ended() {
         let mut known = KnownEnded::default();
         assert!(known.learn(&Told::holding([2, 5], 8).page(ClientId(0))));
         let has: Vec<_> = (0..10).filter(|id| known.has(ClientId(*id))).collect();

@@ -21,7 +21,7 @@ pub(crate) fn first_met_is_another_clusters() -> Option<Result<Answer, Unanswere
 }
 
 #[test]
-fn who_only_redirects_does_not_say_of_which_cluster_a_process_is() {
+fn a_redirect_does_not_make_a_process_join_a_cluster() {
     let result = first_met_is_another_clusters();
     assert_eq!(result, Some(Ok(table())));
 }

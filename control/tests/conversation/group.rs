@@ -46,7 +46,7 @@ pub(crate) fn asked_after_two_were_replaced() -> Vec<String> {
 }
 
 #[test]
-fn who_only_talked_to_one_finds_those_that_took_the_places_of_the_others() {
+fn a_client_that_talked_to_one_coordinator_finds_the_replacements_of_the_others() {
     let asked = asked_after_two_were_replaced();
     assert_eq!(asked[0], "c:0");
     let mut next = asked[1..3].to_vec();

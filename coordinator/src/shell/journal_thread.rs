@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_stopped_waits_for_no_disk() {
+    fn a_stopped_journal_thread_waits_for_no_disk() {
         let directory = tempfile::tempdir().unwrap();
         let (mut files, _) = Files::open(directory.path(), PeerId(1), [5; 16]).unwrap();
         std::fs::create_dir(directory.path().join("snapshot.new")).unwrap();

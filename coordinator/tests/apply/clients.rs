@@ -40,7 +40,7 @@ fn the_end_of_each_lease_is_told_however_many_elder_clients_live() {
 }
 
 #[test]
-fn who_takes_a_quarter_of_all_leases_gets_no_more_and_others_do() {
+fn a_user_with_a_quarter_of_all_leases_gets_no_more_and_others_do() {
     use ramkeep_coordinator::limits::MAX_CLIENTS_PER_USER;
 
     let mut state = bootstrapped();

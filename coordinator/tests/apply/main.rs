@@ -221,7 +221,7 @@ fn a_retried_enlistment_gets_the_same_id_and_key() {
 }
 
 #[test]
-fn who_comes_back_with_a_directory_ends_its_predecessor_in_the_same_command() {
+fn a_server_that_returns_with_a_directory_ends_its_predecessor_in_the_same_command() {
     let mut state = bootstrapped();
     let old = up(&mut state, 1);
     let applied = decide(&mut state, &enlist(2, Some(old.0)));

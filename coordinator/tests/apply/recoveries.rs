@@ -103,7 +103,7 @@ fn nothing_is_freed_while_a_planned_tablet_waits() {
 }
 
 #[test]
-fn who_was_given_up_gets_nothing() {
+fn a_recovery_master_that_was_given_up_gets_nothing() {
     let (mut state, dead, [b, c], table) = crashed();
     let whole = range(table, 0, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[whole], b)]));
@@ -259,6 +259,6 @@ fn frames_that_came_back_through_another_that_crashed_are_not_away() {
 }
 
 planted::caught! {
-    ramkeep_coordinator::mutants::TAKE_LATE_RECOVERED => who_was_given_up_gets_nothing,
+    ramkeep_coordinator::mutants::TAKE_LATE_RECOVERED => a_recovery_master_that_was_given_up_gets_nothing,
     ramkeep_coordinator::mutants::FREED_EARLY => nothing_is_freed_while_a_planned_tablet_waits,
 }

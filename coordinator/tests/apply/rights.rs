@@ -29,7 +29,7 @@ fn is_denied(outcome: &Result<Applied, Refused>) -> bool {
 }
 
 #[test]
-fn who_lost_a_right_gives_it_to_nobody_however_soon_it_asks() {
+fn a_user_that_lost_a_right_cannot_grant_it_however_soon_it_asks() {
     let mut state = bootstrapped();
     let taken = change(None, Rights::ALL, false, Principal::default());
     decide(&mut state, &taken);

@@ -61,7 +61,7 @@ fn a_directory_of_a_server_that_is_gone_goes_on_elsewhere_at_once() {
 }
 
 #[test]
-fn who_listens_where_the_original_did_is_not_beside_it() {
+fn a_claimant_at_the_address_of_the_original_is_enlisted_at_once() {
     let (mut world, original) = cluster();
     let mut restarted = enlistment(4);
     restarted.addresses = enlistment(1).addresses;

@@ -87,7 +87,7 @@ fn nobody_else_tries_what_cannot_be_proved_when_its_recovery_master_dies() {
 }
 
 #[test]
-fn who_cannot_prove_what_the_leader_can_is_not_asked_again() {
+fn a_recovery_master_that_cannot_prove_what_the_leader_can_is_not_asked_again() {
     let (mut world, [m, ..], _) = cast();
     world.behave(&Behaviour::CannotProve(CLOSED));
     world.kill(m);

@@ -60,7 +60,7 @@ fn a_crashed_masters_tablets_are_replayed_and_served_by_others() {
 }
 
 #[test]
-fn whoever_leads_goes_on_from_any_step() {
+fn a_new_leader_continues_a_recovery_from_any_step() {
     for after in (0..900).step_by(20) {
         let (mut world, [m, ..], _) = cast();
         world.kill(m);
@@ -187,7 +187,7 @@ fn logs_are_replayed_one_after_the_other_when_frames_are_short() {
 }
 
 #[test]
-fn who_waits_for_frames_says_for_whom() {
+fn a_recovery_that_waits_for_frames_says_for_whom() {
     let (mut world, [m, b, ..], _) = cast();
     for fake in world.servers.values_mut() {
         fake.frames = 0;
@@ -468,7 +468,7 @@ fn when_the_only_backup_with_the_end_dies_the_next_longest_replica_is_the_end() 
 }
 
 #[test]
-fn who_cannot_replay_for_another_reason_lacks_nothing() {
+fn a_replay_that_fails_for_another_reason_offers_no_loss() {
     let (mut world, m, _) = being_replayed();
     world.behave(&Behaviour::Cannot("no memory".into()));
     world.run(3_000);

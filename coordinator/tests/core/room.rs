@@ -62,7 +62,7 @@ fn what_fits_nowhere_waits_for_room_and_says_so() {
 }
 
 #[test]
-pub(crate) fn who_lacks_frames_for_a_while_gives_its_part_to_one_that_does_not() {
+pub(crate) fn a_recovery_master_that_lacks_frames_for_a_while_gives_its_part_to_another() {
     let (mut world, [m, b, c, d], _) = cast();
     world.behave(&Behaviour::Goes);
     world.run(300);

@@ -24,7 +24,7 @@ fn three_hundred_seeds_hold_and_see_every_kind_of_fault() {
 }
 
 #[test]
-fn who_was_replaced_stays_until_most_know() {
+fn a_replaced_member_stays_until_a_majority_knows_the_new_group() {
     holds(5_614);
 }
 

@@ -118,7 +118,7 @@ fn one_that_is_where_it_was_asks_nobody() {
 }
 
 #[test]
-fn who_lacks_a_moved_coordinator_says_from_where_it_calls_and_what_leads_out() {
+fn a_frontend_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remedy() {
     let mut lab = Lab::new(3);
     let leader = lab.leader();
     let others: Vec<u32> = (1..=3).filter(|id| *id != leader as u32 + 1).collect();

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_keeps_nobody_out() {
+    fn silent_connections_keep_no_server_out() {
         let (mut slots, _clients) = full();
         let silent: Vec<_> = (0..RESERVED_CONNECTIONS)
             .map(|_| take(&mut slots, HERE, false).unwrap())
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn who_floods_turns_out_only_its_own() {
+    fn a_source_that_floods_evicts_only_its_own_connections() {
         let mut slots = ConnectionSlots::default();
         let honest = take(&mut slots, Source::User(2), false).unwrap();
         let flood: Vec<_> = (0..20)

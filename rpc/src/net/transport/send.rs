@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_appends_finds_what_was_said_to_be_occupied() {
+    fn the_buffer_for_appending_holds_exactly_the_occupied_bytes() {
         let most = MAX_UNSENT + 1_000;
         for len in [0, 1, 2, 1_000, MAX_UNSENT, most] {
             for sent in [0, 1, len / 3, len / 2, len / 2 + 1, len.saturating_sub(1)] {

@@ -278,7 +278,7 @@ fn held_replies_are_released_by_a_poll() {
 }
 
 #[test]
-fn who_leaves_all_of_it_must_have_a_reason() {
+fn a_session_that_takes_nothing_of_a_batch_must_have_a_reason() {
     let bytes = all_of(&[(Kind::Replicate, "hold"), (Kind::BackupRequest, "1")]);
     let mut stage = Stage::new("lazy", "data");
     let first = stage.handle(&bytes);

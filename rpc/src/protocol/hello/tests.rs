@@ -148,7 +148,7 @@ fn a_version_that_was_changed_on_the_way_fails_the_mac() {
 }
 
 #[test]
-fn who_asks_a_coordinator_need_not_know_its_cluster_and_is_told_it() {
+fn a_process_that_asks_a_coordinator_need_not_know_its_cluster_and_is_told_it() {
     for from in [Party::NONE, coordinator(2)] {
         for (connecting, accepting) in [(UNKNOWN, OURS), (OURS, UNKNOWN), (UNKNOWN, UNKNOWN)] {
             let [connected, accepted] = shake(

@@ -145,7 +145,7 @@ fn a_page_that_makes_no_sense_is_not_taken() {
 }
 
 #[test]
-fn who_is_not_ready_or_not_reached_is_asked_again() {
+fn a_backup_that_is_not_ready_or_not_reached_is_asked_again() {
     let mut bench = Bench::new();
     bench.waits();
     bench.answer(Some(BackupResponse::NotYet { wait_us: 70_000 }));
@@ -178,7 +178,7 @@ fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
 }
 
 #[test]
-fn who_enlisted_after_the_crash_is_asked_once_it_refuses_and_waited_for_only_so_long() {
+fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_only_so_long() {
     let newcomer = ServerId(3);
     let mut bench = Bench::new();
     let unheard = Living {
@@ -224,7 +224,7 @@ fn who_enlisted_after_the_crash_is_asked_once_it_refuses_and_waited_for_only_so_
 }
 
 #[test]
-fn who_lives_and_shows_nothing_is_left_out_once_it_refuses_the_dead_master() {
+fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_master() {
     let mut bench = Bench::new();
     let silent = ServerId(3);
     bench.backups.insert(silent, there());
