@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::{
-    PATIENCE, Raw, Server, cluster, encrypting, enveloped, hello, key, member, server_identity,
+    PATIENCE, Raw, Server, as_another_user, cluster, encrypting, enveloped, hello, key, member,
+    server_identity,
 };
 use ramkeep_rpc::tls::{
     AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, Credentials, KEY_FILE, names,
@@ -471,27 +472,12 @@ async fn nothing_can_be_read_on_its_way() {
     assert!(!heard.windows(8).any(|eight| eight == &REQUEST[..8]));
 }
 
-/// Runs the action as another user, if this process may change its user.
-fn as_another_user<T: Send>(act: impl FnOnce() -> T + Send) -> Option<T> {
-    if !rustix::process::geteuid().is_root() {
-        return None;
-    }
-    // Of this thread only.
-    let acting = || {
-        let nobody = rustix::process::Uid::from_raw(65_534);
-        rustix::thread::set_thread_res_uid(nobody, nobody, nobody).ok()?;
-        Some(act())
-    };
-    std::thread::scope(|scope| scope.spawn(acting).join().unwrap())
-}
-
 #[test]
+#[ignore = "needs root"]
 fn another_user_of_the_machine_is_refused_in_plain() {
     for key in [None, Some(key(1))] {
         let server = Server::start_as(PollMode::Never, &server_identity(key));
-        let Some(mut other) = as_another_user(|| Raw::silent(&server.address)) else {
-            return eprintln!("skipped: takes a superuser");
-        };
+        let mut other = as_another_user(|| Raw::silent(&server.address));
         let bytes = enveloped(Kind::Hello, &postcards::encode(&hello(Party::NONE)));
         other.0.write_all(&bytes).unwrap();
         assert_eq!(other.refusal(), Some(Refusal::Stranger));
@@ -499,6 +485,7 @@ fn another_user_of_the_machine_is_refused_in_plain() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_insecure_process_talks_to_another_user_in_plain() {
     let server = Server::start_as(
         PollMode::Never,
@@ -514,10 +501,7 @@ fn an_insecure_process_talks_to_another_user_in_plain() {
             .block_on(connect(&server, &identity))
             .is_ok()
     };
-    match as_another_user(connects) {
-        Some(connected) => assert!(connected),
-        None => eprintln!("skipped: takes a superuser"),
-    }
+    assert!(as_another_user(connects));
 }
 
 #[tokio::test]

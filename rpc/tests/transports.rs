@@ -10,12 +10,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-use common::{PATIENCE, Server, TRANSPORTS, key, member, server_identity};
+use common::{PATIENCE, Server, TRANSPORTS, as_another_user, key, member, server_identity};
 use ramkeep_rpc::{Address, Caller, Identity, Link, PollMode, Transport};
 use ramkeep_wire::Party;
 use ramkeep_wire::envelope::Kind;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::{Uid, geteuid};
 
 /// The transport of a new link, after an echo over it that is larger than a ring.
 async fn used(address: &Address, identity: &Identity) -> Transport {
@@ -54,11 +53,6 @@ fn ask_for_rings(server: &Server) -> Option<(UnixStream, File)> {
         return None;
     };
     Some((socket, files.next()?.into()))
-}
-
-fn as_another_user<T: Send>(act: impl FnOnce() -> T + Send) -> T {
-    let change = || rustix::thread::set_thread_uid(Uid::from_raw(4_242)).map(|()| act());
-    std::thread::scope(|scope| scope.spawn(change).join().unwrap().unwrap())
 }
 
 #[tokio::test]
@@ -122,10 +116,8 @@ async fn a_transport_that_breaks_or_is_silent_is_passed_over() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn another_user_neither_gets_nor_gives_shared_memory() {
-    if !geteuid().is_root() {
-        return eprintln!("skipped: only root can act as another user");
-    }
     let server = offering(Transport::Shm);
     assert!(as_another_user(|| ask_for_rings(&server)).is_none());
     let server = offering(Transport::Tcp);

@@ -256,3 +256,14 @@ pub(crate) fn enveloped(kind: Kind, payload: &[u8]) -> Vec<u8> {
     envelope::append(&mut out, header, payload);
     out
 }
+
+/// Runs the action on a thread that belongs to another user.
+pub(crate) fn as_another_user<T: Send>(act: impl FnOnce() -> T + Send) -> T {
+    let acting = || {
+        let nobody = rustix::process::Uid::from_raw(65_534);
+        rustix::thread::set_thread_res_uid(nobody, nobody, nobody)
+            .expect("only root can act as another user");
+        act()
+    };
+    std::thread::scope(|scope| scope.spawn(acting).join().unwrap())
+}

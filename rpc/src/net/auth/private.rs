@@ -91,7 +91,8 @@ fn refuse<T>(why: &str) -> io::Result<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{chown, lchown, symlink};
+    use std::os::unix::fs::{lchown, symlink};
+    use std::path::PathBuf;
 
     fn give(path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
@@ -120,26 +121,36 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_belongs_to_another_user_is_not_used() {
-        let parent = tempfile::tempdir().unwrap();
-        let key = parent.path().join("key");
+    /// A key file and a link to it.
+    fn key_in(parent: &Path) -> (PathBuf, PathBuf) {
+        let (key, link) = (parent.join("key"), parent.join("link"));
         fs::write(&key, "a key of sixteen bytes").unwrap();
         give(&key, 0o600);
-        assert!(read_key(&key).is_ok());
-        let link = parent.path().join("link");
         symlink(&key, &link).unwrap();
+        (key, link)
+    }
+
+    #[test]
+    fn a_key_and_a_link_of_this_user_are_used() {
+        let parent = tempfile::tempdir().unwrap();
+        let (key, link) = key_in(parent.path());
+        assert!(read_key(&key).is_ok());
         assert!(check(&link).is_ok());
-        // Only the superuser can give a file away.
-        if lchown(&link, Some(12_345), None).is_ok() {
-            assert!(check(&link).is_err());
-        }
-        if chown(&key, Some(12_345), None).is_ok() {
-            chown(parent.path(), Some(12_345), None).unwrap();
-            for refused in [read_key(&key).map(drop), take_directory(parent.path())] {
-                let refused = refused.unwrap_err().to_string();
-                assert!(refused.contains("belongs to user 12345"), "{refused}");
-            }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn what_belongs_to_another_user_is_not_used() {
+        let parent = tempfile::tempdir().unwrap();
+        let (key, link) = key_in(parent.path());
+        let give_away = |path| lchown(path, Some(12_345), None).expect("only root can do that");
+        give_away(link.as_path());
+        assert!(check(&link).is_err());
+        give_away(key.as_path());
+        give_away(parent.path());
+        for refused in [read_key(&key).map(drop), take_directory(parent.path())] {
+            let refused = refused.unwrap_err().to_string();
+            assert!(refused.contains("belongs to user 12345"), "{refused}");
         }
     }
 }
