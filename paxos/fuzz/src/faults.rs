@@ -238,6 +238,7 @@ impl GroupWorld {
             self.replacing = None;
             // Some are never told to stop.
             if self.dice.chance(500) {
+                self.counts.retirements += u64::from(!self.peer(out).gone);
                 self.peer(out).gone = true;
                 self.crash(out);
             }

@@ -1,14 +1,6 @@
-//! A few hundred seeds, and those that found something once.
-
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used)]
+//! A few hundred seeds, a pinned one, and a small exhaustive search.
 
 use paxos_fuzz::{Bounds, Counts, explore, run};
-
-fn holds(seed: u64) {
-    let finding = run(seed, false).finding;
-    assert!(finding.is_none(), "seed {seed}: {}", finding.unwrap());
-}
 
 #[test]
 fn three_hundred_seeds_hold_and_see_every_kind_of_fault() {
@@ -25,7 +17,10 @@ fn three_hundred_seeds_hold_and_see_every_kind_of_fault() {
 
 #[test]
 fn a_replaced_member_stays_until_a_majority_knows_the_new_group() {
-    holds(5_614);
+    let outcome = run(5_614, false);
+    assert_eq!(outcome.finding, None);
+    let counts = outcome.counts;
+    assert!(counts.retirements > 0, "pin another seed: {counts:?}");
 }
 
 #[test]
