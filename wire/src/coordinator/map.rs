@@ -6,9 +6,63 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{MappedTable, TabletOwner};
-use crate::hash::HashSeed;
-use crate::ids::{MapVersion, TableId};
+use crate::hash::{HashSeed, KeyHash};
+use crate::ids::{LogPosition, MapVersion, ServerId, TableId};
+
+/// State of a tablet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TabletState {
+    /// Given to its owner, who has not confirmed yet.
+    Assigning,
+    /// Served by its owner.
+    Normal,
+    /// Its owner crashed; not served.
+    Down,
+    /// Being dropped; complete when the owner has confirmed.
+    Dropping,
+    /// Its owner crashed; a recovery master replays it.
+    Recovering,
+}
+
+/// A contiguous range of key hashes of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tablet {
+    /// The table.
+    pub table: TableId,
+    /// First hash.
+    pub first: KeyHash,
+    /// Last hash, inclusive.
+    pub last: KeyHash,
+    /// The master that owns it.
+    pub owner: ServerId,
+    /// The owner's log position when it took the tablet over; its earlier entries for the range
+    /// don't count (SAFETY 20).
+    pub takeover: LogPosition,
+    /// How it is.
+    pub state: TabletState,
+}
+
+/// A table with its tablets, in order of hashes, covering all of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MappedTable {
+    /// Its id.
+    pub table: TableId,
+    /// Its name.
+    pub name: String,
+    /// Its tablets.
+    pub tablets: Vec<Tablet>,
+}
+
+/// Where an owner of tablets is found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TabletOwner {
+    /// The server's id.
+    pub server: ServerId,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+    /// The name in its certificate, if it has one.
+    pub name: Option<String>,
+}
 
 /// One page of the changes to the tablet map since the version that the asker has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

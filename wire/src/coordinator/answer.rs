@@ -1,0 +1,217 @@
+//! The coordinator's answers and refusals.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterStatus, GroupCounters, MappedTable, ServerList, Settings, TabletMap};
+use crate::access::Rights;
+use crate::certificate::CertificateKey;
+use crate::clients::EndedClients;
+use crate::ids::{Ballot, ClusterId, ServerId};
+use crate::lease::{ClientLease, Secrets};
+use crate::tries::HeldTry;
+use crate::version::ProtocolVersion;
+
+/// The coordinator's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// To `Enlist`.
+    Enlisted {
+        /// The new identity.
+        server: ServerId,
+        /// The cluster.
+        cluster: ClusterId,
+        /// Proves the new master's replicas. The server keeps it secret (SAFETY 16).
+        key: CertificateKey,
+        /// The cluster's secrets.
+        secrets: Secrets,
+        /// The cluster's constants.
+        settings: Settings,
+        /// The server list.
+        list: ServerList,
+    },
+    /// To `Heartbeat`.
+    Heard {
+        /// The server list if it is newer than the one reported.
+        list: Option<ServerList>,
+        /// To a master without backups (k = 0): the master lease, microseconds (SAFETY 7). The
+        /// master counts it from when it sent the report, the coordinator from when it came. 0:
+        /// none.
+        lease_us: u32,
+        /// The requested page of ended client leases, or the first page after the last.
+        ended: EndedClients,
+        /// The reported tries whose tablets will never be taken over.
+        over: Vec<HeldTry>,
+    },
+    /// To `RecordEpoch`: recorded; acknowledgements may go on.
+    EpochRecorded,
+    /// To `Suspect`, `RenewClientLease`, `CloseClientLease` and, once it is decided,
+    /// `ReplaceCoordinator`, `AcceptLoss`, `Block` and `RaiseVersion`.
+    Noted,
+    /// To `OpenClientLease`.
+    ClientLease {
+        /// The lease.
+        lease: ClientLease,
+        /// How long without renewal.
+        lease_us: u64,
+    },
+    /// To `CreateTable`.
+    Table(MappedTable),
+    /// To `DropTable`.
+    Dropped,
+    /// To `Map`: `None` when the asker has the newest.
+    Map(Option<TabletMap>),
+    /// To `Servers`: `None` when the asker has the newest.
+    Servers(Option<ServerList>),
+    /// To `Status`.
+    Status(Box<ClusterStatus>),
+    /// To `Counters`.
+    Counters(GroupCounters),
+    /// To `ChangeAccess`: the effective rights of the scope now.
+    Rights(Rights),
+    /// The request is refused.
+    Refused(Refused),
+    /// Unasked, from any coordinator: the cluster version, if it is above 12. It comes before the
+    /// first answer on a connection, and before any answer that is given after a raise.
+    ClusterVersion(ProtocolVersion),
+}
+
+impl Answer {
+    /// The first version that has this answer.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::ClusterVersion(_) | Self::Refused(Refused::NotUpgraded(_)) => {
+                ProtocolVersion::V13
+            }
+            _ => ProtocolVersion::V12,
+        }
+    }
+}
+
+/// The coordinators, according to their leader. Replaces any earlier list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupFacts {
+    /// Grows with each change of the members.
+    pub generation: u32,
+    /// Where the members may be reached; at most
+    /// [`MAX_COORDINATORS`](crate::limits::MAX_COORDINATORS).
+    pub coordinators: Vec<String>,
+}
+
+/// An answer with the ballot under which it was given.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The answer.
+    pub answer: Answer,
+    /// From a leader: the coordinators, unless it has sent the same list on this connection.
+    pub group: Option<GroupFacts>,
+}
+
+impl Response {
+    /// A response without `group`.
+    #[must_use]
+    pub fn new(ballot: Ballot, answer: Answer) -> Self {
+        let group = None;
+        Self {
+            ballot,
+            answer,
+            group,
+        }
+    }
+
+    /// Sets `group`, the last field, in an encoded response.
+    ///
+    /// # Panics
+    /// If the response has a `group` already.
+    #[must_use]
+    pub fn telling(encoded: &[u8], facts: &GroupFacts) -> Vec<u8> {
+        let rest = encoded.strip_suffix(&crate::postcards::encode(&None::<GroupFacts>)[..]);
+        let mut told = rest.expect("it says nothing of the group").to_vec();
+        told.extend(crate::postcards::encode(&Some(facts)));
+        told
+    }
+}
+
+/// Why the coordinator refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refused {
+    /// Ask the leader.
+    #[error("this coordinator does not lead{}", because(why.as_deref()))]
+    NotLeader {
+        /// Where the leader is, if known.
+        leader: Option<String>,
+        /// Where all coordinators are, as far as this one knows.
+        coordinators: Vec<String>,
+        /// The cause and the remedy, if this coordinator knows that no leader can be elected.
+        why: Option<String>,
+    },
+    /// No such table.
+    #[error("no table of that name")]
+    NoSuchTable,
+    /// Empty, over its limit, or with characters that move a cursor.
+    #[error(
+        "a table's name has 1 to {} bytes, and no control characters",
+        crate::limits::MAX_TABLE_NAME
+    )]
+    TableName,
+    /// A limit of the cluster is reached.
+    #[error("limit reached: {0}")]
+    Limit(String),
+    /// No master is ready to own a tablet.
+    #[error("no master is ready")]
+    NoMaster,
+    /// This ServerId was declared crashed: the process must stop and may enlist anew.
+    #[error("this server was declared crashed")]
+    Crashed,
+    /// No such server, client lease or recovery.
+    #[error("the coordinator knows no such server, client lease or recovery")]
+    Unknown,
+    /// A replication epoch that is not higher than the recorded one.
+    #[error("replication epoch is not above the recorded one")]
+    Epoch,
+    /// The request makes no sense.
+    #[error("invalid request: {0}")]
+    Invalid(String),
+    /// A client lacks the right.
+    #[error("client {user} may not {what}")]
+    Denied {
+        /// The client's name.
+        user: String,
+        /// The denied action.
+        what: String,
+    },
+    /// The sender's role may not make this request.
+    #[error("a {0} may not ask for that; it takes the certificate of another role")]
+    Role(String),
+    /// That server has another certificate.
+    #[error(
+        "{server} has a certificate with the name {name:?}: a process that acts as this server or \
+         uses its directory needs the same name"
+    )]
+    Named {
+        /// Which server.
+        server: ServerId,
+        /// The name in its certificate; empty if it has none.
+        name: String,
+    },
+    /// The sender has a copy of the directory of a server that still runs.
+    #[error(
+        "this server's directory is that of {server}, which runs at {address}: a copy of a directory \
+         is no server of its own. Stop that one first, or start this one with an empty directory"
+    )]
+    Claimed {
+        /// The running server.
+        server: ServerId,
+        /// Its address.
+        address: String,
+    },
+    /// To `RaiseVersion`: these processes are too old, or silent.
+    #[error("not every process is upgraded: {0}")]
+    NotUpgraded(String),
+}
+
+fn because(why: Option<&str>) -> String {
+    why.map(|why| format!(": {why}")).unwrap_or_default()
+}

@@ -1,0 +1,39 @@
+//! The missing parts of a crashed master's log, which an operator may give up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{LogPosition, SegmentId, ServerId};
+
+/// The missing parts of a crashed master's log, and the backups that may have them. To give them
+/// up, an operator must name exactly these (SAFETY 19).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// Crashed backups whose frames have not come back, in order. They may hold the missing parts.
+    /// If the tail is missing, one of them may not have fenced the master. The operator asserts
+    /// that they are dead.
+    pub dead: Vec<ServerId>,
+    /// Segments that are missing, in order.
+    pub segments: Vec<SegmentId>,
+    /// Where the log ended can't be proved: all that was written after this position is lost.
+    #[serde(serialize_with = "write_tail", deserialize_with = "read_tail")]
+    pub tail: Option<LogPosition>,
+}
+
+/// 0, or the position plus 1. Older journals have a flag here, which reads as the log's start.
+#[allow(clippy::ref_option, reason = "serde passes a reference")]
+fn write_tail<S: serde::Serializer>(tail: &Option<LogPosition>, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_u64(tail.map_or(0, |after| after.0.saturating_add(1)))
+}
+
+fn read_tail<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<LogPosition>, D::Error> {
+    Ok(u64::deserialize(from)?.checked_sub(1).map(LogPosition))
+}
+
+/// A loss that an operator has accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedLoss {
+    /// The crashed master.
+    pub master: ServerId,
+    /// The parts given up.
+    pub loss: Loss,
+}

@@ -1,0 +1,177 @@
+//! Requests to the coordinator, and the roles that may send each.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AcceptedLoss, Enlist, Heartbeat};
+use crate::access::{AccessChange, Holder};
+use crate::ids::{
+    ListVersion, MapVersion, PeerId, ReplicationEpoch, Role, SegmentId, ServerId, TableId,
+};
+use crate::lease::ClientLease;
+use crate::version::ProtocolVersion;
+
+/// Makes a request run once however often it is sent, by the results that are kept with the
+/// client's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Once {
+    /// The client's lease.
+    pub lease: ClientLease,
+    /// The number of this request.
+    pub sequence: u64,
+    /// The client has the results of all requests below this number.
+    pub acked: u64,
+}
+
+/// Why one server suspects another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Symptom {
+    /// It did not answer a probe in time.
+    Silent,
+    /// A connection with it closed.
+    Closed,
+    /// No process of this identity is at its addresses.
+    Refused,
+}
+
+/// A request to the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Join the cluster.
+    Enlist(Enlist),
+    /// Report and stay in the cluster.
+    Heartbeat(Heartbeat),
+    /// Record a head's new set of backups before anything is acknowledged on it.
+    RecordEpoch {
+        /// The master of the head.
+        master: ServerId,
+        /// Which segment.
+        segment: SegmentId,
+        /// Higher than any tried before for this segment.
+        epoch: ReplicationEpoch,
+        /// The backups from now on.
+        backups: Vec<ServerId>,
+    },
+    /// A server seems to be dead. The leader verifies that itself.
+    Suspect {
+        /// The suspected server.
+        server: ServerId,
+        /// The reporting server.
+        by: ServerId,
+        /// The reason.
+        symptom: Symptom,
+    },
+    /// Take a client lease. A retry with the same nonce gets the same.
+    OpenClientLease {
+        /// Fresh random bytes.
+        nonce: [u8; 16],
+    },
+    /// Keep a client lease.
+    RenewClientLease {
+        /// The lease.
+        lease: ClientLease,
+    },
+    /// Make a table, or find the one of that name.
+    CreateTable {
+        /// Its name.
+        name: String,
+        /// Makes retries safe.
+        once: Option<Once>,
+    },
+    /// Remove a table and all that is in it. Answered when every owner has confirmed.
+    DropTable {
+        /// Its name.
+        name: String,
+        /// Makes retries safe.
+        once: Option<Once>,
+    },
+    /// The next page of changes to the tablet map, unless the asker has them all.
+    Map {
+        /// The version that the asker has.
+        known: MapVersion,
+    },
+    /// The server list, unless the asker has it already.
+    Servers {
+        /// The version that the asker has.
+        known: ListVersion,
+    },
+    /// The cluster's status.
+    Status,
+    /// Give a client lease back; the results kept with it go.
+    CloseClientLease {
+        /// The lease.
+        lease: ClientLease,
+    },
+    /// Put another coordinator, which has asked to join, in the place of one that is lost.
+    ReplaceCoordinator {
+        /// The lost coordinator.
+        lost: PeerId,
+        /// Its replacement.
+        by: PeerId,
+    },
+    /// This coordinator's counters. Followers answer too.
+    Counters,
+    /// Give up the missing parts of a crashed master's log, so that the rest is served. Refused
+    /// unless it names exactly the missing parts.
+    AcceptLoss(AcceptedLoss),
+    /// Grant or revoke rights. Answered when every server enforces the change.
+    ChangeAccess {
+        /// What changes.
+        change: AccessChange,
+        /// Makes retries safe.
+        once: Option<Once>,
+    },
+    /// Block or unblock all certificates with one name. Answered when every server enforces the
+    /// change.
+    Block {
+        /// The name.
+        who: Holder,
+        /// Whether they are blocked from now on.
+        blocked: bool,
+    },
+    /// Set the quota of a table. Answered when every server enforces the change.
+    SetQuota {
+        /// The table.
+        table: TableId,
+        /// The bytes of keys and values that the table may hold; `None` removes the quota.
+        bytes: Option<u64>,
+    },
+    /// Raise the cluster version. Refused unless every coordinator and living server speaks it.
+    RaiseVersion(ProtocolVersion),
+}
+
+impl Request {
+    /// The first version that has this request.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::RaiseVersion(_) => ProtocolVersion::V13,
+            _ => ProtocolVersion::V12,
+        }
+    }
+
+    /// Whether a peer of this role may send the request. `Unknown` is a trusted peer without an id,
+    /// and may send any.
+    #[must_use]
+    pub fn may_come_from(&self, role: Role) -> bool {
+        use Role::{Client, Coordinator, Operator, Server, Unknown};
+        let senders: &[Role] = match self {
+            Self::Enlist(_)
+            | Self::Heartbeat(_)
+            | Self::RecordEpoch { .. }
+            | Self::Suspect { .. } => &[Unknown, Server],
+            Self::OpenClientLease { .. }
+            | Self::RenewClientLease { .. }
+            | Self::CloseClientLease { .. }
+            | Self::CreateTable { .. }
+            | Self::DropTable { .. }
+            | Self::ChangeAccess { .. } => &[Unknown, Client, Operator],
+            Self::ReplaceCoordinator { .. } => &[Unknown, Coordinator, Operator],
+            Self::AcceptLoss(_)
+            | Self::Block { .. }
+            | Self::SetQuota { .. }
+            | Self::RaiseVersion(_) => &[Unknown, Operator],
+            Self::Map { .. } | Self::Servers { .. } | Self::Status | Self::Counters => return true,
+        };
+        senders.contains(&role)
+    }
+}

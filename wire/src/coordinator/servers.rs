@@ -1,0 +1,102 @@
+//! How a server enlists, and the list of servers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::Access;
+use crate::ids::{BootId, ListVersion, ServerId};
+
+/// What a server does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roles {
+    /// Owns tablets.
+    pub master: bool,
+    /// Holds replicas.
+    pub backup: bool,
+}
+
+impl Roles {
+    /// Owns tablets and holds replicas.
+    pub const BOTH: Self = Self {
+        master: true,
+        backup: true,
+    };
+}
+
+/// A request to join the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enlist {
+    /// Fresh random bytes of this process: a retry gets the same ServerId.
+    pub nonce: [u8; 16],
+    /// The server's roles.
+    pub roles: Roles,
+    /// Where it listens: `host:port` or `unix:/path`. The first is for clients.
+    pub addresses: Vec<String>,
+    /// The previous owner of its frame directory, which this request declares crashed (SAFETY 6).
+    pub replaces: Option<ServerId>,
+    /// The boot of its machine.
+    pub boot: BootId,
+    /// Frames it offers as a backup.
+    pub frames: u32,
+    /// Bytes it has for its log and index as a master.
+    pub memory: u64,
+    /// The name in its certificate, if it has one: nobody else may be this server.
+    pub name: Option<String>,
+}
+
+impl Enlist {
+    /// A server in both roles that begins anew and offers neither frames nor memory.
+    #[must_use]
+    pub fn server(nonce: [u8; 16], address: impl Into<String>) -> Self {
+        Self {
+            nonce,
+            roles: Roles::BOTH,
+            addresses: vec![address.into()],
+            replaces: None,
+            boot: BootId([0; 16]),
+            frames: 0,
+            memory: 0,
+            name: None,
+        }
+    }
+}
+
+/// State of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerState {
+    /// Enlisted, its master has no head open on its backups yet.
+    Joining,
+    /// In service.
+    Up,
+    /// Declared crashed.
+    Crashed,
+}
+
+/// A server in the server list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerEntry {
+    /// The server's id.
+    pub server: ServerId,
+    /// Its roles.
+    pub roles: Roles,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+    /// Its state.
+    pub state: ServerState,
+    /// The server whose directory and frames it took over.
+    pub replaces: Option<ServerId>,
+    /// Crashed, and nothing of it is needed any more: its replicas are freed wherever they are.
+    pub recovered: bool,
+    /// The name in its certificate, if it has one.
+    pub name: Option<String>,
+}
+
+/// The server list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerList {
+    /// Grows with every change.
+    pub version: ListVersion,
+    /// All servers that have not been forgotten, by id.
+    pub servers: Vec<ServerEntry>,
+    /// What clients may do.
+    pub access: Access,
+}
