@@ -15,7 +15,7 @@ use ramkeep_wire::limits::MAX_SERVERS;
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
-use super::{Coordinator, CoreOutput, DirectoryClaim};
+use super::{Coordinator, CoreOutput};
 use crate::mutants;
 use crate::state::check_enlist;
 
@@ -25,6 +25,20 @@ const MAX_CLAIMS: usize = MAX_SERVERS;
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// The last messages of a dead server arrive within this time.
 const HEARD_LATER: Duration = Duration::from_millis(200);
+
+/// An enlisting server's claim to the directory of a living server.
+#[derive(Debug)]
+pub(super) struct DirectoryClaim {
+    pub(super) token: u64,
+    request: Enlist,
+    /// The newest version that the claimant speaks.
+    version: ProtocolVersion,
+    original: ServerId,
+    /// The original's addresses that the claimant does not use.
+    elsewhere: Vec<String>,
+    since: Micros,
+    next: Micros,
+}
 
 impl Coordinator {
     /// Enlists a server, once the previous owner of its directory is known to be gone.

@@ -16,6 +16,9 @@
 //! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
 //!    it, the search is stuck, and offers no loss.
 
+mod explain;
+mod suspects;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::backup::ReplicaInfo;
@@ -28,9 +31,9 @@ use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
 use ramkeep_wire::{BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId};
 
 use crate::mutants;
-
-/// Most crashed backups that a status text names.
-const NAMED: usize = 4;
+pub(super) use explain::and_more;
+use explain::maybe_with;
+pub(super) use suspects::Suspects;
 
 /// What the replicated state says of a crashed master's log.
 #[derive(Clone, Debug)]
@@ -473,109 +476,6 @@ impl Finder {
             missing: can_be_named.then_some(loss),
         })
     }
-
-    /// Names the first missing segment, and the backups that may have it.
-    fn name_missing(&self, missing: &[&DigestItem], shown: &[HeldReplica], gone: &Gone) -> String {
-        let Some(first) = missing.first() else {
-            return String::new();
-        };
-        let is_damaged = self.aside().any(|(_, segment)| segment == first.segment);
-        let what = if is_damaged {
-            "has only damaged copies"
-        } else {
-            "is missing"
-        };
-        let mut why = format!("{:?} of {} bytes {what}", first.segment, first.length);
-        if missing.len() > 1 {
-            why += &format!(" (and {} more segments)", missing.len() - 1);
-        }
-        let damaged = |held: &HeldReplica| self.aside().any(|one| one == (held.by, first.segment));
-        let other = shown
-            .iter()
-            .find(|held| held.replica.segment == first.segment && !damaged(held));
-        if let Some(held) = other {
-            let state = if held.replica.closed {
-                "closed"
-            } else {
-                "open"
-            };
-            let length = held.replica.length;
-            why += &format!(
-                "; {:?} has a different copy ({state}, {length} bytes)",
-                held.by
-            );
-        }
-        if let Some(by) = gone.held.get(&first.segment) {
-            why += &format!("; {by:?}, which crashed, held it");
-        } else if !gone.backups.is_empty() {
-            why += &format!("; {}", maybe_with(gone));
-        }
-        why
-    }
-
-    fn no_head(&self, dead: &CrashedLog, shown: &[HeldReplica]) -> String {
-        let mut why = String::from("no backup has a valid copy of the newest segment of the log");
-        let open =
-            |held: &&HeldReplica| !held.replica.closed && held.replica.kind == SegmentKind::Head;
-        let old = shown.iter().filter(open).find(|held| !dead.counts(held));
-        if let Some(held) = old {
-            let (segment, by) = (held.replica.segment, held.by);
-            let what = if held.is_from_before_boot() {
-                "is from before a restart of its machine"
-            } else {
-                "was outdated by a change of backups"
-            };
-            why += &format!("; the copy of {segment:?} at {by:?} {what}");
-        }
-        why
-    }
-}
-
-/// Segments that a recovery master could not verify. A copy of such a segment counts only after
-/// the leader has read and verified it. Each search reads the copies again: they may be whole now.
-#[derive(Debug, Default)]
-pub(super) struct Suspects {
-    segments: BTreeSet<SegmentId>,
-    /// The replicas read in this search, and whether each matched its certificate.
-    judged: BTreeMap<(ServerId, SegmentId), (HeadClaim, bool)>,
-}
-
-impl Suspects {
-    /// A recovery master could prove none of the copies of these.
-    pub(super) fn add(&mut self, segments: &[SegmentId]) {
-        self.segments.extend(segments);
-    }
-
-    /// Clears all suspects, after the leader has verified them.
-    pub(super) fn clear(&mut self) {
-        *self = Self::default();
-    }
-
-    /// Forgets the verdicts of the previous search.
-    pub(super) fn read_again(&mut self) {
-        self.judged.clear();
-    }
-
-    pub(super) fn judge(&mut self, held: &HeldReplica, is_sound: bool) {
-        let name = (held.by, held.replica.segment);
-        self.judged.insert(name, (proved(&held.replica), is_sound));
-    }
-
-    /// Whether a replica is trusted. `None`: it must be read first.
-    pub(super) fn is_sound(&self, held: &HeldReplica) -> Option<bool> {
-        let segment = held.replica.segment;
-        if !self.segments.contains(&segment) {
-            return Some(true);
-        }
-        let (read, is_sound) = self.judged.get(&(held.by, segment))?;
-        (*read == proved(&held.replica)).then_some(*is_sound)
-    }
-
-    /// The replicas that failed verification.
-    pub(super) fn damaged(&self) -> impl Iterator<Item = (ServerId, SegmentId)> + '_ {
-        let damaged = self.judged.iter().filter(|(_, (_, is_sound))| !is_sound);
-        damaged.map(|(name, _)| *name)
-    }
 }
 
 fn is_certified_head(replica: &ReplicaInfo) -> bool {
@@ -615,20 +515,6 @@ fn found(end: LogEnd, others: &[&DigestItem]) -> FoundEnd {
     let others = others.iter().map(|item| u64::from(item.length));
     let bytes = u64::from(end.length) + others.sum::<u64>();
     FoundEnd { end, bytes }
-}
-
-/// The end of a shortened list: "and 3 more" after `separator`, or nothing if `more` is 0.
-pub(super) fn and_more(separator: &str, more: usize) -> String {
-    match more {
-        0 => String::new(),
-        more => format!("{separator}and {more} more"),
-    }
-}
-
-fn maybe_with(gone: &Gone) -> String {
-    let named: Vec<_> = gone.backups.iter().take(NAMED).collect();
-    let more = and_more(", ", gone.backups.len() - named.len());
-    format!("these crashed backups may have a copy: {named:?}{more}")
 }
 
 #[cfg(test)]

@@ -1,0 +1,137 @@
+//! What a coordinator is started with, and what it asks its surroundings to do.
+
+use paxos::limits::Timing;
+use paxos::{Record, RestoreError, Snapshot};
+use ramkeep_wire::backup::BackupRequest;
+use ramkeep_wire::coordinator::{Response, Settings};
+use ramkeep_wire::order::Order;
+use ramkeep_wire::{MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
+
+#[cfg(doc)]
+use super::Coordinator;
+use crate::consensus::{UPGRADE_ADVICE, Unreadable};
+
+/// What a coordinator is started with.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Which peer this is.
+    pub peer: PeerId,
+    /// The random id of this peer's directory.
+    pub incarnation: [u8; 16],
+    /// Where clients, servers and the other coordinators reach it.
+    pub address: String,
+    /// The founders of the group, including this peer. For a joining peer: the current members.
+    pub peers: Vec<(PeerId, String)>,
+    /// Constants of the cluster, in case this start makes it.
+    pub settings: Settings,
+    /// The timeouts of the Paxos group.
+    pub timing: Timing,
+    /// Whether this start may make a cluster: if its disk is empty, and so are those of all its
+    /// peers.
+    pub founds: bool,
+    /// The newest version that it speaks. Only tests play an earlier release.
+    pub newest: ProtocolVersion,
+    /// 32 random bytes, fresh for this start.
+    pub entropy: [u8; 32],
+}
+
+/// The settings of a cluster, unless others are asked for.
+#[must_use]
+pub fn default_settings() -> Settings {
+    Settings {
+        replicas: 2,
+        lease_us: 200_000,
+        backup_wait_us: 2_000_000,
+        heartbeat_us: 100_000,
+        suspect_us: 500_000,
+        segment_size: u32::try_from(ramkeep_wire::limits::SEGMENT_SIZE)
+            .expect("a segment's size fits u32"),
+    }
+}
+
+/// A durable write. Jobs must be done in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskJob {
+    /// The job's sequence number, which grows.
+    pub seq: u64,
+    /// Takes the place of the last snapshot and of all records.
+    pub snapshot: Option<Snapshot>,
+    /// Appended to the journal. With a snapshot, they start a new journal.
+    pub records: Vec<Record>,
+}
+
+/// What must happen outside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CoreOutput {
+    /// Write this to disk durably and in order, then call [`Coordinator::handle_persisted`].
+    Persist(DiskJob),
+    /// Send a message to another coordinator. May be lost.
+    Send {
+        /// The receiver's possible addresses, the likeliest first. Empty if none is known.
+        addresses: Vec<String>,
+        /// The message, which names its receiver.
+        message: paxos::Envelope,
+    },
+    /// Answer the request that came with `token`, if the caller is still connected.
+    Reply {
+        /// As given to [`Coordinator::handle_request`].
+        token: u64,
+        /// The answer.
+        response: Response,
+        /// The answer's deadline. Read the clock before sending; after the deadline, send
+        /// [`Coordinator::not_leader`] instead. `None`: no deadline.
+        until: Option<Micros>,
+    },
+    /// Like `Reply`, with the current [`Coordinator::map_response`]. The map is large and often
+    /// requested, so encode it once for each [`Coordinator::map_stamp`].
+    ReplyMap {
+        /// As given to [`Coordinator::handle_request`].
+        token: u64,
+        /// The version that the asker has.
+        known: MapVersion,
+        /// As above.
+        until: Option<Micros>,
+    },
+    /// Send an order, which may be lost. Pass its reply to [`Coordinator::handle_order_reply`]. If
+    /// the queue is full, call [`Coordinator::handle_no_room`].
+    Order {
+        /// The receiver.
+        server: ServerId,
+        /// Where it listens.
+        addresses: Vec<String>,
+        /// The order.
+        order: Order,
+    },
+    /// Send a request to a backup. Pass the answer, or its loss, to
+    /// [`Coordinator::handle_backup_answer`].
+    Ask {
+        /// The backup.
+        server: ServerId,
+        /// Where it listens.
+        addresses: Vec<String>,
+        /// Names the question.
+        token: u64,
+        /// The request.
+        request: BackupRequest,
+    },
+    /// Another coordinator took this one's place: the process ends.
+    Removed,
+    /// This build can't read a decision: the process ends.
+    Stop(Unreadable),
+}
+
+/// Why a coordinator can't be restored from its journal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoverError {
+    /// The snapshot or a record can't be read although its checksum fits: a newer build wrote it.
+    #[error("a newer version of ramkeep wrote {what} ({why}). {UPGRADE_ADVICE}")]
+    Unreadable {
+        /// The unreadable part.
+        what: String,
+        /// What is wrong.
+        why: String,
+    },
+    /// The stored records are inconsistent.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}

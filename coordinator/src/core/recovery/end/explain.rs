@@ -1,0 +1,86 @@
+//! Says why the end of a log cannot be proved, for the status.
+
+use ramkeep_wire::certificate::SegmentKind;
+use ramkeep_wire::entry::DigestItem;
+
+use super::{CrashedLog, Finder, Gone, HeldReplica};
+
+/// Most crashed backups that a status text names.
+const NAMED: usize = 4;
+
+impl Finder {
+    /// Names the first missing segment, and the backups that may have it.
+    pub(super) fn name_missing(
+        &self,
+        missing: &[&DigestItem],
+        shown: &[HeldReplica],
+        gone: &Gone,
+    ) -> String {
+        let Some(first) = missing.first() else {
+            return String::new();
+        };
+        let is_damaged = self.aside().any(|(_, segment)| segment == first.segment);
+        let what = if is_damaged {
+            "has only damaged copies"
+        } else {
+            "is missing"
+        };
+        let mut why = format!("{:?} of {} bytes {what}", first.segment, first.length);
+        if missing.len() > 1 {
+            why += &format!(" (and {} more segments)", missing.len() - 1);
+        }
+        let damaged = |held: &HeldReplica| self.aside().any(|one| one == (held.by, first.segment));
+        let other = shown
+            .iter()
+            .find(|held| held.replica.segment == first.segment && !damaged(held));
+        if let Some(held) = other {
+            let state = if held.replica.closed {
+                "closed"
+            } else {
+                "open"
+            };
+            let length = held.replica.length;
+            why += &format!(
+                "; {:?} has a different copy ({state}, {length} bytes)",
+                held.by
+            );
+        }
+        if let Some(by) = gone.held.get(&first.segment) {
+            why += &format!("; {by:?}, which crashed, held it");
+        } else if !gone.backups.is_empty() {
+            why += &format!("; {}", maybe_with(gone));
+        }
+        why
+    }
+
+    pub(super) fn no_head(&self, dead: &CrashedLog, shown: &[HeldReplica]) -> String {
+        let mut why = String::from("no backup has a valid copy of the newest segment of the log");
+        let open =
+            |held: &&HeldReplica| !held.replica.closed && held.replica.kind == SegmentKind::Head;
+        let old = shown.iter().filter(open).find(|held| !dead.counts(held));
+        if let Some(held) = old {
+            let (segment, by) = (held.replica.segment, held.by);
+            let what = if held.is_from_before_boot() {
+                "is from before a restart of its machine"
+            } else {
+                "was outdated by a change of backups"
+            };
+            why += &format!("; the copy of {segment:?} at {by:?} {what}");
+        }
+        why
+    }
+}
+
+/// The end of a shortened list: "and 3 more" after `separator`, or nothing if `more` is 0.
+pub(in crate::core::recovery) fn and_more(separator: &str, more: usize) -> String {
+    match more {
+        0 => String::new(),
+        more => format!("{separator}and {more} more"),
+    }
+}
+
+pub(super) fn maybe_with(gone: &Gone) -> String {
+    let named: Vec<_> = gone.backups.iter().take(NAMED).collect();
+    let more = and_more(", ", gone.backups.len() - named.len());
+    format!("these crashed backups may have a copy: {named:?}{more}")
+}
