@@ -3,7 +3,8 @@
 use ramkeep_wire::coordinator::{Answer, Loss};
 use ramkeep_wire::{SegmentId, ServerId, TableId};
 
-use crate::recovery::{accept, cast, is_lost, missing};
+use crate::losses::{accept, missing};
+use crate::recovery::{cast, is_lost};
 use crate::world::*;
 
 const CLOSED: SegmentId = SegmentId(5);

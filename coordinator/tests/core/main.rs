@@ -6,6 +6,7 @@ mod claims;
 mod damage;
 mod group;
 mod later_versions;
+mod losses;
 mod lost_disks;
 mod newcomers;
 mod orders;

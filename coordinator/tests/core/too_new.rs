@@ -5,7 +5,8 @@ use ramkeep_wire::coordinator::{Answer, Loss};
 use ramkeep_wire::entry::{HEADER_LEN, SEGMENT_FORMAT};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
-use crate::recovery::{accept, cast, is_lost};
+use crate::losses::accept;
+use crate::recovery::{cast, is_lost};
 use crate::world::*;
 
 const CLOSED: SegmentId = SegmentId(5);

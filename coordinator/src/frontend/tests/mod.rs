@@ -3,6 +3,8 @@
 mod lab;
 mod moved;
 mod peers;
+mod roles;
+mod server_requests;
 
 use std::time::Duration;
 
@@ -28,6 +30,22 @@ const LEASE: Request = Request::OpenClientLease { nonce: [1; 16] };
 const MAP: Request = Request::Map {
     known: MapVersion(0),
 };
+
+/// The order to take a table's tablets, once a server was sent one.
+fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
+    let sent = lab.servers.get(&server)?.unanswered.iter();
+    let takes = |bytes: &&Vec<u8>| {
+        let envelope = parsed(bytes);
+        envelope.header.kind == Kind::Order
+            && matches!(
+                postcards::decode::<Order>(envelope.payload)
+                    .unwrap()
+                    .command,
+                OrderCommand::TakeTablets(_)
+            )
+    };
+    sent.rev().find(takes).cloned()
+}
 
 fn create() -> Request {
     Request::CreateTable {
@@ -281,128 +299,6 @@ fn an_answer_goes_to_the_session_that_asked_or_nowhere() {
 }
 
 #[test]
-fn a_coordinator_speaks_for_itself_only() {
-    let mut lab = Lab::new(3);
-    let leader = u32::try_from(lab.leader()).unwrap() + 1;
-    let others: Vec<u32> = (1..=3).filter(|id| *id != leader).collect();
-    let message = |from: u32| paxos::Envelope {
-        group: None,
-        from: paxos::PeerId(from),
-        incarnation: Incarnation([from.to_le_bytes()[0]; 16]),
-        to: paxos::PeerId(leader),
-        body: Body::Fresh {
-            asker: Incarnation([2; 16]),
-        },
-    };
-    let session = lab.session(Party::coordinator(PeerId(others[0])));
-    assert_eq!(lab.say(session, &message(others[0])), Ok(()));
-    let refused = lab.say(session, &message(others[1]));
-    assert!(matches!(refused, Err(Refusal::Malformed(_))), "{refused:?}");
-    for party in [Party::NONE, Party::server(ServerId(1))] {
-        let session = lab.session(party);
-        assert!(lab.say(session, &message(others[0])).is_err());
-    }
-}
-
-#[test]
-fn what_a_role_may_not_ask_is_refused() {
-    let drop_table = Request::DropTable {
-        name: "t".into(),
-        once: None,
-    };
-    let replace = Request::ReplaceCoordinator {
-        lost: PeerId(2),
-        by: PeerId(4),
-    };
-    let enlist = lab::enlist(1, vec!["server-1".into()]);
-    let report = Request::Heartbeat(Heartbeat::of(ServerId(1)));
-    let mut lab = Lab::new(3);
-    for (role, asked, may) in [
-        (Role::Client, &drop_table, true),
-        (Role::Client, &replace, false),
-        (Role::Client, &enlist, false),
-        (Role::Client, &report, false),
-        (Role::Client, &MAP, true),
-        (Role::Operator, &replace, true),
-        (Role::Operator, &enlist, false),
-        (Role::Operator, &report, false),
-        (Role::Server, &drop_table, false),
-        (Role::Server, &replace, false),
-        (Role::Server, &enlist, true),
-        (Role::Coordinator, &LEASE, false),
-    ] {
-        let answer = lab.answer_to(certified(role, "one"), asked);
-        let refused = matches!(answer, Answer::Refused(Refused::Role(_)));
-        assert_eq!(refused, !may, "{role:?} asks {asked:?}");
-    }
-}
-
-#[test]
-fn nobody_blocks_itself_so_that_an_operator_is_left() {
-    let mut lab = Lab::new(3);
-    let (one, two) = (Holder::User("one".into()), Holder::User("two".into()));
-    for (role, who, blocked, may) in [
-        (Role::Client, &two, true, false),
-        (Role::Operator, &one, true, false),
-        (Role::Operator, &one, false, true),
-        (Role::Operator, &two, true, true),
-        (Role::Operator, &Holder::Server("one".into()), true, true),
-    ] {
-        let who = who.clone();
-        let answer = lab.answer_to(certified(role, "one"), &Request::Block { who, blocked });
-        assert_eq!(answer == Answer::Noted, may, "{role:?}: {answer:?}");
-    }
-    assert_eq!(lab.leads().core().state().access().blocked().len(), 2);
-}
-
-#[test]
-fn no_server_speaks_for_another() {
-    let mut lab = Lab::new(3);
-    let sessions =
-        ["one", "two"].map(|name| lab.session_of(certified(Role::Server, name), Party::NONE));
-    let mut enlist = |session, nonce, name: &str, replaces| {
-        let Request::Enlist(mut enlist) = lab::enlist(nonce, vec![format!("at-{nonce}")]) else {
-            unreachable!("it enlists")
-        };
-        (enlist.name, enlist.replaces) = (Some(name.to_owned()), replaces);
-        let asked = lab.ask(sessions[session], &Request::Enlist(enlist));
-        match lab.answer(asked) {
-            Some((_, Answer::Enlisted { server, .. })) => Some(server),
-            _ => None,
-        }
-    };
-    let one = enlist(0, 1, "one", None).unwrap();
-    let two = enlist(1, 2, "two", None).unwrap();
-    let impostors = [(3, "one", None), (4, "two", Some(one))];
-    assert_eq!(
-        impostors.map(|(nonce, name, old)| enlist(1, nonce, name, old)),
-        [None; 2]
-    );
-    for (server, is_heard) in [(two, true), (one, false)] {
-        let asked = lab.ask(sessions[1], &Request::Heartbeat(Heartbeat::of(server)));
-        let heard = matches!(lab.answer(asked), Some((_, Answer::Heard { .. })));
-        assert_eq!(heard, is_heard, "{server}");
-    }
-}
-
-#[test]
-fn a_lease_is_good_for_the_name_alone_that_it_was_given_to() {
-    let mut lab = Lab::new(3);
-    let mut ask = |name: Option<&str>, request: &Request| {
-        let proved = name.map(|name| certified(Role::Client, name));
-        lab.answer_to(proved.unwrap_or(Proved::Trusted), request)
-    };
-    let Answer::ClientLease { lease, .. } = ask(Some("alice"), &LEASE) else {
-        panic!("no lease")
-    };
-    let renew = Request::RenewClientLease { lease };
-    for (name, may) in [(Some("alice"), true), (Some("bob"), false), (None, true)] {
-        let refused = ask(name, &renew) == Answer::Refused(Refused::Unknown);
-        assert_eq!(refused, !may, "{name:?}");
-    }
-}
-
-#[test]
 fn what_is_not_served_or_makes_no_sense_is_refused() {
     use ramkeep_wire::envelope::{self, Header};
     let mut lab = Lab::new(1);
@@ -416,153 +312,6 @@ fn what_is_not_served_or_makes_no_sense_is_refused() {
         assert!(matches!(refused, Err(Refusal::Malformed(_))), "{kind:?}");
     }
     assert_eq!(lab.leads().unanswered(session), 0);
-}
-
-/// The order to take a table's tablets, once a server was sent one.
-fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
-    let sent = lab.servers.get(&server)?.unanswered.iter();
-    let takes = |bytes: &&Vec<u8>| {
-        let envelope = parsed(bytes);
-        envelope.header.kind == Kind::Order
-            && matches!(
-                postcards::decode::<Order>(envelope.payload)
-                    .unwrap()
-                    .command,
-                OrderCommand::TakeTablets(_)
-            )
-    };
-    sent.rev().find(takes).cloned()
-}
-
-#[test]
-fn a_reply_on_a_connection_of_an_older_life_is_not_looked_at() {
-    let mut lab = Lab::new(1);
-    let server = lab.join(1);
-    let session = lab.session(Party::NONE);
-    let created = lab.ask(session, &create());
-    lab.until(|lab| take_order(lab, server).is_some());
-    let old = lab.servers[&server].connection.unwrap();
-    let given = take_order(&lab, server).unwrap();
-    lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
-    lab.until(|lab| take_order(lab, server).is_some());
-    let new = lab.servers[&server].connection.unwrap();
-    let again = take_order(&lab, server).unwrap();
-    assert_ne!(old, new);
-
-    lab.reply_to(old, &given);
-    lab.reply_to(old, &again);
-    lab.reply_to(new, &given);
-    lab.settle();
-    assert_eq!(lab.answer(created), None);
-    lab.reply_to(new, &again);
-    lab.settle();
-    assert!(matches!(lab.answer(created), Some((_, Answer::Table(_)))));
-}
-
-#[test]
-fn a_closed_connection_of_a_server_has_it_probed_from_whichever_side_it_was_opened() {
-    let mut lab = Lab::new(1);
-    let server = lab.join(1);
-    lab.until(|lab| lab.servers.contains_key(&server));
-    lab.obey(server);
-    let probed = |lab: &Lab| lab.leads_ref().core().suspected(server).probes;
-    assert_eq!(probed(&lab), 0);
-    // The session on which it reported is the first one: `join` opened it.
-    let now = lab.now;
-    lab.leads().close_session(now, SessionId(1));
-    lab.settle();
-    assert_eq!(probed(&lab), 1);
-    lab.obey(server);
-    lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
-    assert_eq!(probed(&lab), 2);
-    lab.obey(server);
-    // It said hello as a server, and has not reported here.
-    let session = lab.session(Party::server(server));
-    lab.leads().close_session(now, session);
-    lab.settle();
-    assert_eq!(probed(&lab), 3);
-}
-
-/// Lets time pass with one server dead, until another is asked for what it holds of its log.
-fn until_asked(lab: &mut Lab, dead: ServerId, asked: ServerId) {
-    let question = |lab: &Lab| {
-        let sent = lab.servers[&asked].unanswered.iter();
-        sent.rev()
-            .any(|bytes| parsed(bytes).header.kind == Kind::BackupRequest)
-    };
-    for _ in 0..1_000 {
-        lab.step();
-        lab.obey(asked);
-        if question(lab) {
-            return;
-        }
-        assert!(lab.servers[&dead].dead);
-    }
-    panic!("{asked:?} is not asked");
-}
-
-#[test]
-fn a_question_that_is_lost_is_asked_again() {
-    let mut lab = Lab::new(1);
-    let dead = lab.join(1);
-    let session = lab.session(Party::NONE);
-    let created = lab.ask(session, &create());
-    lab.until(|lab| take_order(lab, dead).is_some());
-    lab.obey(dead);
-    assert!(lab.answer(created).is_some());
-    let backup = lab.join(2);
-    lab.servers.get_mut(&dead).unwrap().dead = true;
-    lab.until(|lab| lab.servers.contains_key(&backup));
-    lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
-    until_asked(&mut lab, dead, backup);
-    let state = lab.leads_ref().core().state();
-    assert!(state.living(dead).is_err());
-
-    // Its connection breaks: the new one has no question yet.
-    lab.end_connection(backup, &OutboundEnd::Closed("reset".into()));
-    until_asked(&mut lab, dead, backup);
-    // It does not answer in time.
-    lab.servers.get_mut(&backup).unwrap().unanswered.clear();
-    until_asked(&mut lab, dead, backup);
-    // So much is on its way to it that there is no place for the question.
-    lab.end_connection(backup, &OutboundEnd::Closed("reset".into()));
-    crowd(&mut lab, backup);
-    for _ in 0..40 {
-        lab.step();
-    }
-    let sent = &lab.servers[&backup].unanswered;
-    assert!(
-        sent.iter()
-            .all(|bytes| parsed(bytes).header.kind == Kind::Order)
-    );
-    until_asked(&mut lab, dead, backup);
-}
-
-/// Fills the queue of orders to a server.
-fn crowd(lab: &mut Lab, server: ServerId) {
-    let (now, frontend) = (lab.now, lab.leads());
-    let addresses = frontend
-        .core()
-        .state()
-        .living(server)
-        .unwrap()
-        .addresses
-        .clone();
-    let probe = Order {
-        ballot: frontend.core().ballot(),
-        command: OrderCommand::Probe,
-    };
-    for _ in 0..100 {
-        let server_request = ServerRequest::Order(Box::new(probe.command.clone()));
-        frontend.send(
-            now,
-            server,
-            &addresses,
-            &postcards::encode(&probe),
-            server_request,
-        );
-    }
-    lab.settle();
 }
 
 #[test]
@@ -589,80 +338,6 @@ fn a_map_is_made_once_for_all_who_ask() {
     assert!(second.version > first.version && second.tables.len() == 1);
     assert_eq!(second, lab.leads().core().state().tablet_map(MapVersion(0)));
     assert_eq!(lab.leads().maps.made, 2);
-}
-
-#[test]
-fn an_order_without_room_leaves_as_soon_as_there_is_room() {
-    let mut lab = Lab::new(1);
-    let server = lab.join(1);
-    lab.until(|lab| lab.servers.contains_key(&server));
-    lab.obey(server);
-    crowd(&mut lab, server);
-    let session = lab.session(Party::NONE);
-    let created = lab.ask(session, &create());
-    assert!(
-        take_order(&lab, server).is_none(),
-        "there is no room for it"
-    );
-    let now = lab.now;
-    lab.leads().handle_tick(now);
-    lab.settle();
-    let due = lab.leads().next_timeout();
-    assert!(
-        due.is_none_or(|due| due > lab.now),
-        "it waits without hurry"
-    );
-    // No time passes: only room comes.
-    lab.obey(server);
-    assert!(take_order(&lab, server).is_some());
-    lab.obey(server);
-    assert!(matches!(lab.answer(created), Some((_, Answer::Table(_)))));
-
-    // Room comes, too, when what is on its way is late, or its connection ends.
-    for late in [true, false] {
-        crowd(&mut lab, server);
-        let name = format!("late: {late}");
-        lab.ask(session, &Request::CreateTable { name, once: None });
-        assert!(take_order(&lab, server).is_none());
-        if late {
-            let connection = lab.servers[&server].connection;
-            lab.until(|lab| take_order(lab, server).is_some());
-            assert_eq!(lab.servers[&server].connection, connection);
-        } else {
-            lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
-            assert!(take_order(&lab, server).is_some());
-        }
-        lab.obey(server);
-    }
-}
-
-#[test]
-fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
-    let mut lab = Lab::new(1);
-    let (dead, other) = (lab.join(1), lab.join(2));
-    lab.until(|lab| lab.servers.len() == 2);
-    let mut frontend_keys = lab
-        .leads()
-        .server_requests
-        .outbound()
-        .keys()
-        .copied()
-        .collect::<Vec<_>>();
-    assert_eq!(frontend_keys, [dead, other]);
-    lab.servers.get_mut(&dead).unwrap().dead = true;
-    lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
-    for _ in 0..100 {
-        lab.step();
-        lab.obey(other);
-    }
-    frontend_keys = lab
-        .leads()
-        .server_requests
-        .outbound()
-        .keys()
-        .copied()
-        .collect();
-    assert_eq!(frontend_keys, [other]);
 }
 
 #[test]
@@ -729,7 +404,7 @@ planted::caught! {
     crate::mutants::HIDE_THE_GROUP => each_connection_is_told_once_who_the_coordinators_are,
     crate::mutants::STALE_REPLY => an_answer_is_not_given_once_the_lease_it_counts_by_has_ended,
     crate::mutants::ANSWER_THE_NEWEST => an_answer_goes_to_the_session_that_asked_or_nowhere,
-    crate::mutants::HEAR_ANY_PEER => a_coordinator_speaks_for_itself_only,
-    crate::mutants::LOSE_QUESTIONS => a_question_that_is_lost_is_asked_again,
-    crate::mutants::CROWDED_ORDERS_ARE_LOST => an_order_without_room_leaves_as_soon_as_there_is_room,
+    crate::mutants::HEAR_ANY_PEER => roles::a_coordinator_speaks_for_itself_only,
+    crate::mutants::LOSE_QUESTIONS => server_requests::a_question_that_is_lost_is_asked_again,
+    crate::mutants::CROWDED_ORDERS_ARE_LOST => server_requests::an_order_without_room_leaves_as_soon_as_there_is_room,
 }
