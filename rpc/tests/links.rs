@@ -129,7 +129,7 @@ async fn waits_given_up_leave_the_others_waiting_well() {
             let caller = caller.clone();
             served.push(tokio::spawn(async move {
                 for number in 0..70_u8 {
-                    // Some waits are given up before they could end, with the lead or without.
+                    // Some waits are given up before they could end, polling or not.
                     let short = Duration::from_micros(u64::from(number % 7) * 20);
                     let given_up = caller.call(Kind::StatusRequest, &[0, task], short).await;
                     assert_eq!(given_up, Err(CallError::Deadline));
@@ -141,7 +141,7 @@ async fn waits_given_up_leave_the_others_waiting_well() {
             }));
         }
         for (index, task) in served.into_iter().enumerate() {
-            // Tasks that lead are cut off as well.
+            // Tasks that poll are cut off as well.
             hopeless[index].abort();
             task.await.unwrap();
         }

@@ -77,7 +77,7 @@ pub(super) struct SharedLink {
     pub(super) broken: OnceLock<Closed>,
     /// One task receives for all waiting tasks: see `wait`.
     pub(super) led: AtomicBool,
-    pub(super) lead_is_free: Notify,
+    pub(super) turn_is_free: Notify,
     pub(super) pace: Mutex<Pace>,
 }
 
@@ -105,7 +105,7 @@ impl Link {
             closed: OnceLock::new(),
             broken: OnceLock::new(),
             led: AtomicBool::new(false),
-            lead_is_free: Notify::new(),
+            turn_is_free: Notify::new(),
             pace: Mutex::new(Pace::new(mode, clock::now())),
         }))))
     }

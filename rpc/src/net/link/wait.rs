@@ -1,11 +1,12 @@
 //! Waiting for envelopes on a link.
 //!
-//! One of the waiting tasks leads: it polls the socket or sleeps on it, and dispatches envelopes to
-//! all tasks. Each other task sleeps until its envelope is dispatched or the lead is free.
+//! One of the waiting tasks has the turn: it polls the socket or sleeps on it, and dispatches
+//! envelopes to all tasks. Each other task sleeps until its envelope is dispatched or the turn is
+//! free.
 //!
 //! # Invariants
-//! 1. While any task waits, one task leads or has been notified that the lead is free.
-//! 2. A notified task tries to take the lead, or passes the notification on.
+//! 1. While any task waits, one task polls or has been notified that the turn is free.
+//! 2. A notified task tries to take the turn, or passes the notification on.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -49,12 +50,12 @@ pub async fn poll_until<T>(
     mut check: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Result<T, WaitError> {
     loop {
-        if let Some(lead) = Lead::take(link) {
-            return lead.wait(deadline, &mut dispatch, &mut check).await;
+        if let Some(turn) = PollTurn::take(link) {
+            return turn.wait(deadline, &mut dispatch, &mut check).await;
         }
         // If this is dropped after it was notified, it passes the notification on.
-        let lead_is_free = link.inner().lead_is_free.notified();
-        if let Some(outcome) = sleep(lead_is_free, deadline, &mut check).await {
+        let turn_is_free = link.inner().turn_is_free.notified();
+        if let Some(outcome) = sleep(turn_is_free, deadline, &mut check).await {
             return outcome;
         }
     }
@@ -97,28 +98,28 @@ async fn sleep_until(deadline: Option<Micros>) {
 }
 
 /// The duty to receive for all waiting tasks. Dropping it notifies the next task.
-struct Lead<'a> {
+struct PollTurn<'a> {
     link: &'a Link,
     pace: Pace,
 }
 
-impl Drop for Lead<'_> {
+impl Drop for PollTurn<'_> {
     fn drop(&mut self) {
         let inner = self.link.inner();
         *inner.pace.lock() = self.pace;
         inner.led.store(false, Ordering::Release);
-        inner.lead_is_free.notify_one();
+        inner.turn_is_free.notify_one();
     }
 }
 
-/// What a leader does next.
+/// What the polling task does next.
 enum WaitStep<T> {
     Done(Result<T, WaitError>),
     Yield,
     Sleep,
 }
 
-impl<'a> Lead<'a> {
+impl<'a> PollTurn<'a> {
     fn take(link: &'a Link) -> Option<Self> {
         let inner = link.inner();
         if inner.led.swap(true, Ordering::Acquire) {

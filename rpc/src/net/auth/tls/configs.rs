@@ -23,7 +23,7 @@ use super::credentials::{
 use super::expiry::CertificateExpiry;
 use super::explain::refused;
 use super::names::{KEY_HOLDER, MEMBER, proved_by};
-use super::verifier::{Believed, BelievedListeners, SeenExpiries, authorities};
+use super::verifier::{ConnectorVerifier, ListenerVerifier, SeenExpiries, authorities};
 use crate::net::auth::private::{check, read_key};
 use crate::protocol::proved::Proved;
 
@@ -114,13 +114,13 @@ impl Configs {
         certified.keys_match()?;
         let (members, clients) = (authorities(members)?, authorities(clients)?);
         let provider = Arc::new(provider());
-        let believed = Believed::new(&members, &clients, &provider)?;
-        check_expiry(&believed, certified.cert.as_slice())?;
-        let listeners = BelievedListeners::new(&members, &clients, &provider, seen)?;
+        let connectors = ConnectorVerifier::new(&members, &clients, &provider)?;
+        check_expiry(&connectors, certified.cert.as_slice())?;
+        let listeners = ListenerVerifier::new(&members, &clients, &provider, seen)?;
         let certified = Arc::new(SingleCertAndKey::from(certified));
         let mut accepting = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(believed))
+            .with_client_cert_verifier(Arc::new(connectors))
             .with_cert_resolver(certified.clone());
         let mut connecting = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
@@ -141,13 +141,16 @@ impl Configs {
 }
 
 /// Refuses a certificate that is expired or not yet valid.
-fn check_expiry(believed: &Believed, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+fn check_expiry(
+    connectors: &ConnectorVerifier,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), rustls::Error> {
     use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
     use rustls::Error::InvalidCertificate;
     let Some((certificate, others)) = chain.split_first() else {
         return Ok(());
     };
-    match believed.verify_client_cert(certificate, others, UnixTime::now()) {
+    match connectors.verify_client_cert(certificate, others, UnixTime::now()) {
         Err(error @ InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })) => {
             Err(error)
         }

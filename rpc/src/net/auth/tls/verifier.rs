@@ -45,12 +45,12 @@ pub(super) fn authorities(
 
 /// Verifies the certificate of a connecting peer.
 #[derive(Debug)]
-pub(super) struct Believed {
+pub(super) struct ConnectorVerifier {
     members: Arc<dyn ClientCertVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-impl Believed {
+impl ConnectorVerifier {
     pub(super) fn new(
         members: &Arc<RootCertStore>,
         clients: &Arc<RootCertStore>,
@@ -66,7 +66,7 @@ impl Believed {
     }
 }
 
-impl ClientCertVerifier for Believed {
+impl ClientCertVerifier for ConnectorVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A peer has only one certificate, so it needs no hint.
         &[]
@@ -123,14 +123,14 @@ impl ClientCertVerifier for Believed {
 
 /// Verifies the certificate of a peer that this process connects to.
 #[derive(Debug)]
-pub(super) struct BelievedListeners {
+pub(super) struct ListenerVerifier {
     members: Arc<WebPkiServerVerifier>,
     /// Only to say why a certificate is refused.
     clients: Arc<WebPkiServerVerifier>,
     seen: SeenExpiries,
 }
 
-impl BelievedListeners {
+impl ListenerVerifier {
     pub(super) fn new(
         members: &Arc<RootCertStore>,
         clients: &Arc<RootCertStore>,
@@ -155,7 +155,7 @@ impl BelievedListeners {
     }
 }
 
-impl ServerCertVerifier for BelievedListeners {
+impl ServerCertVerifier for ListenerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
