@@ -186,10 +186,10 @@ impl Lab {
                 }
             }
             FrontendOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
-                self.connect(at, connection, to)
+                self.connect(at, connection, to);
             }
             FrontendOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
-                self.carry(at, connection, &bytes)
+                self.carry(at, connection, &bytes);
             }
             FrontendOutput::Outbound(OutboundAction::Close { connection }) => {
                 if let Some((to, session)) = self.peer_sessions.remove(&(at, connection)) {
