@@ -12,10 +12,10 @@ use std::ffi::{OsStr, OsString};
 use clap::builder::{BoolishValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use ramkeep_cli_support::failure::Failure;
 
 use super::file::ConfigFile;
 use super::{SettingSource, takes_top_level_key, variable};
-use crate::failure::Failure;
 
 /// Flags that exclude each other although the parser does not know it: the commands refuse them.
 const EXCLUDED: [[&str; 2]; 5] = [

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use ramkeep_cli_support::failure::Failure;
 use toml::{Table, Value};
-
-use crate::failure::Failure;
 
 /// The file's values by dotted name: `port`, `up.port`, `table.create.deadline`.
 #[derive(Default)]

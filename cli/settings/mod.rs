@@ -7,6 +7,7 @@
 //! that typos are noticed. An unknown variable causes only a warning: others set variables too.
 
 mod choice;
+pub(crate) mod cluster;
 mod file;
 
 use std::collections::BTreeSet;
@@ -14,11 +15,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Id, value_parser};
+use ramkeep_cli_support::failure::{Failure, FailureKind};
+use ramkeep_cli_support::output::Printer;
 
 use self::choice::{Choice, Choices};
 use self::file::ConfigFile;
-use crate::failure::{Failure, FailureKind};
-use crate::output::Printer;
 
 const PREFIX: &str = "RAMKEEP_";
 const CONFIG_FLAG: &str = "--config";

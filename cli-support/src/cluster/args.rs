@@ -1,0 +1,87 @@
+//! The flags of `up`. Drills and benchmarks describe their clusters with the same flags.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Command, FromArgMatches};
+use ramkeep_rpc::{PollMode, Transport};
+
+use crate::units::{self, Size};
+
+/// Flags of `up`.
+#[derive(Clone, Debug, Args)]
+pub struct UpArgs {
+    /// Coordinators: 1, 3 or 5
+    #[arg(long, default_value_t = 3, env = "RAMKEEP_UP_COORDINATORS")]
+    pub coordinators: u32,
+    /// Processes with a master and a backup each
+    #[arg(long, default_value_t = 4)]
+    pub servers: u32,
+    /// Further processes with only a backup
+    #[arg(long, default_value_t = 0)]
+    pub backups: u32,
+    /// Copies of each write beside the master's own
+    #[arg(long, default_value_t = 2)]
+    pub replicas: u8,
+    /// Memory of each master
+    #[arg(long, default_value = "256MiB")]
+    pub memory: Size,
+    /// Allocate all of --memory and a quarter of the frames at the start, not at their first use
+    #[arg(long)]
+    pub prefault: bool,
+    /// The first coordinator's port; servers listen from ten above it up. 0: any free ports
+    #[arg(long, default_value_t = 7100)]
+    pub port: u16,
+    /// Directory for frames and journals [default: a directory in memory, removed when `up` ends]
+    #[arg(long, value_name = "DIR")]
+    pub data: Option<PathBuf>,
+    /// Make a new cluster although --data holds frames of an old cluster whose journals are lost
+    #[arg(long)]
+    pub new_cluster: bool,
+    /// File with the key that all processes and clients share
+    #[arg(long, value_name = "FILE", group = "proof")]
+    pub key_file: Option<PathBuf>,
+    /// Directory of an authority (see `ramkeep cert init`) that issues a certificate to each
+    /// process
+    #[arg(long, value_name = "DIR", group = "proof")]
+    pub authority: Option<PathBuf>,
+    /// Encrypt all connections with the key or the certificates, and refuse peers that have neither
+    #[arg(long, requires = "proof")]
+    pub encrypt: bool,
+    /// Accept every connection, also from other users of this machine
+    #[arg(long)]
+    pub insecure: bool,
+    /// The fastest way to processes of this user on this machine: tcp, unix, shm
+    #[arg(long, default_value_t)]
+    pub transport: Transport,
+    /// How servers wait for requests: adaptive, always, never
+    #[arg(long, default_value_t = PollMode::Adaptive)]
+    pub poll: PollMode,
+    /// Worker threads of each server
+    #[arg(long, default_value_t = 1)]
+    pub workers: u16,
+    /// Length of a master's lease from its backups
+    #[arg(long, default_value = "200ms", value_parser = units::duration)]
+    pub lease: Duration,
+    /// How long a write waits for enough backups before it is refused
+    #[arg(long, default_value = "5s", value_parser = units::duration)]
+    pub backup_wait: Duration,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub suspect_after: Duration,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    pub partition_size: Size,
+    /// Stop when the process with this pid ends
+    #[arg(long, hide = true)]
+    pub parent: Option<i32>,
+}
+
+impl Default for UpArgs {
+    /// The values of `up` without flags.
+    fn default() -> Self {
+        let matches = Self::augment_args(Command::new("up")).get_matches_from(["up"]);
+        Self::from_arg_matches(&matches).expect("every flag can be left out")
+    }
+}

@@ -1,0 +1,447 @@
+//! What `up` will start, decided before anything starts: ports, directories, frames, arguments.
+//!
+//! # Invariants
+//! 1. A coordinator gets just the port that was asked for, or nothing starts.
+//! 2. Every process has a directory of its own.
+//! 3. The backups together have frames for every copy of every master's memory, with room to spare
+//!    for copies that are unevenly spread.
+//! 4. A flag that the previous release lacks is passed only on request: `drill upgrade` starts that
+//!    release from the same plan.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener};
+
+use humantime::format_duration;
+use paxos::limits::GROUP_SIZES;
+use ramkeep_backup::shell;
+use ramkeep_cluster::{
+    ClusterDirectory, ClusterError, ClusterPlan, Namespace, Planned, ProcessRole,
+};
+use ramkeep_coordinator::shell::files;
+use ramkeep_wire::Role;
+use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
+
+use super::args::UpArgs;
+use crate::credentials::CredentialArgs;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::units::Size;
+use crate::{authority, machine};
+
+/// Distance from the first coordinator's port to the first server's port.
+const SERVER_PORTS_ABOVE: u16 = 10;
+/// Processes of each kind that `up` starts at most.
+const MAX_PROCESSES: u32 = 64;
+/// Frames beyond an even spread of the copies.
+const SPARE_FRAMES: u64 = 32;
+
+/// Where a process runs and listens.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The address to listen on.
+    pub ip: Ipv4Addr,
+    /// The network namespace. `None` for that of the parent.
+    pub namespace: Option<Namespace>,
+}
+
+impl Host {
+    /// This machine, not reachable from others.
+    const LOOPBACK: Self = Self {
+        ip: Ipv4Addr::LOCALHOST,
+        namespace: None,
+    };
+}
+
+/// Checks the flags and creates the directories. `hosts` says where the processes run,
+/// coordinators first. Processes without a host run on loopback.
+pub fn plan_cluster(
+    args: &UpArgs,
+    global: &Global,
+    hosts: &[Host],
+) -> Result<ClusterPlan, Failure> {
+    check(args)?;
+    check_none_is_left_out(args)?;
+    let coordinator_ports = coordinator_ports(args)?;
+    let server_ports = server_ports(args)?;
+    let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
+    let mut hosts = hosts
+        .iter()
+        .cloned()
+        .chain(std::iter::repeat(Host::LOOPBACK));
+    let coordinator_at: Vec<(u32, Host, u16)> = (1..)
+        .zip(hosts.by_ref())
+        .zip(coordinator_ports)
+        .map(|((id, host), port)| (id, host, port))
+        .collect();
+    let peers = peers(&coordinator_at);
+    let makes = makes_cluster(args)?;
+    let common = |role, name: String, host| planned(args, global, role, &name, host, &place);
+    let mut coordinators = Vec::new();
+    for (id, host, port) in coordinator_at {
+        let name = format!("coordinator-{id}");
+        let mut one = common(Role::Coordinator, name, host.namespace)?;
+        one.switch("--new-cluster", makes)
+            .flag("--listen", format!("{}:{port}", host.ip))
+            .flag("--id", id.to_string())
+            .flag("--peers", &peers)
+            .flag("--partition-size", args.partition_size.0.to_string())
+            .flag("--replicas", args.replicas.to_string())
+            .flag("--lease", format_duration(args.lease).to_string())
+            .flag(
+                "--suspect-after",
+                format_duration(args.suspect_after).to_string(),
+            )
+            .flag(
+                "--backup-wait",
+                format_duration(args.backup_wait).to_string(),
+            );
+        coordinators.push(one);
+    }
+    let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
+    let backups = (1..=args.backups).map(|n| (ProcessRole::Backup, n));
+    let mut servers = Vec::new();
+    for ((role, n), (host, port)) in masters.chain(backups).zip(hosts.zip(server_ports)) {
+        let name = format!("{}-{n}", role.name());
+        let mut one = common(Role::Server, name, host.namespace.clone())?;
+        one.flag("--listen", format!("{}:{port}", host.ip))
+            .flag("--transport", args.transport.to_string())
+            .flag("--memory", args.memory.0.to_string())
+            .flag("--frames", frames_each(args).to_string())
+            .flag("--workers", args.workers.to_string())
+            .flag("--poll", args.poll.to_string())
+            .switch("--no-master", role == ProcessRole::Backup)
+            .switch("--prefault", args.prefault);
+        servers.push(one);
+    }
+    let memory = Size(args.memory.0.saturating_mul(args.servers.into()));
+    machine::check_room(memory, Size(bytes_of_frames(args)), &servers[0].directory);
+    let own = credentials(args, Role::Operator, "operator", &place)?;
+    Ok(ClusterPlan {
+        coordinators,
+        servers,
+        identity: Box::new(move || own.identity().map_err(ClusterError::new)),
+        place,
+    })
+}
+
+/// Refuses to start fewer processes than `--data` has directories for. The cluster would wait for
+/// the missing ones.
+fn check_none_is_left_out(args: &UpArgs) -> Result<(), Failure> {
+    let Some(data) = &args.data else {
+        return Ok(());
+    };
+    for (role, asked) in [
+        ("coordinator", args.coordinators),
+        ("server", args.servers),
+        ("backup", args.backups),
+    ] {
+        let exists = |n: &u32| data.join(format!("{role}-{n}")).is_dir();
+        if let Some(had) = (asked + 1..=MAX_PROCESSES).rfind(exists) {
+            return Err(Failure::usage(format_args!(
+                "the cluster in {} has {had} {role}s, not {asked}: give --{role}s {had}",
+                data.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// A process with its directory, and with the flags that coordinators and servers share.
+fn planned(
+    args: &UpArgs,
+    global: &Global,
+    role: Role,
+    name: &str,
+    namespace: Option<Namespace>,
+    place: &ClusterDirectory,
+) -> Result<Planned, Failure> {
+    let command = match role {
+        Role::Coordinator => "coordinator",
+        _ => "server",
+    };
+    let mut one = Planned {
+        program: None,
+        arguments: vec![command.into(), "--json".into()],
+        directory: place.directory(name)?,
+        namespace,
+    };
+    let credentials = credentials(args, role, name, place)?;
+    one.flag("--data", one.directory.clone())
+        .flag("--segment-size", segment_size(args).to_string())
+        .switch("--text-errors", !global.json)
+        .switch("--verbose", global.verbose)
+        .optional("--trace", global.trace.as_ref())
+        .switch("--core-dumps", global.core_dumps)
+        .optional("--key-file", credentials.key_file)
+        .optional("--certificate", credentials.certificate)
+        .switch("--encrypt", credentials.encrypt)
+        .switch("--insecure", credentials.insecure);
+    Ok(one)
+}
+
+/// The credentials of a process: a new certificate if there is an authority, or else the key.
+fn credentials(
+    args: &UpArgs,
+    role: Role,
+    name: &str,
+    place: &ClusterDirectory,
+) -> Result<CredentialArgs, Failure> {
+    /// Days of validity. Every start of the cluster issues new certificates.
+    const LIFE: u32 = 3_650;
+    let certificate = match &args.authority {
+        Some(authority) => {
+            let directory = place.directory("certificates")?.join(name);
+            if directory.exists() {
+                std::fs::remove_dir_all(&directory)
+                    .map_err(|error| Failure::new(error).within(directory.display()))?;
+            }
+            authority::certify(authority, role, name, LIFE, &directory)?;
+            Some(directory)
+        }
+        None => None,
+    };
+    Ok(CredentialArgs {
+        key_file: args.key_file.clone(),
+        certificate,
+        encrypt: args.encrypt,
+        insecure: args.insecure,
+        transport: args.transport,
+    })
+}
+
+/// Refuses numbers of processes and copies that make no cluster.
+pub fn check(args: &UpArgs) -> Result<(), Failure> {
+    if !GROUP_SIZES.contains(&(args.coordinators as usize)) {
+        return Err(Failure::usage(format_args!(
+            "--coordinators {}: a group has 1, 3 or 5",
+            args.coordinators
+        )));
+    }
+    if args.servers + args.backups == 0 || args.servers.max(args.backups) > MAX_PROCESSES {
+        return Err(Failure::usage(format_args!(
+            "a cluster has 1 to {MAX_PROCESSES} servers and at most as many further backups"
+        )));
+    }
+    if usize::from(args.replicas) > MAX_REPLICAS {
+        return Err(Failure::usage(format_args!(
+            "--replicas {}: at most {MAX_REPLICAS} copies are kept",
+            args.replicas
+        )));
+    }
+    // A master never keeps its own copies.
+    let others = args.servers.saturating_sub(1) + args.backups;
+    if args.servers > 0 && u32::from(args.replicas) > others {
+        return Err(Failure::usage(format_args!(
+            "{} copies of each write need as many other processes, here are {others}; \
+             use --replicas {others}, or more --servers or --backups",
+            args.replicas
+        )));
+    }
+    Ok(())
+}
+
+fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
+    if args.port == 0 {
+        return free_ports(args.coordinators as usize);
+    }
+    let ports: Vec<u16> = (args.port..=u16::MAX)
+        .take(args.coordinators as usize)
+        .collect();
+    for &port in &ports {
+        machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
+            match error.kind() {
+                ErrorKind::AddrInUse => Failure::new(format_args!(
+                    "port {port} is taken, perhaps by another cluster; stop that one or choose \
+                 another port with --port"
+                )),
+                _ => Failure::new(format_args!("cannot listen on port {port}: {error}")),
+            }
+        })?;
+    }
+    Ok(ports)
+}
+
+/// Finds distinct free ports. Coordinators must know each other's ports before they start.
+fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
+    let held: std::io::Result<Vec<TcpListener>> = (0..count)
+        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        .collect();
+    let ports = held.and_then(|held| held.iter().map(|l| Ok(l.local_addr()?.port())).collect());
+    ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
+}
+
+/// The value of `--peers`.
+fn peers(coordinators: &[(u32, Host, u16)]) -> String {
+    let peers = coordinators.iter();
+    let peers = peers.map(|(id, host, port)| format!("{id}={}:{port}", host.ip));
+    peers.collect::<Vec<_>>().join(",")
+}
+
+/// Finds ports that are free now. A server whose port is taken later fails with an error.
+fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
+    let wanted = (args.servers + args.backups) as usize;
+    if args.port == 0 {
+        return Ok(vec![0; wanted]);
+    }
+    let first = args.port.saturating_add(SERVER_PORTS_ABOVE);
+    let ports: Vec<u16> = (first..=u16::MAX)
+        .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+        .take(wanted)
+        .collect();
+    if ports.len() < wanted {
+        return Err(Failure::new(format_args!(
+            "not enough free ports from {first} up; choose a lower --port"
+        )));
+    }
+    Ok(ports)
+}
+
+/// The segment size of the existing cluster, or else a size that suits the masters' memory.
+fn segment_size(args: &UpArgs) -> u32 {
+    let processes = ["server-1", "backup-1"];
+    let mut known = processes.iter().filter_map(|process| {
+        let directory = args.data.as_ref()?.join(process);
+        shell::geometry(&directory)
+    });
+    let size = known.next().map(|found| found.segment_size());
+    size.unwrap_or(segment_size_for(args.memory.0))
+}
+
+/// Frames per backup. A quarter is reserved for recoveries. The rest holds 1.5 times an even share
+/// of all copies.
+fn frames_each(args: &UpArgs) -> u64 {
+    let segments = args.memory.0.div_ceil(segment_size(args).into());
+    let copies = segments * u64::from(args.replicas) * u64::from(args.servers);
+    let even = copies.div_ceil(u64::from((args.servers + args.backups).max(1)));
+    2 * even + SPARE_FRAMES
+}
+
+/// Whether the cluster is new: all coordinators' journals are empty. Frames without any journal are
+/// an error unless `--new-cluster` is given.
+fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
+    let Some(data) = &args.data else {
+        return Ok(true);
+    };
+    let unreadable = |error: std::io::Error| {
+        Failure::new(format_args!("cannot read {}: {error}", data.display()))
+    };
+    let entries = match std::fs::read_dir(data) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
+        entries => entries.map_err(unreadable)?,
+    };
+    let (mut journals, mut frames) = (false, false);
+    for entry in entries {
+        let path = entry.map_err(unreadable)?.path();
+        let name = path.file_name().and_then(|name| name.to_str());
+        match name.and_then(|name| name.split_once('-')) {
+            Some(("coordinator", _)) => {
+                journals |= !files::is_blank(&path).map_err(Failure::new)?;
+            }
+            Some(("server" | "backup", _)) => {
+                frames |= std::fs::read_dir(&path)
+                    .map_err(unreadable)?
+                    .next()
+                    .is_some();
+            }
+            _ => {}
+        }
+    }
+    if frames && !journals && !args.new_cluster {
+        return Err(Failure::new(format_args!(
+            "{0} holds servers' frames, but no coordinator's journal: what they knew of the cluster is not \
+             there. Put {0}/coordinator-1 and the others back from a copy; or, to give up what the frames \
+             hold, empty {0}/server-1 and the others and start with --new-cluster",
+            data.display()
+        )));
+    }
+    Ok(!journals)
+}
+
+/// Bytes that the frames take when all masters are full.
+fn bytes_of_frames(args: &UpArgs) -> u64 {
+    let copies = args.memory.0 * u64::from(args.replicas) * u64::from(args.servers);
+    copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    fn args(line: &str) -> UpArgs {
+        #[derive(Parser)]
+        struct Only {
+            #[command(flatten)]
+            up: UpArgs,
+        }
+        Only::parse_from(std::iter::once("up").chain(line.split_whitespace())).up
+    }
+
+    #[test]
+    fn more_copies_than_other_processes_are_refused() {
+        assert!(check(&args("--servers 3 --replicas 2")).is_ok());
+        assert!(matches!(
+            check(&args("--servers 2 --replicas 2")),
+            Err(Failure::Usage(_))
+        ));
+        assert!(check(&args("--servers 1 --backups 2 --replicas 2")).is_ok());
+        assert!(check(&args("--servers 1 --replicas 0")).is_ok());
+    }
+
+    #[test]
+    fn a_group_has_one_three_or_five_coordinators() {
+        for count in 0..7 {
+            let args = args(&format!("--coordinators {count}"));
+            assert_eq!(check(&args).is_ok(), [1, 3, 5].contains(&count), "{count}");
+        }
+    }
+
+    #[test]
+    fn frames_hold_every_copy_of_every_masters_memory() {
+        for line in [
+            "--servers 4",
+            "--servers 1 --backups 2",
+            "--servers 3 --replicas 1",
+            "--servers 1 --backups 1 --replicas 1",
+        ] {
+            let args = args(line);
+            let frames = frames_each(&args) * u64::from(args.servers + args.backups);
+            let kept = frames / 4;
+            assert!(
+                (frames - kept) * u64::from(segment_size(&args)) >= bytes_of_frames(&args),
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn each_process_gets_a_directory_and_the_ports_are_apart() {
+        let args = args("--port 0 --servers 2 --backups 1 --replicas 2 --memory 64MiB");
+        let plan = plan_cluster(&args, &Global::default(), &[]).unwrap();
+        let directories: std::collections::BTreeSet<_> = plan
+            .coordinators
+            .iter()
+            .chain(&plan.servers)
+            .filter_map(|planned| {
+                let at = planned
+                    .arguments
+                    .iter()
+                    .position(|argument| argument == "--data")?;
+                planned.arguments.get(at + 1)
+            })
+            .collect();
+        assert_eq!(directories.len(), 6);
+        assert!(
+            directories
+                .iter()
+                .all(|directory| std::path::Path::new(directory).is_dir())
+        );
+        assert!(plan.servers[2].arguments.contains(&"--no-master".into()));
+        let kept: Vec<_> = directories.into_iter().cloned().collect();
+        drop(plan);
+        assert!(
+            kept.iter()
+                .all(|directory| !std::path::Path::new(directory).exists())
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! Sends a command's requests to the coordinators, and explains failures from their status.
+
+use std::time::Duration;
+
+use ramkeep_client::Error;
+use ramkeep_control::shell::Coordinators as Group;
+use ramkeep_rpc::{Address, Identity};
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
+use ramkeep_wire::{MapVersion, ProtocolVersion};
+
+use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
+use crate::failure::{Failure, FailureKind};
+use crate::servers::update_figures;
+use crate::units::Size;
+
+/// The coordinators of a cluster.
+#[derive(Debug)]
+pub struct CoordinatorClient {
+    group: Group,
+    addresses: Vec<Address>,
+    identity: Identity,
+    deadline: Duration,
+}
+
+impl CoordinatorClient {
+    /// A client for the coordinators at these addresses.
+    pub fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
+        let addresses = parse(addresses)?;
+        Ok(Self {
+            group: Group::new(&addresses, identity.clone()),
+            addresses,
+            identity,
+            deadline: CONNECT_PATIENCE,
+        })
+    }
+
+    /// A client for the coordinators that a command's flags name.
+    pub fn of(args: &ConnectArgs) -> Result<Self, Failure> {
+        Ok(Self {
+            deadline: args.deadline,
+            ..Self::new(&args.addresses(), args.credentials.identity()?)?
+        })
+    }
+
+    /// The cluster version, as of the leader's last answer.
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        self.group.cluster_version()
+    }
+
+    /// The cluster's status, from the leader.
+    pub async fn status(&self) -> Result<Box<ClusterStatus>, Failure> {
+        match self.ask(&Request::Status).await?.answer {
+            Answer::Status(status) => Ok(status),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// All tables by id, from all pages of the tablet map.
+    pub async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
+        let (mut tables, mut known, mut more) = (Vec::new(), MapVersion(0), true);
+        while more {
+            match self.ask(&Request::Map { known }).await?.answer {
+                Answer::Map(Some(page)) if page.version > known => {
+                    (known, more) = (page.version, page.more);
+                    page.apply_to(&mut tables);
+                }
+                other => return Err(Failure::unexpected(&other)),
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Returns the leader's answer, which may be a refusal.
+    pub async fn answer(&self, request: &Request) -> Result<Response, Failure> {
+        let ask = |time| async move {
+            let answered = self.group.call_within(request, time).await;
+            answered.map_err(|error| error.0)
+        };
+        Ok(find_leader(&self.addresses, &self.identity, self.deadline, ask).await?)
+    }
+
+    /// Returns the leader's answer, waiting through an election. A refusal becomes a failure.
+    pub async fn ask(&self, request: &Request) -> Result<Response, Failure> {
+        let response = self.answer(request).await?;
+        match response.answer {
+            Answer::Refused(why) => Err(refusal(&why)),
+            _ => Ok(response),
+        }
+    }
+}
+
+/// The failure for a refused request.
+pub fn refusal(why: &Refused) -> Failure {
+    let kind = match why {
+        Refused::Denied { .. } | Refused::Role(_) => FailureKind::Denied,
+        Refused::NoSuchTable => FailureKind::NoTable,
+        Refused::Limit(_) => FailureKind::Limit,
+        _ => FailureKind::Other,
+    };
+    kind.saying(format_args!("the coordinator refuses: {why}"))
+}
+
+/// Adds the cluster's current shortage, if any, to a failure: it may explain a timeout.
+pub async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failure {
+    match status(args).await.and_then(|status| shortage(&status)) {
+        Some(text) => failure.because(text),
+        None => failure,
+    }
+}
+
+/// The failure for a write to table `name`. If something is full, it says what.
+pub async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) -> Failure {
+    let failure = operation_failed(name, error);
+    match error {
+        Error::OutOfMemory => match what_is_full(args).await {
+            Some(text) => FailureKind::OutOfMemory.saying(text),
+            None => failure,
+        },
+        Error::NotEnoughBackups | Error::Timeout { .. } => with_shortage(args, failure).await,
+        _ => failure,
+    }
+}
+
+async fn what_is_full(args: &ConnectArgs) -> Option<String> {
+    let mut status = status(args).await?;
+    update_figures(&mut status, &args.credentials.identity().ok()?).await;
+    full_backup(&status).or_else(|| fullest(&status))
+}
+
+fn shortage(status: &ClusterStatus) -> Option<String> {
+    let now = status.shortages.iter().find(|short| short.is_now);
+    now.map(|short| short.text.clone())
+}
+
+/// The status of the cluster, if the leader gives it soon.
+pub async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
+    let asked =
+        CoordinatorClient::new(&args.addresses(), args.credentials.identity().ok()?).ok()?;
+    asked.status().await.ok()
+}
+
+/// Describes a full backup, if some master has too few others for its log.
+fn full_backup(status: &ClusterStatus) -> Option<String> {
+    let living = || (status.servers.iter()).filter_map(|report| report.heartbeat.as_ref());
+    let mut masters = living().filter(|one| one.master.is_some());
+    let (server, stats) = masters.find_map(|master| {
+        let others = living().filter(|one| one.server != master.server);
+        let backups = others.filter_map(|one| Some((one.server, one.backup?)));
+        let (full, spare): (Vec<_>, Vec<_>) = backups.partition(|(_, stats)| stats.nearly_full);
+        let worst = full.into_iter().max_by_key(|(_, stats)| stats.lacks_room);
+        worst.filter(|_| spare.len() < status.settings.replicas.into())
+    })?;
+    let (what, advice) = match stats.lacks_room {
+        true => ("a data disk is full", "make room below its --data"),
+        false => ("the backups are full", "restart it with more --frames"),
+    };
+    let (used, frames) = (stats.used, stats.frames);
+    Some(format!(
+        "{what}: server {server} uses {used} of the {frames} frames that it has room for, and \
+         keeps the rest for cleaning and recovery; {advice}, remove objects or add servers"
+    ))
+}
+
+/// Describes the memory use of the master with the least room.
+fn fullest(status: &ClusterStatus) -> Option<String> {
+    let masters = status.servers.iter().filter_map(|report| {
+        let stats = report.heartbeat.as_ref()?.master?;
+        Some((report.entry.server, stats))
+    });
+    let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
+    let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
+    let (error, objects) = (Error::OutOfMemory, stats.objects);
+    Some(format!(
+        "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
+    ))
+}

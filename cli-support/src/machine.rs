@@ -1,0 +1,132 @@
+//! What a starting process needs of its machine: memory, room for files, its port and directory.
+
+use std::fs::read_to_string;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{statfs, statvfs};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::failure::Failure;
+use crate::units::Size;
+
+/// How long a new process waits for a dying one to release a directory or a port.
+const RELEASE_PATIENCE: Duration = Duration::from_secs(3);
+/// The pause between two attempts.
+const RELEASE_RETRY: Duration = Duration::from_millis(10);
+/// The types of the file systems in memory, as `statfs` reports them: tmpfs and ramfs.
+const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// Repeats `take` while its error `is_held`, for at most [`RELEASE_PATIENCE`]. A killed process
+/// keeps its locks and ports until the kernel has freed its memory.
+pub fn once_released<T, E: std::fmt::Display>(
+    mut take: impl FnMut() -> Result<T, E>,
+    is_held: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let patience = Instant::now() + RELEASE_PATIENCE;
+    let mut taken = take();
+    if let Some(error) = taken.as_ref().err().filter(|error| is_held(error)) {
+        tracing::info!(%error, "waiting for another process to end");
+    }
+    while taken.as_ref().is_err_and(&is_held) && Instant::now() < patience {
+        std::thread::sleep(RELEASE_RETRY);
+        taken = take();
+    }
+    taken
+}
+
+/// Checks that a port is free, and waits for a dying process that still has it.
+pub fn await_port(at: SocketAddr) -> io::Result<()> {
+    once_released(|| TcpListener::bind(at).map(drop), is_taken)
+}
+
+/// Whether another process listens at the address.
+pub fn is_taken(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::AddrInUse
+}
+
+/// The largest file that this process may write (`ulimit -f`), if there is a limit.
+pub fn file_limit() -> Option<Size> {
+    getrlimit(Resource::Fsize).current.map(Size)
+}
+
+/// Raises the limit of open files to the hard limit, and returns it. Children inherit the limit.
+pub fn allow_files() -> Result<u64, Failure> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let most = maximum.unwrap_or(u64::MAX);
+    if current.unwrap_or(u64::MAX) < most {
+        let raised = Rlimit {
+            current: maximum,
+            maximum,
+        };
+        setrlimit(Resource::Nofile, raised).map_err(|error| {
+            Failure::new(format_args!(
+                "cannot raise the limit of open files to {most}: {error}"
+            ))
+        })?;
+    }
+    Ok(most)
+}
+
+/// Warns if full masters, and full frames in `directory`, would not fit. This is no error, because
+/// both take memory only when data arrives.
+pub fn check_room(masters: Size, frames: Size, directory: &Path) {
+    let room = statvfs(directory).map(|found| Size(found.f_blocks.saturating_mul(found.f_frsize)));
+    // A file system without a limit reports no blocks.
+    if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
+        tracing::warn!(
+            "the frames need up to {frames}, but the file system of {} has {room}, so writes will \
+             be refused early: enlarge it, choose another --data, or lower --memory",
+            directory.display()
+        );
+    }
+    let in_memory = statfs(directory).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)));
+    let frames = if in_memory { frames } else { Size(0) };
+    let sum = Size(masters.0.saturating_add(frames.0));
+    let limits = [
+        (cgroup_limit(), "the cgroup allows"),
+        (installed(), "the machine has"),
+    ];
+    let known = limits
+        .into_iter()
+        .filter_map(|(limit, whose)| Some((limit?, whose)));
+    if let Some((limit, whose)) = known.min().filter(|(limit, _)| *limit < sum) {
+        tracing::warn!(
+            "{masters} for masters and {frames} of frames in memory make {sum}, but {whose} \
+             {limit}, so the system may kill a server as it fills: lower --memory, or give it more"
+        );
+    }
+}
+
+/// The memory of the machine.
+fn installed() -> Option<Size> {
+    let text = read_to_string("/proc/meminfo").ok()?;
+    let total = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.replace("kB", "KiB").parse().ok()
+}
+
+/// The lowest memory limit of this process's cgroup and of those above it, in version 2 or 1.
+fn cgroup_limit() -> Option<Size> {
+    let groups = read_to_string("/proc/self/cgroup").ok()?;
+    let limits = groups.lines().filter_map(|line| {
+        let (controller, group) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controller {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let root = Path::new("/sys/fs/cgroup").join(controller);
+        let limit = |group| {
+            read_to_string(root.join(group).join(file))
+                .ok()?
+                .parse::<Size>()
+                .ok()
+        };
+        Path::new(group).ancestors().filter_map(limit).min()
+    });
+    limits.min()
+}

@@ -1,0 +1,234 @@
+//! Results on standard output: text for people, or one JSON object a line.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ramkeep_client::Object;
+use ramkeep_cluster::PARENT_REPORTS;
+use serde_json::{Map, Value, json};
+
+use crate::spool;
+
+/// The largest integer that every reader of JSON keeps exact.
+const MAX_JSON_INTEGER: u64 = 1 << 53;
+
+/// Whether standard output is a terminal. A scan asks for each key and value.
+static ON_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
+/// Whether this process has printed a result. That of a server or coordinator is its announcement.
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a parent waits for this process's first line, and reports a failure that it finds there.
+pub fn parent_reports() -> bool {
+    std::env::var_os(PARENT_REPORTS).is_some() && !HAS_PRINTED.load(Relaxed)
+}
+
+/// Standard output, with errors that name it.
+pub struct StandardOutput(io::StdoutLock<'static>);
+
+impl StandardOutput {
+    /// Keeps other threads from writing until this value is dropped.
+    pub fn lock() -> Self {
+        Self(io::stdout().lock())
+    }
+
+    fn named(error: &io::Error) -> io::Error {
+        let message = format!("cannot write to standard output: {error}");
+        io::Error::new(error.kind(), message)
+    }
+}
+
+impl Write for StandardOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|error| Self::named(&error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush().map_err(|error| Self::named(&error))
+    }
+}
+
+/// Where results go, and in which of the two forms.
+#[derive(Clone, Copy, Debug)]
+pub struct Printer {
+    json: bool,
+}
+
+impl Printer {
+    /// JSON or text.
+    pub fn new(json: bool) -> Self {
+        Self { json }
+    }
+
+    /// Whether results are JSON.
+    pub fn is_json(self) -> bool {
+        self.json
+    }
+
+    /// Writes one result, as `json` or as `text`, and flushes it. A process that serves only queues
+    /// it, which cannot fail.
+    pub fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
+        HAS_PRINTED.store(true, Relaxed);
+        let line = match self.json {
+            true => json_text(json),
+            false => printable(&text.to_string()),
+        };
+        if spool::is_started() {
+            spool::announce(&line);
+            return Ok(());
+        }
+        let mut out = StandardOutput::lock();
+        writeln!(out, "{line}")?;
+        out.flush()
+    }
+
+    /// Writes a warning to standard error. `kind` names it in JSON.
+    pub fn warn(self, kind: &str, message: &str) {
+        let message = &crate::failure::one_line(message);
+        match self.json {
+            true => spool::say(json!({ "warning": kind, "message": message })),
+            false => spool::say(format_args!("ramkeep: warning: {}", printable(message))),
+        }
+    }
+
+    /// Writes a value, with a newline only on a terminal. For text output only.
+    pub fn bytes(self, bytes: &[u8]) -> io::Result<()> {
+        debug_assert!(!self.json);
+        let mut out = StandardOutput::lock();
+        out.write_all(&shown(bytes))?;
+        if *ON_TERMINAL {
+            out.write_all(b"\n")?;
+        }
+        out.flush()
+    }
+}
+
+/// Escapes untrusted bytes if standard output is a terminal. Otherwise leaves them unchanged.
+pub fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
+    match *ON_TERMINAL {
+        true => escaped(bytes).into_bytes().into(),
+        false => bytes.into(),
+    }
+}
+
+/// A key or value as one line: tabs, newlines and bytes that are not UTF-8 are escaped too.
+pub fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += &printable(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text.replace('\n', r"\n").replace('\t', r"\t")
+}
+
+/// JSON that is safe on a terminal: `serde_json` leaves the control characters from DEL on.
+pub fn json_text(json: &Value) -> String {
+    let plain = json.to_string();
+    let mut text = String::with_capacity(plain.len());
+    for one in plain.chars() {
+        match one.is_control() {
+            true => text += &format!("\\u{:04x}", u32::from(one)),
+            false => text.push(one),
+        }
+    }
+    text
+}
+
+/// Escapes the control characters in untrusted text, so that a terminal does not execute them.
+pub fn printable(text: &str) -> String {
+    let show = |one: char| match one {
+        '\n' | '\t' => one.to_string(),
+        _ if one.is_control() => one.escape_default().to_string(),
+        _ => one.to_string(),
+    };
+    text.chars().map(show).collect()
+}
+
+/// Puts bytes into a JSON object: as text under `name`, or under `name_base64` where they are not
+/// UTF-8.
+pub fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(name.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
+    };
+}
+
+/// An object as `get --json` and `scan --json` print it.
+pub fn object_json(key: &[u8], found: &Object) -> Value {
+    let mut object = Map::new();
+    put_bytes(&mut object, "key", key);
+    if let Some(number) = found.counter() {
+        object.insert("value".to_owned(), counter_json(number));
+        object.insert("counter".to_owned(), true.into());
+    } else {
+        put_bytes(&mut object, "value", &found.value);
+    }
+    object.insert("version".to_owned(), found.version.0.into());
+    if let Some(ttl) = found.ttl {
+        object.insert("ttl_ms".to_owned(), ttl_ms(ttl).into());
+    }
+    Value::Object(object)
+}
+
+/// A counter in JSON: a number, or a string where a reader would round the number.
+pub fn counter_json(number: i64) -> Value {
+    match number.unsigned_abs() <= MAX_JSON_INTEGER {
+        true => number.into(),
+        false => number.to_string().into(),
+    }
+}
+
+/// A time to live in milliseconds, rounded up so that a living object never shows 0.
+pub fn ttl_ms(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+}
+
+/// A value as `get` and `scan` print it: its bytes, or the digits of a counter.
+pub fn value_text(object: &Object) -> Cow<'_, [u8]> {
+    match object.counter() {
+        Some(number) => number.to_string().into_bytes().into(),
+        None => object.value[..].into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_stays_text_and_other_bytes_become_base64() {
+        let object = Object {
+            value: vec![0xff, 0x00].into(),
+            version: ramkeep_client::Version(7),
+            ttl: None,
+            is_counter: false,
+        };
+        let json = object_json("clé".as_bytes(), &object);
+        assert_eq!(
+            json.to_string(),
+            r#"{"key":"clé","value_base64":"/wA=","version":7}"#
+        );
+    }
+
+    #[test]
+    fn a_key_stays_in_its_line_and_column() {
+        assert_eq!(escaped(b"a\t\n\0\xff"), r"a\t\n\u{0}\xff");
+        assert_eq!(json_text(&"é\u{9b}".into()), r#""é\u009b""#);
+    }
+
+    #[test]
+    fn no_text_of_others_moves_the_cursor_or_hides_what_follows() {
+        let shown = printable("clé\n\u{1b}[2Jx\u{9b}8m\u{7}\r");
+        assert_eq!(
+            shown,
+            r"clé
+\u{1b}[2Jx\u{9b}8m\u{7}\r"
+        );
+    }
+}

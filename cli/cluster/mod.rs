@@ -1,4 +1,0 @@
-//! Turns the flags of `up` into a plan that `ramkeep-cluster` starts.
-
-pub(crate) mod args;
-pub(crate) mod plan;

@@ -1,0 +1,130 @@
+//! `ramkeep cert`: makes a cluster's certificate authorities and issues certificates.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use ramkeep_cli_support::authority::{CLIENTS_KEY_FILE, Issuer, StagedFiles, make_authority};
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_rpc::tls::KEY_FILE;
+use ramkeep_wire::Role;
+use ramkeep_wire::limits::MAX_NAME;
+use serde_json::json;
+
+/// What to make.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum CertArgs {
+    /// Make the authorities, once for a cluster: one for clients, one for all others. Their
+    /// directory stays where certificates are made, and is copied to no server
+    Init(InitArgs),
+    /// Make a certificate for a coordinator
+    Coordinator(MakeArgs),
+    /// Make a certificate for a server
+    Server(MakeArgs),
+    /// Make a certificate for a program that reads and writes
+    Client(MakeArgs),
+    /// Make a certificate for a person who runs the cluster
+    Operator(MakeArgs),
+}
+
+/// Flags of `cert init`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct InitArgs {
+    /// Directory to make
+    #[arg(long, value_name = "DIR", default_value = "authority")]
+    authority: PathBuf,
+}
+
+/// Flags of the subcommands that issue a certificate.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct MakeArgs {
+    /// The names of the holders, one certificate each: letters, digits and dashes
+    #[arg(required = true, value_parser = name)]
+    names: Vec<String>,
+    /// Directory of the authority
+    #[arg(long, value_name = "DIR", default_value = "authority")]
+    authority: PathBuf,
+    /// Directory for --certificate on the machine where it is used. If it holds this name's
+    /// certificate, that is renewed [default: NAME]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Days until the certificate expires
+    #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+}
+
+/// Parses the name of a certificate's holder.
+pub(crate) fn name(text: &str) -> Result<String, String> {
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    let has_edge = text.starts_with('-') || text.ends_with('-');
+    if text.is_empty() || text.len() > MAX_NAME || !text.bytes().all(fits) || has_edge {
+        return Err(format!(
+            "a name has 1 to {MAX_NAME} letters, digits and dashes"
+        ));
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
+/// Makes what is asked for.
+pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
+    let (role, args) = match args {
+        CertArgs::Init(args) => return args.run(output),
+        CertArgs::Coordinator(args) => (Role::Coordinator, args),
+        CertArgs::Server(args) => (Role::Server, args),
+        CertArgs::Client(args) => (Role::Client, args),
+        CertArgs::Operator(args) => (Role::Operator, args),
+    };
+    if args.out.is_some() && args.names.len() > 1 {
+        return Err(Failure::usage(
+            "--out holds one certificate: give one name, or leave out --out",
+        ));
+    }
+    args.run(role, output)
+}
+
+impl InitArgs {
+    fn run(&self, output: Printer) -> Result<(), Failure> {
+        make_authority(&self.authority)?;
+        let directory = self.authority.display();
+        let text = format!(
+            "the authority is in {directory}: whoever reads {directory}/{KEY_FILE} can be anybody in the cluster, \
+             and with {directory}/{CLIENTS_KEY_FILE} any client"
+        );
+        Ok(output.line(text, &json!({ "authority": self.authority }))?)
+    }
+}
+
+impl MakeArgs {
+    /// Prepares all certificates before it puts any in place.
+    fn run(&self, role: Role, output: Printer) -> Result<(), Failure> {
+        let (issuer, days) = (Issuer::read(&self.authority, role)?, self.days);
+        let directory = |name: &str| self.out.clone().unwrap_or_else(|| name.into());
+        let mut seen = BTreeSet::new();
+        let names: Vec<_> = self
+            .names
+            .iter()
+            .filter(|name| seen.insert(*name))
+            .collect();
+        let staged = names
+            .iter()
+            .map(|name| issuer.stage(name, days, &directory(name)));
+        let staged: Vec<_> = staged.collect::<Result<_, _>>()?;
+        let renewed: Vec<_> = staged.iter().map(StagedFiles::replaces).collect();
+        staged.into_iter().try_for_each(StagedFiles::commit)?;
+        let role = format!("{role:?}").to_lowercase();
+        for (name, renewed) in names.into_iter().zip(renewed) {
+            let directory = directory(name);
+            let text = format!(
+                "{role} {name} proves itself with --certificate {}{}",
+                directory.display(),
+                if renewed { " (renewed)" } else { "" }
+            );
+            let json = json!({
+                "role": role, "name": name, "certificate": directory, "days": days, "renewed": renewed,
+            });
+            output.line(text, &json)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,324 @@
+//! `ramkeep coordinator`: runs a coordinator, or replaces a lost one.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use paxos::limits::{GROUP_SIZES, Timing};
+use ramkeep_cli_support::connect::ConnectArgs;
+use ramkeep_cli_support::coordinators::{CoordinatorClient, refusal};
+use ramkeep_cli_support::credentials::CredentialArgs;
+use ramkeep_cli_support::failure::{Failure, FailureKind};
+use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::runtime::block_on;
+use ramkeep_cli_support::signals::StopSignals;
+use ramkeep_cli_support::{machine, units};
+use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_coordinator::shell::files::FilesError;
+use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
+use ramkeep_rpc::Address;
+use ramkeep_wire::coordinator::{Answer, Refused, Request, Settings};
+use ramkeep_wire::limits::MAX_REPLICAS;
+use ramkeep_wire::{Party, PeerId};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::rescue::RescueArgs;
+use crate::process::{self, addresses, data_watch};
+use crate::settings::cluster;
+
+/// `coordinator`: run one, or replace one.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct CoordinatorArgs {
+    #[command(subcommand)]
+    action: Option<CoordinatorSubcommand>,
+    #[command(flatten)]
+    run: RunArgs,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
+impl CoordinatorArgs {
+    /// Refuses a group or a duration that no coordinator starts with.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        self.run.group()?;
+        self.run.timing()?;
+        self.run.settings().map(drop)
+    }
+
+    /// Whether the command runs a coordinator.
+    pub(crate) fn serves(&self) -> bool {
+        self.action.is_none()
+    }
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum CoordinatorSubcommand {
+    /// Replace a lost coordinator with one that has asked to join
+    Replace(ReplaceArgs),
+    /// Rebuild the group from one coordinator's directory when the majority is permanently lost
+    Rescue(RescueArgs),
+}
+
+/// Flags of `coordinator`.
+#[derive(Clone, Debug, Args)]
+struct RunArgs {
+    /// Where to listen, as host:port or unix:/path
+    #[arg(long, value_name = "ADDRESS", required = true)]
+    listen: Option<Address>,
+    /// Where others reach this coordinator, as host:port; port 0 is the port of --listen [default:
+    /// --listen; for 0.0.0.0, its own address in --peers, or the one that leads to the peers]
+    #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
+    advertise: Option<Address>,
+    /// Directory of the journal; no other process may use it
+    #[arg(long, value_name = "DIR", required = true)]
+    data: Option<PathBuf>,
+    /// The number of this coordinator in its group
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    id: u32,
+    /// The group of 1, 3 or 5 coordinators, as ID=ADDRESS,... If this coordinator is not listed, it
+    /// asks to join that group. Default: this coordinator alone
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = peer)]
+    peers: Vec<(PeerId, Address)>,
+    /// How long the leader may be silent before an election; use the same value everywhere
+    #[arg(long, default_value = "250ms", value_parser = units::duration)]
+    election_timeout: Duration,
+    /// Make a new cluster if the directories of all coordinators are empty. Without this flag, a
+    /// coordinator with an empty directory waits until its peers add it to their group
+    #[arg(long)]
+    new_cluster: bool,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    partition_size: units::Size,
+    /// Copies of each write in addition to the master's. This flag and the durations below take
+    /// effect only when the cluster is made
+    #[arg(long, default_value_t = 2,
+          value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
+    replicas: u8,
+    /// Size of a segment, the unit of cleaning and replication. 2MiB suits masters with up to 1GiB
+    /// of memory, 8MiB those with 4GiB or more
+    #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
+    segment_size: u32,
+    /// Length of a master's lease from its backups
+    #[arg(long, default_value = "200ms", value_parser = units::duration)]
+    lease: Duration,
+    /// How long a write waits for enough backups before it is refused
+    #[arg(long, default_value = "2s", value_parser = units::duration)]
+    backup_wait: Duration,
+    /// How often servers report
+    #[arg(long, default_value = "100ms", value_parser = units::duration)]
+    heartbeat: Duration,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    suspect_after: Duration,
+    /// Exit when the process with this id exits
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+}
+
+fn peer(text: &str) -> Result<(PeerId, Address), String> {
+    let (id, address) = text.split_once('=').ok_or("expected ID=ADDRESS")?;
+    let id: u32 = id.parse().map_err(|_| format!("`{id}` is not a number"))?;
+    if id == 0 {
+        return Err("coordinators are numbered from 1".into());
+    }
+    Ok((PeerId(id), addresses::advertise(address)?))
+}
+
+impl RunArgs {
+    /// `--listen` and `--data`, which only a subcommand does without.
+    fn place(&self) -> Result<(&Address, &PathBuf), Failure> {
+        let both = self.listen.as_ref().zip(self.data.as_ref());
+        both.ok_or_else(|| Failure::usage("coordinator: --listen and --data are needed"))
+    }
+
+    /// The value of `--peers`, if it is a valid group.
+    fn group(&self) -> Result<Vec<(PeerId, Address)>, Failure> {
+        let mut ids: Vec<u32> = self.peers.iter().map(|(id, _)| id.0).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let founds = self.peers.is_empty() || ids.contains(&self.id);
+        let size = ids.len().max(1);
+        if ids.len() != self.peers.len() || (founds && !GROUP_SIZES.contains(&size)) {
+            return Err(Failure::usage(
+                "--peers must name a group of 1, 3 or 5 coordinators, each once",
+            ));
+        }
+        Ok(self.peers.clone())
+    }
+
+    /// The address that others get for this coordinator.
+    fn advertised(&self, credentials: &CredentialArgs) -> Result<Address, Failure> {
+        let (listen, _) = self.place()?;
+        let listed = self.peers.iter().find(|(id, _)| id.0 == self.id);
+        match (&self.advertise, listed) {
+            (Some(given), _) => Ok(given.clone()),
+            // Without credentials the listener refuses a wildcard, and says why.
+            _ if credentials.are_none() => Ok(listen.clone()),
+            (None, Some((_, listed))) if addresses::is_wildcard(listen) => Ok(listed.clone()),
+            (None, _) => {
+                let peers: Vec<_> = self.peers.iter().map(|(_, at)| at.clone()).collect();
+                addresses::reachable(listen, &peers)
+            }
+        }
+    }
+
+    fn timing(&self) -> Result<Timing, Failure> {
+        const LEAST: Duration = Duration::from_millis(50);
+        const MOST: Duration = Duration::from_secs(60);
+        if !(LEAST..=MOST).contains(&self.election_timeout) {
+            return Err(Failure::usage(
+                "--election-timeout must be between 50ms and 1m",
+            ));
+        }
+        Ok(Timing::of_election(self.election_timeout))
+    }
+
+    fn settings(&self) -> Result<Settings, Failure> {
+        Ok(Settings {
+            replicas: self.replicas,
+            lease_us: micros("lease", self.lease)?,
+            backup_wait_us: micros("backup-wait", self.backup_wait)?,
+            heartbeat_us: micros("heartbeat", self.heartbeat)?,
+            suspect_us: micros("suspect-after", self.suspect_after)?,
+            segment_size: self.segment_size,
+        })
+    }
+}
+
+fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
+    match u32::try_from(duration.as_micros()) {
+        Ok(micros) if micros > 0 => Ok(micros),
+        _ => Err(Failure::usage(format_args!(
+            "--{flag} must be between 1us and 1h"
+        ))),
+    }
+}
+
+/// Runs a coordinator until a signal, replaces one, or rescues a group.
+pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure> {
+    match &args.action {
+        Some(CoordinatorSubcommand::Replace(replace)) => block_on(replace.run(output)),
+        Some(CoordinatorSubcommand::Rescue(rescue)) => block_on(rescue.run(output)),
+        None => args.run.run(&args.credentials, output),
+    }
+}
+
+impl RunArgs {
+    fn run(&self, credentials: &CredentialArgs, output: Printer) -> Result<(), Failure> {
+        let (listen, data) = self.place()?;
+        if let Some(parent) = self.parent {
+            process::die_with(parent, Signal::KILL)?;
+        }
+        process::allow_connections(1);
+        let identity = credentials.watched_identity()?;
+        if !identity.may_be(Party::coordinator(PeerId(self.id))) {
+            return Err(FailureKind::Credentials.saying(
+                "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",
+            ));
+        }
+        let config = ShellConfig {
+            listen: addresses::to_bind(listen),
+            advertise: self.advertised(credentials)?,
+            directory: data.clone(),
+            peer: PeerId(self.id),
+            partition_bytes: self.partition_size.0,
+            peers: self.group()?,
+            timing: self.timing()?,
+            identity,
+            settings: self.settings()?,
+            new_cluster: self.new_cluster,
+        };
+        block_on(async {
+            let mut signals = StopSignals::listen()?;
+            let running = start(&config).map_err(|error| match error {
+                ShellError::Bind(error) => error.into(),
+                error => Failure::new(error),
+            })?;
+            data_watch::of_coordinator(data);
+            let (asked, kept) = (config.settings.clone(), running.settings());
+            tokio::spawn(async move { cluster::warn_of_ignored(&asked, kept.wait().await) });
+            let announcement = Announcement {
+                role: ProcessRole::Coordinator,
+                id: self.id.into(),
+                pid: std::process::id(),
+                address: running.address().to_string(),
+            };
+            // The coordinator already serves, so a closed standard output must not end it.
+            let _ = output.line(announcement.text(), &announcement.json());
+            running
+                .run_until(signals.recv())
+                .await
+                .map_err(Failure::new)
+        })
+    }
+}
+
+/// Starts a coordinator, once a dying one has released the port and the directory.
+fn start(config: &ShellConfig) -> Result<Running, ShellError> {
+    if let Some(limit) = machine::file_limit() {
+        tracing::warn!(
+            "`ulimit -f` allows files of {limit}, and this coordinator stops when its journal \
+             needs more: remove that limit"
+        );
+    }
+    if let Some(at) = config.listen.as_ip() {
+        // The listener reports a port that stays taken.
+        let _ = machine::await_port(at);
+    }
+    let is_held = |error: &_| matches!(error, ShellError::Files(FilesError::Locked(_)));
+    machine::once_released(|| Running::start(config), is_held)
+}
+
+/// Flags of `coordinator replace`.
+#[derive(Clone, Debug, Args)]
+struct ReplaceArgs {
+    /// The number of the coordinator that is lost
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    lost: u32,
+    /// The number of the new coordinator; start it first, with --peers naming the others
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    by: u32,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// How long the new coordinator may take to catch up.
+const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
+/// Between two attempts.
+const REPLACE_RETRY: Duration = Duration::from_millis(200);
+
+impl ReplaceArgs {
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        self.replace(&coordinators).await?;
+        let (lost, by) = (self.lost, self.by);
+        output.line(
+            format!("coordinator {by} is in the place of coordinator {lost}"),
+            &json!({ "lost": lost, "by": by }),
+        )?;
+        Ok(())
+    }
+
+    /// Repeats the request until the new coordinator has caught up.
+    async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
+        let request = Request::ReplaceCoordinator {
+            lost: PeerId(self.lost),
+            by: PeerId(self.by),
+        };
+        let patience = tokio::time::Instant::now() + REPLACE_PATIENCE;
+        loop {
+            let answer = coordinators.answer(&request).await?.answer;
+            match answer {
+                Answer::Noted => return Ok(()),
+                Answer::Refused(Refused::Limit(_)) if tokio::time::Instant::now() < patience => {
+                    tokio::time::sleep(REPLACE_RETRY).await;
+                }
+                Answer::Refused(why) => return Err(refusal(&why)),
+                other => return Err(Failure::unexpected(&other)),
+            }
+        }
+    }
+}

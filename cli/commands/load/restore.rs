@@ -1,0 +1,214 @@
+//! Writes the rows of `load --keep-versions` in batches, and counts what the cluster has.
+//!
+//! # Invariants
+//! 1. A row counts as there already only if its key has the row's version, value and kind, or has
+//!    had the version and expired. So a repeated load also compares the table with its input.
+//! 2. No object is replaced by a lower version.
+//! 3. All rows before an unreadable row are in the table, and none after it is written.
+
+use std::collections::HashSet;
+use std::time::{Duration, SystemTime};
+
+use indicatif::ProgressBar;
+use ramkeep_cli_support::connect::ConnectArgs;
+use ramkeep_cli_support::coordinators::{CoordinatorClient, write_failed};
+use ramkeep_cli_support::failure::{Failure, FailureKind};
+use ramkeep_cli_support::output::{Printer, escaped};
+use ramkeep_client::{Error, NewObject, Object, RestoredObject, Table};
+use ramkeep_wire::ProtocolVersion;
+use serde_json::json;
+
+use super::store::{BATCH_BYTES, BATCH_ROWS};
+use super::versioned::VersionedRow;
+
+/// A restore into one table, and what it has done so far.
+pub(super) struct Restore<'a> {
+    connect: &'a ConnectArgs,
+    table: &'a Table,
+    restored: usize,
+    /// Those of them that took the place of an object with a lower version.
+    replaced: usize,
+    /// Rows that were there already.
+    present: usize,
+    bytes: usize,
+}
+
+impl<'a> Restore<'a> {
+    pub(super) fn new(connect: &'a ConnectArgs, table: &'a Table) -> Self {
+        Self {
+            connect,
+            table,
+            restored: 0,
+            replaced: 0,
+            present: 0,
+            bytes: 0,
+        }
+    }
+
+    /// Restores rows up to the end or the first failure.
+    pub(super) async fn run(
+        &mut self,
+        rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        bar: &ProgressBar,
+    ) -> Result<(), Failure> {
+        let ended = self.write_all(rows, bar).await;
+        ended.map_err(|failure| failure.because(format_args!("so far {}", self.counts())))
+    }
+
+    /// Prints the counts.
+    pub(super) fn report(&self, output: Printer, elapsed: Duration) -> Result<(), Failure> {
+        let (table, rows, bytes) = (self.table.name(), self.restored + self.present, self.bytes);
+        if rows == 0 {
+            let message = "the input has no lines; a scan that fails at once prints none either, \
+                           so check its exit code";
+            output.warn("empty", message);
+        }
+        if self.replaced > 0 {
+            let message = format!(
+                "{} rows replaced objects of {table} that had lower versions",
+                self.replaced
+            );
+            output.warn("replaced", &message);
+        }
+        let seconds = elapsed.as_secs_f64();
+        let rate = rows as f64 / seconds.max(1e-9);
+        let text = format!(
+            "{rows} rows, {bytes} bytes into {table} in {seconds:.2} s: {rate:.0} rows/s; {}",
+            self.counts()
+        );
+        let json = json!({
+            "table": table,
+            "rows": rows,
+            "restored": self.restored,
+            "replaced": self.replaced,
+            "already_there": self.present,
+            "bytes": bytes,
+            "seconds": seconds,
+            "rows_per_s": (rate * 10.0).round() / 10.0,
+        });
+        Ok(output.line(text, &json)?)
+    }
+
+    fn counts(&self) -> String {
+        let counts = format!("{} restored, {} there already", self.restored, self.present);
+        match self.replaced {
+            0 => counts,
+            replaced => format!("{counts}, {replaced} replaced"),
+        }
+    }
+
+    async fn write_all(
+        &mut self,
+        rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        bar: &ProgressBar,
+    ) -> Result<(), Failure> {
+        let (mut batch, mut keys, mut bytes, mut end) = (Vec::new(), HashSet::new(), 0, Ok(()));
+        for one in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
+            // The writes of a batch run in any order, so a batch has each key once.
+            if batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || keys.contains(&one.row.key) {
+                self.write(&batch).await?;
+                bar.set_message(self.counts());
+                batch.clear();
+                keys.clear();
+                bytes = 0;
+            }
+            bytes += one.row.size();
+            keys.insert(one.row.key.clone());
+            batch.push(one);
+        }
+        self.write(&batch).await?;
+        end.map_err(Failure::new)
+    }
+
+    /// Counts every row of the batch that the table has afterwards, and fails for the first other.
+    async fn write(&mut self, batch: &[VersionedRow]) -> Result<(), Failure> {
+        let keys: Vec<_> = batch.iter().map(|one| &one.row.key).collect();
+        let before = match self.table.multi_read(&keys).await {
+            Ok(before) => before,
+            Err(error) => return Err(self.failure(batch[0].row.line, &error).await),
+        };
+        let now = SystemTime::now();
+        let items = batch.iter().map(|one| (&one.row.key, restored(one, now)));
+        let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
+        let (mut rejected, mut failed) = (Vec::new(), None);
+        for ((one, result), before) in batch.iter().zip(results).zip(before) {
+            match result {
+                Ok(_) => {
+                    self.restored += 1;
+                    self.replaced += usize::from(before.is_some());
+                    self.bytes += one.row.size();
+                }
+                Err(Error::Rejected { .. }) => rejected.push(one),
+                Err(error) => failed = failed.or(Some((one.row.line, error))),
+            }
+        }
+        let keys: Vec<_> = rejected.iter().map(|one| &one.row.key).collect();
+        let found = match (failed, self.table.multi_read(&keys).await) {
+            (None, Ok(found)) => found,
+            (None, Err(error)) => return Err(self.failure(rejected[0].row.line, &error).await),
+            (Some((line, error)), _) => return Err(self.failure(line, &error).await),
+        };
+        let mut first = None;
+        for (one, found) in rejected.into_iter().zip(found) {
+            match conflict(one, found.as_ref()) {
+                Some(failure) => first = first.or(Some(failure)),
+                None => {
+                    self.present += 1;
+                    self.bytes += one.row.size();
+                }
+            }
+        }
+        first.map_or(Ok(()), Err)
+    }
+
+    async fn failure(&self, line: u64, error: &Error) -> Failure {
+        let failure = match error {
+            Error::Denied => Failure::from(error.clone()).because("only operators keep versions"),
+            _ => write_failed(self.connect, self.table.name(), error).await,
+        };
+        failure.within(format_args!("line {line}"))
+    }
+}
+
+/// Fails if the cluster cannot restore yet, so that no table is made in vain.
+pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    coordinators.status().await?;
+    if coordinators.cluster_version() < ProtocolVersion::V13 {
+        let feature = "load --keep-versions";
+        return Err(Error::NeedsUpgrade { feature }.into());
+    }
+    Ok(())
+}
+
+/// The object of a row. The time that it had left begins `now`.
+fn restored(one: &VersionedRow, now: SystemTime) -> RestoredObject<'_> {
+    let NewObject { value, ttl } = one.row.object();
+    let object = RestoredObject::new(value, one.version);
+    // 2^64 milliseconds fit into a `SystemTime`.
+    ttl.map_or(object, |ttl| object.expiring_at(now + ttl))
+}
+
+/// Why the table lacks a row that it has rejected. `found` is the object of the row's key.
+fn conflict(one: &VersionedRow, found: Option<&Object>) -> Option<Failure> {
+    let (wanted, version) = (one.row.object(), one.version);
+    let what = match found {
+        None if wanted.ttl.is_some() => return None,
+        None => format!("was removed at version {version} or above"),
+        Some(found) if found.version != version => {
+            format!("has version {}, which is above {version}", found.version)
+        }
+        Some(found) if NewObject::from(found).value == wanted.value => return None,
+        Some(found) if found.value != one.row.value => {
+            format!("has version {version} with another value")
+        }
+        Some(found) if found.is_counter => format!("has version {version}, but as a counter"),
+        Some(_) => format!("has version {version}, but not as a counter"),
+    };
+    Some(FailureKind::Rejected.saying(format_args!(
+        "line {}: the key {} {what}, and stays as it is; load into a new table that nobody else \
+         writes",
+        one.row.line,
+        escaped(&one.row.key)
+    )))
+}

@@ -1,0 +1,160 @@
+//! The commands. A command's own flags stand beside it.
+
+mod access;
+mod cert;
+mod config;
+mod coordinator;
+mod load;
+mod objects;
+mod quota;
+mod recovery;
+mod rescue;
+mod scan;
+mod server;
+mod status;
+mod survey;
+mod table;
+mod up;
+mod upgrade;
+
+use clap::{Parser, Subcommand};
+use ramkeep_cli_support::cluster::args::UpArgs;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::global::Global;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::runtime::block_on;
+use ramkeep_drills::DrillArgs;
+use ramkeep_loadgen::BenchArgs;
+
+use self::access::{ChangeArgs, UserArgs};
+use self::cert::CertArgs;
+use self::config::ConfigArgs;
+use self::coordinator::CoordinatorArgs;
+use self::load::LoadArgs;
+use self::objects::{ExpireArgs, GetArgs, IncrArgs, KeyArgs, PutArgs, RmArgs};
+use self::recovery::RecoveryArgs;
+use self::scan::{ExportArgs, ScanArgs};
+use self::server::ServerArgs;
+use self::status::StatusArgs;
+use self::table::TableArgs;
+use self::upgrade::UpgradeArgs;
+use crate::settings::Layers;
+
+/// Keeps all data in RAM and does not lose it.
+///
+/// Every flag can also be set by a RAMKEEP_* variable (--key-file: RAMKEEP_KEY_FILE) or under its
+/// own name in the TOML file given by --config; the command line wins, then variables, then the
+/// file. Sizes are written 64MiB, durations 200ms.
+#[derive(Debug, Parser)]
+#[command(
+    name = "ramkeep",
+    version,
+    max_term_width = 100,
+    infer_long_args = false
+)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) global: Global,
+    #[command(subcommand)]
+    pub(crate) command: CliCommand,
+}
+
+/// What to do.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CliCommand {
+    /// Start a whole cluster on this machine and stay in the foreground
+    Up(UpArgs),
+    /// Run one coordinator
+    Coordinator(CoordinatorArgs),
+    /// Run one server: a master and a backup, or one of them
+    Server(ServerArgs),
+    /// Make certificates, for clusters of several machines or users
+    #[command(subcommand)]
+    Cert(CertArgs),
+    /// Show the state of the cluster: servers, memory, tables, tablets
+    Status(StatusArgs),
+    /// Show recoveries, or give up what can't be recovered
+    #[command(subcommand)]
+    Recovery(RecoveryArgs),
+    /// Show the versions of the processes, or finish an upgrade
+    #[command(subcommand)]
+    Upgrade(UpgradeArgs),
+    /// Make, drop or list tables
+    #[command(subcommand)]
+    Table(TableArgs),
+    /// Give clients rights on tables
+    Grant(ChangeArgs),
+    /// Take rights on tables away from clients
+    Revoke(ChangeArgs),
+    /// Show the rights of clients, or block certificates
+    User(UserArgs),
+    /// Set the value of a key
+    Put(PutArgs),
+    /// Show the value of a key
+    Get(GetArgs),
+    /// Remove a key
+    Rm(RmArgs),
+    /// Add to a counter and show it
+    Incr(IncrArgs),
+    /// Let a key expire after some time
+    Expire(ExpireArgs),
+    /// Keep a key from expiring
+    Persist(KeyArgs),
+    /// Show the seconds that a key still lives, or `none`
+    Ttl(KeyArgs),
+    /// Show every object of a table
+    Scan(ScanArgs),
+    /// Load a file's rows into a table
+    Load(LoadArgs),
+    /// Write a table as JSON lines that `load` takes back
+    Export(ExportArgs),
+    /// Put load on a cluster and measure it
+    Bench(BenchArgs),
+    /// Start a test cluster, break it on purpose and check that it keeps its promises
+    #[command(subcommand)]
+    Drill(DrillArgs),
+    /// Show the settings and where they come from
+    #[command(subcommand)]
+    Config(ConfigArgs),
+}
+
+impl CliCommand {
+    /// Whether the command runs until it is stopped, and others depend on it.
+    pub(crate) fn serves(&self) -> bool {
+        match self {
+            Self::Coordinator(args) => args.serves(),
+            other => matches!(other, Self::Up(_) | Self::Server(_)),
+        }
+    }
+
+    /// Runs the command to its end.
+    pub(crate) fn run(self, global: &Global, layers: &Layers) -> Result<(), Failure> {
+        let output = Printer::new(global.json);
+        match self {
+            Self::Up(args) => up::run(&args, global),
+            Self::Coordinator(args) => coordinator::run(&args, output),
+            Self::Server(args) => server::run(&args, output),
+            Self::Cert(args) => cert::run(&args, output),
+            Self::Status(args) => block_on(status::run(&args, output)),
+            Self::Recovery(args) => block_on(recovery::run(&args, output)),
+            Self::Upgrade(args) => block_on(upgrade::run(&args, output)),
+            Self::Table(args) => block_on(table::run(&args, output)),
+            Self::Grant(args) => block_on(args.run(true, output)),
+            Self::Revoke(args) => block_on(args.run(false, output)),
+            Self::User(args) => block_on(args.run(output)),
+            Self::Put(args) => block_on(objects::put(&args, output)),
+            Self::Get(args) => block_on(objects::get(&args, output)),
+            Self::Rm(args) => block_on(objects::rm(&args, output)),
+            Self::Incr(args) => block_on(objects::incr(&args, output)),
+            Self::Expire(args) => block_on(objects::expire(&args, output)),
+            Self::Persist(args) => block_on(objects::persist(&args, output)),
+            Self::Ttl(args) => block_on(objects::ttl(&args, output)),
+            Self::Scan(args) => block_on(scan::scan(&args, output)),
+            Self::Load(args) => block_on(args.run(output)),
+            Self::Export(args) => block_on(scan::export(&args, output)),
+            Self::Bench(args) => args.run(global),
+            Self::Drill(args) => ramkeep_drills::run(&args, &global.of_drill()),
+            Self::Config(ConfigArgs::Show(args)) => block_on(args.run(layers, output)),
+        }
+    }
+}

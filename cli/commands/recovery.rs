@@ -1,0 +1,145 @@
+//! `ramkeep recovery`: lists recoveries, and lets an operator give up data that is lost.
+//!
+//! # Invariants
+//! 1. The operator must name exactly the missing data. The coordinator refuses any other request
+//!    (SAFETY 19).
+
+use clap::{Args, Subcommand};
+use ramkeep_cli_support::connect::ConnectArgs;
+use ramkeep_cli_support::coordinators::CoordinatorClient;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_monitor::recoveries::{accepted_json, losses, recovery};
+use ramkeep_wire::coordinator::{AcceptedLoss, Answer, ClusterStatus, Loss, Request};
+use ramkeep_wire::limits::SEGMENT_SIZE;
+use ramkeep_wire::{LogPosition, SegmentId, ServerId};
+use serde_json::json;
+
+use super::status::recoveries::{describe, notes, recoveries};
+
+/// What to do with recoveries.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum RecoveryArgs {
+    /// Show the recoveries under way, and the losses that were accepted
+    List(ConnectArgs),
+    /// Give up what is missing of a crashed server's log, so that the rest is served
+    ///
+    /// The data is then lost permanently. `recovery list` and `status` show what is missing, and
+    /// the exact command that gives it up. A command that names only a part is refused. --dead
+    /// names the servers whose frames have not come back. Make sure first that none of them runs
+    /// and that their frames cannot be restored. A server that still runs could keep acknowledging
+    /// writes that are then lost.
+    AcceptLoss(AcceptLoss),
+}
+
+/// Arguments of `recovery accept-loss`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AcceptLoss {
+    /// The crashed server whose log is incomplete
+    server: u64,
+    /// The dead servers whose frames are lost
+    #[arg(long, value_name = "SERVERS", value_delimiter = ',')]
+    dead: Vec<u64>,
+    /// The segments that are given up
+    #[arg(long, value_name = "SEGMENTS", value_delimiter = ',')]
+    segments: Vec<u64>,
+    /// Give up the latest writes, because the end of the log is unknown
+    #[arg(long)]
+    tail: bool,
+    /// Where the rest of the log ends [default: as accepted before, or else where it ends now]
+    #[arg(long, value_name = "SEGMENT+BYTES", requires = "tail", value_parser = position)]
+    after: Option<LogPosition>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Runs the subcommand.
+pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
+    match args {
+        RecoveryArgs::List(connect) => list(connect, output).await,
+        RecoveryArgs::AcceptLoss(accept) => accept.run(output).await,
+    }
+}
+
+fn position(text: &str) -> Result<LogPosition, &'static str> {
+    let numbers = |(segment, bytes): (&str, &str)| {
+        segment.parse().ok().map(SegmentId).zip(bytes.parse().ok())
+    };
+    match text.split_once('+').and_then(numbers) {
+        Some((segment, bytes)) if segment < SegmentId::END && bytes as usize <= SEGMENT_SIZE => {
+            Ok(LogPosition::new(segment, bytes))
+        }
+        _ => Err("give a segment and a length in it, as `ramkeep recovery list` prints them"),
+    }
+}
+
+async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let status = CoordinatorClient::of(connect)?.status().await?;
+    let json = json!({
+        "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
+        "losses": losses(&status),
+    });
+    let mut text = match status.recoveries.len() {
+        0 => "no recoveries under way\n".to_owned(),
+        _ => recoveries(&status).to_string(),
+    };
+    text += &notes(&status);
+    Ok(output.line(text.trim_end(), &json)?)
+}
+
+impl AcceptLoss {
+    /// The tail that was accepted, or else the missing one. So the same command never gives up more
+    /// when it is repeated. Without any tail, the coordinators will refuse.
+    fn tail_in(&self, status: &ClusterStatus) -> LogPosition {
+        let report = status
+            .recoveries
+            .iter()
+            .find(|one| one.master.0 == self.server);
+        let accepted = status.losses.iter().find(|one| one.master.0 == self.server);
+        let missing = report.and_then(|report| report.missing.as_ref()?.tail);
+        accepted
+            .and_then(|one| one.loss.tail)
+            .or(missing)
+            .unwrap_or_default()
+    }
+
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let tail = match self.after {
+            None if self.tail => Some(self.tail_in(&*coordinators.status().await?)),
+            after => after,
+        };
+        let mut loss = Loss {
+            dead: self.dead.iter().copied().map(ServerId).collect(),
+            segments: self.segments.iter().copied().map(SegmentId).collect(),
+            tail,
+        };
+        loss.dead.sort_unstable();
+        loss.segments.sort_unstable();
+        let accepted = AcceptedLoss {
+            master: ServerId(self.server),
+            loss,
+        };
+        let request = Request::AcceptLoss(accepted.clone());
+        let asked = coordinators.ask(&request).await?;
+        if asked.answer != Answer::Noted {
+            return Err(Failure::unexpected(&asked.answer));
+        }
+        let what = describe(&accepted.loss);
+        let text = format!("{what} of server {}'s log is given up", self.server);
+        Ok(output.line(text, &accepted_json(&accepted))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_lies_in_a_segment() {
+        assert_eq!(position("9+70"), Ok(LogPosition::new(SegmentId(9), 70)));
+        for text in ["9", "9+", "9+99999999", "9999999999999+0"] {
+            assert!(position(text).is_err(), "{text}");
+        }
+    }
+}

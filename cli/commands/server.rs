@@ -1,0 +1,308 @@
+//! `ramkeep server`: one process with a master and a backup, or with one of them.
+//!
+//! # Invariants
+//! 1. The frame directory is locked before this process enlists or listens (SAFETY 6).
+//! 2. A server that was decided crashed carries no state over to a new identity. Its process
+//!    restarts with only its arguments and its frames, and joins as a new server.
+//! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
+use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
+use ramkeep_cli_support::credentials::CredentialArgs;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::signals::StopSignals;
+use ramkeep_cli_support::units::{self, Size};
+use ramkeep_cli_support::{machine, runtime, spool};
+use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
+use ramkeep_server::core::ServerEnd;
+use ramkeep_server::shell::{ServerOptions, ServerShell};
+use ramkeep_wire::coordinator::Roles;
+use rustix::process::Signal;
+use tokio::task::JoinHandle;
+
+use crate::process::{self, addresses, data_watch, growth};
+
+/// How long a stopping server waits for backups, to finish its held replies.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+/// The default number of frames for each segment of `--memory`. That is enough for two unevenly
+/// spread replicas, or for three, plus the quarter that is kept for recoveries.
+const FRAMES_PER_SEGMENT: u64 = 4;
+
+/// Flags of `server`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ServerArgs {
+    /// Where to listen, as host:port or unix:/path,...; the first is for clients
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESSES", required = true)]
+    listen: Vec<Address>,
+    /// Where others reach the first address of --listen, as host:port; port 0 is the port of
+    /// --listen [default: that address; for 0.0.0.0, the one that leads to the coordinators]
+    #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
+    advertise: Option<Address>,
+    /// The cluster's coordinators, as host:port,... [default: 127.0.0.1:7100 to 7102]
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESSES")]
+    coordinators: Option<Vec<String>>,
+    /// Directory of the frames; its replicas outlive the process
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Memory of the master, for its log and index
+    #[arg(long, default_value = "256MiB")]
+    memory: Size,
+    /// Allocate all of --memory and a quarter of the frames in advance, not when they are first
+    /// written
+    #[arg(long)]
+    prefault: bool,
+    /// Run only a backup
+    #[arg(long, conflicts_with = "no_backup")]
+    no_master: bool,
+    /// Run only a master
+    #[arg(long)]
+    no_backup: bool,
+    /// How many replicas of segments the backup can hold [default: four for each segment of
+    /// --memory]
+    #[arg(long)]
+    frames: Option<u32>,
+    /// The cluster's segment size; used only when the --data directory is empty
+    #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
+    segment_size: u32,
+    /// Worker threads
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    workers: u16,
+    /// How to wait for requests: adaptive, always, never
+    #[arg(long, default_value_t = PollMode::Adaptive)]
+    poll: PollMode,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    /// Exit when the process with this id exits
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+}
+
+impl ServerArgs {
+    fn roles(&self) -> Roles {
+        Roles {
+            master: !self.no_master,
+            backup: !self.no_backup,
+        }
+    }
+
+    fn role(&self) -> ProcessRole {
+        if self.no_master {
+            ProcessRole::Backup
+        } else {
+            ProcessRole::Server
+        }
+    }
+
+    /// An existing directory keeps its segment size, and all its frames: any may hold a replica.
+    fn geometry(&self) -> Result<Geometry, LayoutError> {
+        let found = geometry(&self.data);
+        let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
+        let segments = self.memory.0.div_ceil(segment_size.into());
+        let usual = u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX);
+        let kept = found.map_or(0, |found| found.frames());
+        if let Some(asked) = self.frames.filter(|asked| *asked < kept) {
+            let data = self.data.display();
+            tracing::warn!("{data} keeps its {kept} frames, not {asked}: frames are never removed");
+        }
+        Geometry::new(self.frames.unwrap_or(usual).max(kept), segment_size)
+    }
+
+    /// The addresses that others get for these listeners.
+    fn advertised(&self, listening: &[Serving]) -> Result<Vec<String>, Failure> {
+        let coordinators = self.coordinators()?;
+        let mut given = self.advertise.clone();
+        let told = listening
+            .iter()
+            .map(Serving::address)
+            .map(|own| match (given.take(), own) {
+                (Some(Address::Tcp { host, port: 0 }), &Address::Tcp { port, .. }) => {
+                    Ok(Address::Tcp { host, port })
+                }
+                (Some(given), _) => Ok(given),
+                (None, _) => addresses::reachable(own, &coordinators),
+            });
+        told.map(|one| one.map(|address| address.to_string()))
+            .collect()
+    }
+
+    fn coordinators(&self) -> Result<Vec<Address>, Failure> {
+        let usual = || DEFAULT_COORDINATORS.map(str::to_owned).to_vec();
+        connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
+    }
+
+    /// Warns if this server would not fit when it is full. A parent checks for all its children.
+    fn check_room(&self) {
+        if self.parent.is_none() {
+            let memory = if self.no_master { Size(0) } else { self.memory };
+            let found = geometry(&self.data).filter(|_| !self.no_backup);
+            let frames = found.map_or(0, |found| found.file_len() as u64);
+            machine::check_room(memory, Size(frames), &self.data);
+        }
+    }
+
+    fn options(&self) -> Result<ServerOptions, Failure> {
+        let coordinators = self.coordinators()?;
+        Ok(ServerOptions {
+            roles: self.roles(),
+            coordinators: coordinators.iter().map(Address::to_string).collect(),
+            memory: self.memory.0,
+            prefault: self.prefault,
+        })
+    }
+}
+
+/// Runs a server until a signal. A server that is decided crashed restarts.
+pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
+    if let Some(parent) = args.parent {
+        process::die_with(parent, Signal::KILL)?;
+    }
+    process::allow_connections(args.listen.len() as u64);
+    ramkeep_memory::give_back_large_buffers();
+    let runtime = runtime::current_thread()?;
+    let pool = WorkerPool::start(args.workers.into(), args.poll)
+        .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?;
+    let ended = runtime.block_on(serve(args, &pool, output));
+    pool.shutdown();
+    match ended? {
+        ServerExit::Stopped => Ok(()),
+        ServerExit::Crashed(end) => {
+            spool::say(format_args!("ramkeep: {end}; joining again as a new one"));
+            spool::flush();
+            Err(process::begin_again())
+        }
+    }
+}
+
+/// Why a server has ended.
+enum ServerExit {
+    /// A signal stopped the server.
+    Stopped,
+    /// The coordinators decided that the server crashed.
+    Crashed(ServerEnd),
+}
+
+async fn serve(
+    args: &ServerArgs,
+    pool: &WorkerPool,
+    output: Printer,
+) -> Result<ServerExit, Failure> {
+    let mut signals = StopSignals::listen()?;
+    let identity = args.credentials.watched_identity()?;
+    let backup = tokio::select! {
+        backup = open_backup(args) => backup?,
+        () = signals.recv() => return Ok(ServerExit::Stopped),
+    };
+    let shell = ServerShell::new(
+        args.options()?,
+        backup,
+        identity.clone(),
+        pool.first_worker(),
+    )
+    .map_err(Failure::new)?;
+    let listening = listen(args, pool, &identity, &shell.router())?;
+    let addresses = args.advertised(&listening)?;
+    args.check_room();
+    let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
+    let server = tokio::select! {
+        server = shell.joined() => server,
+        ended = end_of(args, &mut running) => return ended,
+        () = signals.recv() => return Ok(ServerExit::Stopped),
+    };
+    let announcement = Announcement {
+        role: args.role(),
+        id: server.0,
+        pid: std::process::id(),
+        address: addresses.into_iter().next().unwrap_or_default(),
+    };
+    // The server has already joined, so a closed standard output must not end it.
+    drop(output.line(announcement.text(), &announcement.json()));
+    tokio::select! {
+        ended = end_of(args, &mut running) => return ended,
+        () = signals.recv() => {}
+    }
+    // Keep the server running until the pending writes are durable.
+    tokio::select! {
+        _ = &mut running => {}
+        () = stop(listening) => {}
+    }
+    Ok(ServerExit::Stopped)
+}
+
+/// Waits until the server ends by itself, and returns why.
+async fn end_of(
+    args: &ServerArgs,
+    running: &mut JoinHandle<ServerEnd>,
+) -> Result<ServerExit, Failure> {
+    match running.await {
+        Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed(end)),
+        Ok(ServerEnd::Memory(error)) => {
+            let memory = args.memory;
+            Err(Failure::usage(format_args!("--memory {memory}: {error}")))
+        }
+        Ok(end) => Err(Failure::new(end)),
+        Err(_) => Err(Failure::new("the server's workers have ended")),
+    }
+}
+
+async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
+    if args.no_backup {
+        return Ok(None);
+    }
+    let geometry = args.geometry().map_err(|_| {
+        let flag = match args.frames {
+            Some(frames) => format!("--frames {frames}"),
+            None => format!("--memory {}", args.memory),
+        };
+        Failure::usage(format_args!(
+            "{flag} is out of range: a backup has 1 to {MAX_FRAMES} frames, by default \
+             {FRAMES_PER_SEGMENT} for each segment of --memory; leave the flag out for its default"
+        ))
+    })?;
+    let size = Size(geometry.file_len() as u64);
+    if let Some(limit) = machine::file_limit().filter(|limit| *limit < size) {
+        return Err(Failure::usage(format_args!(
+            "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
+        )));
+    }
+    if let Some(found) = superblock(&args.data) {
+        let (coordinators, identity) = (args.coordinators()?, args.credentials.identity()?);
+        growth::until_safe(&found, geometry, &coordinators, &identity).await;
+    }
+    let stock = if args.prefault {
+        Stock::AtOnce
+    } else {
+        Stock::WhenQuiet
+    };
+    let open = || BackupService::open_with(&args.data, geometry, clock::now(), stock);
+    let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
+        .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
+    data_watch::of_server(&args.data);
+    Ok(Some(backup))
+}
+
+fn listen(
+    args: &ServerArgs,
+    pool: &WorkerPool,
+    identity: &Identity,
+    router: &Router,
+) -> Result<Vec<Serving>, Failure> {
+    let is_held = |why: &_| matches!(why, BindError::Io { error, .. } if machine::is_taken(error));
+    let serve = |at| machine::once_released(|| pool.serve(&at, identity, router.clone()), is_held);
+    let listening = args.listen.iter().map(addresses::to_bind).map(serve);
+    listening
+        .map(|one| Ok(pool.offer_transports(one?)))
+        .collect()
+}
+
+async fn stop(listening: Vec<Serving>) {
+    for one in listening {
+        one.stop(STOP_GRACE).await;
+    }
+}

@@ -1,0 +1,105 @@
+//! The certificates that `status` can see: its own, its authorities', and those that coordinators
+//! and servers report, or show in a TLS handshake.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use ramkeep_cli_support::connect::link_to_server;
+use ramkeep_cli_support::credentials::CredentialArgs;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::printable;
+use ramkeep_monitor::Process;
+use ramkeep_rpc::Address;
+use ramkeep_rpc::tls::CertificateExpiry;
+use ramkeep_wire::Party;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// How long `status` waits for a process to show its certificate.
+const CERTIFICATE_PATIENCE: Duration = Duration::from_secs(1);
+/// The last second of the year 9999, which ends the dates that a certificate can hold.
+const LAST_END: u64 = 253_402_300_799;
+
+/// By holder, then by time.
+#[derive(Default)]
+pub(super) struct Certificates(BTreeSet<CertificateExpiry>);
+
+impl Certificates {
+    /// Connects to each listener over TLS, also where plaintext would do.
+    pub(super) async fn collect(
+        credentials: &CredentialArgs,
+        listeners: impl IntoIterator<Item = Address>,
+    ) -> Result<Self, Failure> {
+        if credentials.certificate.is_none() {
+            return Ok(Self::default());
+        }
+        let mut encrypting = credentials.clone();
+        encrypting.encrypt = true;
+        let identity = encrypting.identity()?;
+        let mut handshakes = JoinSet::new();
+        for address in listeners {
+            let identity = identity.clone();
+            // The certificate is seen even if the handshake fails afterwards.
+            handshakes.spawn(async move {
+                let link = link_to_server(&address, &identity, Party::NONE);
+                drop(timeout(CERTIFICATE_PATIENCE, link).await);
+            });
+        }
+        handshakes.join_all().await;
+        let own = identity.own_expiries().into_iter();
+        Ok(Self(own.chain(identity.seen_expiries()).collect()))
+    }
+
+    /// Adds those that processes report. An authority is named with the first process that has it.
+    pub(super) fn and_reported(mut self, processes: &[Process]) -> Self {
+        let mut known = self.0.clone();
+        for process in processes {
+            let reported = process.report.iter().flat_map(|one| &one.certificates);
+            for (holder, end) in reported {
+                let at = SystemTime::UNIX_EPOCH + Duration::from_secs(LAST_END.min(*end));
+                let holder = printable(holder).to_string();
+                let mut expiry = CertificateExpiry { holder, at };
+                if known.insert(expiry.clone()) {
+                    if expiry.is_of_authority() {
+                        expiry.holder += &format!(" of {process}");
+                    }
+                    self.0.insert(expiry);
+                }
+            }
+        }
+        self
+    }
+
+    /// A line for each certificate that expires soon or has expired.
+    pub(super) fn warnings(&self) -> String {
+        let all = self
+            .0
+            .iter()
+            .filter_map(|one| one.warning(SystemTime::now()));
+        all.map(|warning| format!("warning: {warning}\n")).collect()
+    }
+
+    /// For programs.
+    pub(super) fn json(&self) -> Value {
+        let now = SystemTime::now();
+        let object = |one: &CertificateExpiry| {
+            json!({
+                "holder": one.holder,
+                "expires": humantime::format_rfc3339_seconds(one.at).to_string(),
+                "expired": one.at < now,
+                "warning": one.warning(now),
+            })
+        };
+        self.0.iter().map(object).collect()
+    }
+
+    /// Each holder with its expiry in seconds since 1970.
+    pub(super) fn unix_times(&self) -> Vec<(&str, u64)> {
+        let times = self.0.iter().map(|one| {
+            let since = one.at.duration_since(SystemTime::UNIX_EPOCH);
+            (one.holder.as_str(), since.unwrap_or_default().as_secs())
+        });
+        times.collect()
+    }
+}

@@ -1,0 +1,298 @@
+//! `status` for people.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use ramkeep_cli_support::columns::Columns;
+use ramkeep_cli_support::units::Size;
+use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
+use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
+use ramkeep_wire::coordinator::{
+    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, TabletState,
+};
+use ramkeep_wire::{Ballot, ServerId};
+
+use super::recoveries::{notes, recoveries};
+
+const NOTHING: &str = "-";
+
+/// The status of the cluster, with the tablets of `listed`. `all` also lists recovered servers.
+pub(super) fn status(
+    status: &ClusterStatus,
+    listed: &[MappedTable],
+    all: bool,
+    ballot: Ballot,
+) -> String {
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = writeln!(
+        text,
+        "cluster {}: {} copies of each write; coordinator {} leads, ballot {ballot}\n",
+        status.cluster, status.settings.replicas, status.leader
+    );
+    let _ = writeln!(
+        text,
+        "{}\n",
+        crate::settings::cluster::text(&status.settings)
+    );
+    let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
+    let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    if !listed.is_empty() {
+        let _ = writeln!(text, "Tables\n{}", tables(listed));
+        let _ = writeln!(text, "Tablets\n{}", tablets(listed));
+    } else if status.tables == 0 {
+        text.push_str("No tables\n\n");
+    } else {
+        let (tables, counts) = (status.tables, tablet_counts(status));
+        let _ = writeln!(text, "Tables: {tables} (--all lists them)\n{counts}");
+    }
+    if !status.recoveries.is_empty() {
+        let _ = writeln!(text, "Recoveries\n{}", recoveries(status));
+    }
+    for shortage in &status.shortages {
+        let when = if shortage.is_now {
+            "LACKING"
+        } else {
+            "warning"
+        };
+        let _ = writeln!(text, "{when}: {}", shortage.text);
+    }
+    if !status.shortages.is_empty() {
+        text.push('\n');
+    }
+    if !status.damaged.is_empty() {
+        let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
+    }
+    match notes(status) {
+        notes if notes.is_empty() => {}
+        notes => drop(writeln!(text, "{notes}")),
+    }
+    let _ = writeln!(text, "{}", summary(status));
+    text
+}
+
+/// A coordinator that the leader has not heard for this long is shown as silent.
+const SILENT_US: u64 = 2_000_000;
+
+fn coordinators(status: &ClusterStatus) -> Columns<5> {
+    let mut columns = Columns::new([">id", "address", "", ">decided", ">heard"]);
+    for coordinator in &status.coordinators {
+        let role = match coordinator.member {
+            true if coordinator.peer == status.leader => "leads",
+            _ if coordinator.silent_us.is_none_or(|us| us > SILENT_US) => "silent",
+            true => "follows",
+            false => "learns",
+        };
+        let decided = coordinator.decided.map(|slot| slot.to_string());
+        let heard = coordinator
+            .silent_us
+            .map(|us| format!("{} ms ago", us / 1_000));
+        columns.row([
+            coordinator.peer.to_string(),
+            coordinator.address.clone(),
+            role.to_owned(),
+            decided.unwrap_or_else(|| "?".to_owned()),
+            heard.unwrap_or_else(|| "never".to_owned()),
+        ]);
+    }
+    columns
+}
+
+fn servers(status: &ClusterStatus, all: bool) -> String {
+    let mut columns = Columns::new([
+        ">id",
+        "address",
+        "roles",
+        "state",
+        ">objects",
+        ">used",
+        ">live",
+        ">of",
+        ">resident",
+        ">frames",
+    ]);
+    let mut hidden = 0;
+    for report in &status.servers {
+        match report.entry.recovered && !all {
+            true => hidden += 1,
+            false => columns.row(server(report)),
+        }
+    }
+    match hidden {
+        0 => columns.to_string(),
+        _ => format!("{columns}  crashed and recovered: {hidden} (--all lists them)\n"),
+    }
+}
+
+fn server(report: &ServerReport) -> [String; 10] {
+    let heartbeat = report.heartbeat.as_ref();
+    let master = heartbeat.and_then(|heartbeat| heartbeat.master);
+    let backup = heartbeat.and_then(|heartbeat| heartbeat.backup);
+    let size = |bytes: Option<u64>| shown(bytes.map(Size));
+    [
+        report.entry.server.to_string(),
+        shown(report.entry.addresses.first()),
+        roles(report.entry.roles).join("+"),
+        server_state(report.entry.state).to_owned(),
+        shown(master.map(|stats| stats.objects)),
+        size(master.map(|stats| stats.used)),
+        size(master.map(|stats| stats.live)),
+        size(master.map(|stats| stats.memory)),
+        size(heartbeat.map(|heartbeat| heartbeat.resident)),
+        shown(backup.map(|stats| format!("{}/{}", stats.used, stats.frames))),
+    ]
+}
+
+fn shown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
+}
+
+fn tablet_counts(status: &ClusterStatus) -> Columns<3> {
+    let mut columns = Columns::new([">owner", ">tablets", "state"]);
+    for some in &status.tablets {
+        let state = tablet_state(some.state).to_owned();
+        columns.row([some.owner.to_string(), some.count.to_string(), state]);
+    }
+    columns
+}
+
+/// Names come last, so that a long name does not widen the other rows.
+fn tables(listed: &[MappedTable]) -> Columns<4> {
+    let mut columns = Columns::new([">id", ">tablets", ">not served", "name"]);
+    for table in listed {
+        let unserved = table
+            .tablets
+            .iter()
+            .filter(|tablet| tablet.state != TabletState::Normal)
+            .count();
+        columns.row([
+            table.table.to_string(),
+            table.tablets.len().to_string(),
+            unserved.to_string(),
+            table.name.clone(),
+        ]);
+    }
+    columns
+}
+
+fn tablets(listed: &[MappedTable]) -> Columns<5> {
+    let mut columns = Columns::new([">table", "first hash", "last hash", ">owner", "state"]);
+    for table in listed {
+        for tablet in &table.tablets {
+            columns.row([
+                table.table.to_string(),
+                format!("{:016x}", tablet.first.0),
+                format!("{:016x}", tablet.last.0),
+                tablet.owner.to_string(),
+                match reason(tablet, &[]) {
+                    None => tablet_state(tablet.state).to_owned(),
+                    Some(reason) => format!("{}: {reason}", tablet_state(tablet.state)),
+                },
+            ]);
+        }
+    }
+    columns
+}
+
+/// For each backup: the number of damaged replicas, and the one found last.
+fn damaged(all: &[DamagedReplica]) -> Columns<3> {
+    let mut by_backup: BTreeMap<ServerId, Vec<&DamagedReplica>> = BTreeMap::new();
+    for replica in all {
+        by_backup.entry(replica.backup).or_default().push(replica);
+    }
+    let mut columns = Columns::new([">on server", ">found", "last"]);
+    for (backup, replicas) in by_backup {
+        let last = replicas.last();
+        let last = last.map(|last| format!("segment {} of server {}", last.segment, last.master));
+        columns.row([backup.to_string(), replicas.len().to_string(), shown(last)]);
+    }
+    columns
+}
+
+fn summary(status: &ClusterStatus) -> String {
+    let sum = total(masters(status));
+    let mut text = format!(
+        "{} objects, {} of keys and values; {} live of {} used of {}",
+        sum.objects,
+        Size(sum.payload),
+        Size(sum.live),
+        Size(sum.used),
+        Size(sum.memory),
+    );
+    let _ = write!(text, "; {}", overhead(&sum));
+    if sum.under_replicated > 0 {
+        let _ = write!(text, "; {} segments lack a copy", sum.under_replicated);
+    }
+    let backups = status.servers.iter();
+    let backups = backups.filter_map(|report| report.heartbeat.as_ref()?.backup);
+    match backups.map(|stats| stats.damaged).sum::<u32>() {
+        0 => {}
+        count => drop(write!(
+            text,
+            "; {count} frames were torn when they were opened"
+        )),
+    }
+    match status.count_tablets(|state| state != TabletState::Normal) {
+        0 => {}
+        count => drop(write!(text, "; {count} tablets are not served")),
+    }
+    match status.recoveries.len() {
+        0 => text.push_str("; no recoveries under way"),
+        1 => text.push_str("; one recovery under way"),
+        count => drop(write!(text, "; {count} recoveries under way")),
+    }
+    text + "\n" + &cleaning(status, &sum)
+}
+
+/// The memory that cleaning has freed and could free, and the cost of cleaning.
+fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
+    let stats = sum.cleaning;
+    let share = |bytes: u64| bytes as f64 / sum.used.max(1) as f64 * 100.0;
+    let frames = status.servers.iter();
+    let frames = frames.filter_map(|one| Some(one.heartbeat.as_ref()?.backup?.used));
+    let mut text = format!(
+        "{} free, {} reclaimable; tombstones take {:.1} %, results {:.1} %; {} frames in use, {} at most\n\
+         Cleaned {} so far, copying {:.2} bytes for each byte written; writers waited {} ms",
+        Size(sum.free()),
+        Size(sum.reclaimable()),
+        share(sum.tombstones),
+        share(sum.results),
+        frames.sum::<u32>(),
+        frames_bound(status),
+        Size(stats.emptied),
+        write_cost(&stats),
+        stats.waited_us / 1_000,
+    );
+    if sum.rotten > 0 {
+        let _ = write!(
+            text,
+            "; the memory of {} segments is corrupt, and is repaired from backups",
+            sum.rotten
+        );
+    }
+    text
+}
+
+/// The overhead for people. The index has a least size, so its share per object would mislead.
+pub(super) fn overhead(stats: &MasterStats) -> String {
+    let index = format!("the index takes {}", Size(stats.index));
+    let headers = stats.live.saturating_sub(stats.payload);
+    match headers.checked_div(stats.objects) {
+        Some(bytes) => format!("{index}, an object's header {bytes} bytes"),
+        None => index,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::PeerId;
+
+    use super::*;
+
+    #[test]
+    fn a_ballot_shows_its_generation_apart() {
+        let peer = PeerId(2);
+        let shown = [3, (1 << 32) + 1].map(|round| Ballot { round, peer }.to_string());
+        assert_eq!(shown, ["3.2", "1.2 of generation 1"]);
+    }
+}

@@ -1,0 +1,79 @@
+//! Asks each coordinator and living server itself which version it speaks, and how it is.
+
+use std::time::Duration;
+
+use ramkeep_cli_support::connect::link_to_server;
+use ramkeep_monitor::Process;
+use ramkeep_rpc::{Address, Caller, Identity};
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::{Party, postcards};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Asks the coordinator or server `party` at `address`.
+pub(crate) async fn ask(
+    party: Party,
+    address: String,
+    identity: Identity,
+    patience: Duration,
+) -> Process {
+    let (role, id) = match party.as_coordinator() {
+        Some(peer) => ("coordinator", peer.0.into()),
+        None => ("server", party.as_server().unwrap_or_default().0),
+    };
+    let mut process = Process {
+        role,
+        id,
+        address,
+        version: None,
+        report: None,
+    };
+    // What was learned until a failure or the timeout stays.
+    let _ = timeout(patience, learn(&mut process, party, &identity, patience)).await;
+    process
+}
+
+async fn learn(
+    process: &mut Process,
+    party: Party,
+    identity: &Identity,
+    patience: Duration,
+) -> Option<()> {
+    let address: Address = process.address.parse().ok()?;
+    let link = link_to_server(&address, identity, party).await.ok()?;
+    process.version = Some(link.version());
+    if link.version() >= Kind::ReportRequest.since() {
+        let caller = Caller::new(link);
+        let answer = caller.call(Kind::ReportRequest, &[], patience).await;
+        process.report = postcards::decode(&answer.ok()?).ok();
+    }
+    Some(())
+}
+
+/// The coordinators and the living servers, each with its address.
+pub(crate) fn listeners(status: &ClusterStatus) -> Vec<(Party, String)> {
+    let coordinators = status.coordinators.iter();
+    let coordinators = coordinators.map(|one| (Party::coordinator(one.peer), one.address.clone()));
+    let servers = status.servers.iter().map(|report| &report.entry);
+    let living = servers.filter(|entry| entry.state != ServerState::Crashed);
+    let servers = living.map(|entry| {
+        let address = entry.addresses.first().cloned().unwrap_or_default();
+        (Party::server(entry.server), address)
+    });
+    coordinators.chain(servers).collect()
+}
+
+/// Asks all at once. Returns the coordinators and then the servers, by id.
+pub(crate) async fn survey(
+    status: &ClusterStatus,
+    identity: &Identity,
+    patience: Duration,
+) -> Vec<Process> {
+    identity.join(status.cluster);
+    let ask = |(party, address)| ask(party, address, identity.clone(), patience);
+    let asked: JoinSet<Process> = listeners(status).into_iter().map(ask).collect();
+    let mut processes = asked.join_all().await;
+    processes.sort_by_key(|process| (process.role, process.id));
+    processes
+}

@@ -1,0 +1,107 @@
+//! `ramkeep table`: make, drop and list tables.
+
+use clap::{Args, Subcommand};
+use ramkeep_cli_support::columns::Columns;
+use ramkeep_cli_support::connect::{ConnectArgs, operation_failed};
+use ramkeep_cli_support::coordinators::with_shortage;
+use ramkeep_cli_support::failure::{Failure, FailureKind};
+use ramkeep_cli_support::output::Printer;
+use ramkeep_client::{Error, TableInfo};
+use serde_json::{Value, json};
+
+use super::quota::QuotaArgs;
+
+/// What to do with tables.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum TableArgs {
+    /// Make a table, unless it exists
+    Create(TableNameArgs),
+    /// Drop a table and all its objects
+    Drop(TableNameArgs),
+    /// Show all tables
+    List(ConnectArgs),
+    /// Show or set the bytes of keys and values that a table may hold
+    ///
+    /// Each server enforces the share of the quota that matches its share of the table. So a table
+    /// with few, large objects can be refused well below its quota.
+    Quota(QuotaArgs),
+}
+
+/// Arguments that name a table.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TableNameArgs {
+    /// The table's name
+    name: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Runs the subcommand.
+pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
+    match args {
+        TableArgs::Create(named) => create(named, output).await,
+        TableArgs::Drop(named) => drop_table(named, output).await,
+        TableArgs::List(connect) => show(connect, output).await,
+        TableArgs::Quota(quota) => quota.run(output).await,
+    }
+}
+
+async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = named;
+    let client = connect.client().await?;
+    let before = match client.table(name).await {
+        Err(Error::TableNotFound) => None,
+        found => Some(explained(connect, name, found).await?.id()),
+    };
+    let table = explained(connect, name, client.create_table(name).await).await?;
+    let created = before != Some(table.id());
+    let text = match created {
+        true => format!("table {name} is created"),
+        false => format!("table {name} exists already"),
+    };
+    let json = json!({ "id": table.id().0, "name": name, "created": created });
+    Ok(output.line(text, &json)?)
+}
+
+/// Explains a timeout by a shortage, if there is one: table changes need masters and backups.
+async fn explained<T>(
+    connect: &ConnectArgs,
+    name: &str,
+    result: Result<T, Error>,
+) -> Result<T, Failure> {
+    match result {
+        Err(late @ Error::Timeout { .. }) => {
+            Err(with_shortage(connect, operation_failed(name, &late)).await)
+        }
+        Err(Error::TableNotFound) => Err(FailureKind::NoTable.saying(format_args!(
+            "there is no table {name}; `ramkeep table list` shows the tables"
+        ))),
+        result => connect.explain(name, result).await,
+    }
+}
+
+async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = named;
+    let dropped = connect.client().await?.drop_table(name).await;
+    explained(connect, name, dropped).await?;
+    let text = format!("table {name} is dropped");
+    Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
+}
+
+async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let tables = connect.client().await?.tables().await;
+    let tables = connect.explain("", tables).await?;
+    let mut columns = Columns::new([">id", ">tablets", "name"]);
+    for TableInfo { id, name, tablets } in &tables {
+        columns.row([id.to_string(), tablets.to_string(), name.clone()]);
+    }
+    let json =
+        |one: &TableInfo| json!({ "id": one.id.0, "name": one.name, "tablets": one.tablets });
+    let json: Vec<Value> = tables.iter().map(json).collect();
+    let text = if tables.is_empty() {
+        "no tables".to_owned()
+    } else {
+        columns.to_string()
+    };
+    Ok(output.line(text.trim_end(), &json!({ "tables": json }))?)
+}

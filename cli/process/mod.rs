@@ -1,0 +1,105 @@
+//! Controls the current process: its parent, resource limits, addresses, log and restart.
+
+pub(crate) mod addresses;
+pub(crate) mod data_watch;
+pub(crate) mod growth;
+pub(crate) mod trace;
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::machine::allow_files;
+use ramkeep_cluster::PARENT_REPORTS;
+use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
+use rustix::process::{
+    DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_dumpable_behavior,
+    set_parent_process_death_signal, setrlimit,
+};
+
+/// Asks the kernel to send `signal` to this process when `parent` ends.
+///
+/// The signal is sent when the thread that started this process ends, so a supervisor starts its
+/// children from its main thread.
+pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
+    set_parent_process_death_signal(Some(signal))
+        .map_err(|error| Failure::new(format_args!("cannot watch the parent process: {error}")))?;
+    // The parent may have ended before the signal was asked for.
+    if getppid().map(Pid::as_raw_pid) == Some(parent) {
+        Ok(())
+    } else {
+        Err(Failure::new(
+            "the process that started this one has ended; stopping too",
+        ))
+    }
+}
+
+/// Disables core dumps of this process and its children, because dumps contain data and keys.
+pub(crate) fn leave_no_core() {
+    // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.
+    const NONE: u64 = 1;
+    let Rlimit { maximum, .. } = getrlimit(Resource::Core);
+    let limit = Rlimit {
+        current: Some(maximum.map_or(NONE, |most| most.min(NONE))),
+        maximum,
+    };
+    if let Err(error) = setrlimit(Resource::Core, limit) {
+        tracing::warn!(%error, "cannot disable core dumps");
+    }
+}
+
+/// Rules out a dump of this process also where the limit does not count: if dumps go to a socket, or
+/// to a program while the hard limit is 0. Only root can then attach a debugger.
+pub(crate) fn forbid_dumps() {
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+        tracing::warn!(%error, "cannot disable core dumps");
+    }
+}
+
+/// Files of one listener's connections.
+const FILES_OF_A_LISTENER: u64 = (MAX_CONNECTIONS + RESERVED_CONNECTIONS) as u64;
+/// Files for everything else.
+const FILES_BESIDE: u64 = 512;
+
+/// Raises the limit of open files. Warns if it is too low for all connections of the listeners.
+pub(crate) fn allow_connections(listeners: u64) {
+    let needed = listeners * FILES_OF_A_LISTENER + FILES_BESIDE;
+    match allow_files() {
+        Ok(allowed) if allowed >= needed => {}
+        Ok(allowed) => tracing::warn!(
+            allowed,
+            needed,
+            "the limit of open files is lower than all connections need: raise the hard limit (ulimit -Hn)"
+        ),
+        Err(why) => tracing::warn!(%why, needed, "the limit of open files stays as it is"),
+    }
+}
+
+/// Sets the name that `ps` shows, which would be `exe` after [`begin_again`].
+pub(crate) fn take_name() {
+    let _ = rustix::thread::set_name(c"ramkeep");
+}
+
+/// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
+/// pid and the parent stay. Returns only on failure.
+pub(crate) fn begin_again() -> Failure {
+    // This path names the running executable even if its file was replaced.
+    let mut again = Command::new("/proc/self/exe");
+    let mut arguments = std::env::args_os();
+    if let Some(name) = arguments.next() {
+        again.arg0(name);
+    }
+    let error = again.args(arguments).env_remove(PARENT_REPORTS).exec();
+    Failure::new(format_args!("cannot start again: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_of_another_parent_refuses_to_go_on() {
+        assert!(die_with(1 << 22, Signal::TERM).is_err());
+        set_parent_process_death_signal(None).unwrap();
+    }
+}

@@ -1,0 +1,91 @@
+//! `drill coordinator`: the leader is killed again and again, and no command is lost or runs twice.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::watch::PATIENCE;
+use serde_json::json;
+
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::metadata::Metadata;
+use crate::harness::picture::Part;
+use crate::harness::report::{Report, facts};
+use crate::harness::samples::percentile;
+use crate::harness::stage::{Round, Stage};
+
+/// Masters get memory for this many seconds of writes per kill.
+const SECONDS_PER_KILL: u64 = 4;
+
+/// Flags of `drill coordinator`.
+#[derive(Clone, Debug, Args)]
+pub struct CoordinatorDrillArgs {
+    /// How often the leader is killed
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    kills: u64,
+    /// Minimum duration of the workload
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
+    seconds: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl CoordinatorDrillArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);
+        let setup = self.common.setup(seconds, 0)?;
+        let mut stage = Stage::begin("coordinator", round, setup).await?;
+        let metadata = Metadata::start(&stage.reach).await?;
+        let began = Instant::now();
+        let mut elected = Vec::new();
+        for _ in 0..self.kills {
+            metadata.progress().await?;
+            stage.timeline.begin_picture();
+            elected.push(replace_leader(&mut stage).await?);
+        }
+        metadata.progress().await?;
+        let rest = Duration::from_secs(self.seconds).saturating_sub(began.elapsed());
+        tokio::time::sleep(rest).await;
+        let ledger = metadata.finish().await?;
+        elected.sort_unstable();
+        stage.report.add(facts! {
+            kills: self.kills,
+            elected_ms: json!({
+                "p50": ms(percentile(&elected, 50)),
+                "p90": ms(percentile(&elected, 90)),
+                "max": ms(percentile(&elected, 100)),
+            }),
+        });
+        ledger.report(&mut stage.report);
+        stage.finish().await
+    }
+}
+
+/// Kills the leader, restarts it after the election, and waits until it has caught up. Returns the
+/// time without a leader.
+async fn replace_leader(stage: &mut Stage) -> Result<Duration, Failure> {
+    let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
+    let leader = cluster.leader().await?.status.leader.0;
+    let killed = Instant::now();
+    cluster.coordinator(leader)?.kill().await?;
+    timeline.note(killed, format_args!("leader {leader} killed"));
+    let Some(new) = cluster.leader_within(PATIENCE, Some(leader)).await? else {
+        return Err(Failure::new(format_args!(
+            "without coordinator {leader} no other leads for {PATIENCE:?}"
+        )));
+    };
+    let what = format!("{} leads: under {}", new.status.leader, new.ballot);
+    timeline.note(new.at, what);
+    timeline.part(Part {
+        name: "without a leader",
+        from: killed,
+        to: new.at,
+    });
+    cluster.restart_dead_coordinators().await?;
+    let decided = cluster.all_caught_up().await?.decided;
+    let what = format!("{leader} is back: it knows slot {decided}");
+    timeline.note(Instant::now(), what);
+    Ok(new.at.duration_since(killed))
+}

@@ -1,0 +1,375 @@
+//! `drill corrupt`: damages replicas of a server's segments, then kills the server. One intact
+//! replica per segment must be enough, and `status` must name the damaged replicas that were read.
+//!
+//! # Invariants
+//! 1. At least one replica of each segment stays intact.
+//! 2. The drill damages replicas before the kill, and does not write to them afterwards.
+//! 3. With `one` and `all-but-one` the victim is paused first, so that it cannot change backups.
+
+mod frames;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::Cluster;
+use ramkeep_cluster::watch::PATIENCE;
+use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
+use ramkeep_wire::{SegmentId, ServerId};
+use rustix::process::Signal;
+
+use crate::harness::common::{Common, Rounds};
+use crate::harness::counts::ms;
+use crate::harness::faults::{DrillFault, FaultBatch, Revival};
+use crate::harness::healing::lacking;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{DrillSetup, Round, Stage};
+use crate::harness::values::pick;
+use crate::harness::workload::DataSet;
+use frames::{FrameFile, FramedReplica, SavedFrame};
+
+/// Masters get memory for this many seconds of writes.
+const SECONDS: u64 = 120;
+/// With this many damaged replicas, recovery must notice at least one. It reads each with a
+/// probability of about one half.
+const MANY: usize = 12;
+/// How much older a stale copy is than the kill.
+const AGE: Duration = Duration::from_millis(500);
+
+/// Timeout for a live master to verify all its replicas: `HEALING`, plus one second per `READ_BACK`
+/// bytes. Masters read at twice that rate.
+const HEALING: Duration = Duration::from_secs(60);
+const READ_BACK: u64 = 2 << 20;
+/// Pause between two status requests.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Which copies are damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CopiesToDamage {
+    /// All copies of the victim's segments on one backup
+    One,
+    /// Of each of the victim's segments, all but one
+    AllButOne,
+    /// All closed copies on one backup. The victim must find and replace them. Then it is killed
+    /// together with the backup that holds most of the intact copies
+    Healed,
+    /// None: one backup dies with the victim and restarts with older, but valid, frames
+    Stale,
+}
+
+/// Flags of `drill corrupt`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("servers", |arg| arg.default_value("5")))]
+#[command(mut_arg("size", |arg| arg.default_value("128MiB").help("Data of each master")))]
+pub struct CorruptArgs {
+    /// Which copies to damage
+    #[arg(long, value_enum, default_value_t = CopiesToDamage::One)]
+    copies: CopiesToDamage,
+    #[command(flatten)]
+    pub(crate) rounds: Rounds,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// A copy of one of the victim's segments.
+struct VictimReplica {
+    /// The backup's index among the cluster's servers.
+    at: usize,
+    backup: ServerId,
+    file: Rc<FrameFile>,
+    held: FramedReplica,
+}
+
+impl CorruptArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        self.check()?;
+        let mut setup = self.setup()?;
+        // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
+        setup.cluster.suspect_after = PATIENCE;
+        let mut stage = Stage::begin("corrupt", round, setup).await?;
+        let victim = stage.random.below(stage.cluster.servers.len() as u64) as usize;
+        let dead = ServerId(stage.cluster.servers[victim].announcement.id);
+        if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {
+            // A change of backups could outdate the intact replica. A paused victim changes none.
+            stage.cluster.servers[victim].signal(Signal::STOP)?;
+        }
+        let replicas = replicas(&stage.cluster, dead)?;
+        let random = &mut stage.random;
+        let (mut victims, mut revival) = (vec![victim], None);
+        let chosen: Vec<&VictimReplica> = match self.copies {
+            CopiesToDamage::One => {
+                let liar = holder(&replicas, |held| held.slot.closed, random)?;
+                replicas.iter().filter(|one| one.at == liar).collect()
+            }
+            CopiesToDamage::AllButOne => self.all_but_one(&replicas, random),
+            CopiesToDamage::Healed => {
+                let liar = holder(&replicas, |held| held.slot.closed, random)?;
+                let closed = replicas.iter().filter(|one| one.held.slot.closed);
+                let chosen: Vec<&VictimReplica> = closed.filter(|one| one.at == liar).collect();
+                victims.push(honest(&replicas, &chosen));
+                chosen
+            }
+            CopiesToDamage::Stale => {
+                let older = holder(&replicas, |held| !held.slot.closed, random)?;
+                let open = replicas.iter().filter(|one| !one.held.slot.closed);
+                let open = open.filter(|one| one.at == older);
+                let saved = open.map(|one| one.file.save(&one.held));
+                revival = Some(revive(older, saved.collect::<Result<_, _>>()?));
+                victims.push(older);
+                tokio::time::sleep(AGE).await;
+                Vec::new()
+            }
+        };
+        if self.copies != CopiesToDamage::Stale && chosen.is_empty() {
+            return Err(Failure::new(
+                "there was nothing to damage; use a larger --size",
+            ));
+        }
+        let mut damaged = BTreeSet::new();
+        for replica in chosen {
+            replica.file.damage(&replica.held, random)?;
+            damaged.insert(DamagedReplica {
+                backup: replica.backup,
+                master: dead,
+                segment: replica.held.slot.segment,
+            });
+        }
+        let (count, by) = (damaged.len(), backups(&damaged));
+        let told = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
+        stage.timeline.tell(told);
+        if self.copies == CopiesToDamage::Healed {
+            self.until_healed(&stage, &damaged).await?;
+        }
+        self.kill(stage, &victims, revival, &damaged).await
+    }
+
+    /// Kills the victims, and compares the replicas that `status` names with the damaged ones.
+    async fn kill(
+        &self,
+        mut stage: Stage,
+        victims: &[usize],
+        revival: Option<Revival>,
+        damaged: &BTreeSet<DamagedReplica>,
+    ) -> Result<Report, Failure> {
+        let faults = FaultBatch {
+            at_once: victims.iter().map(|at| DrillFault::Server(*at)).collect(),
+            revival,
+            ..FaultBatch::default()
+        };
+        let mut facts = stage.inject(faults).await?.facts();
+        let lost = self.common.size.0 * victims.len() as u64;
+        facts.extend(facts! { kills: victims.len(), bytes_recovered: lost });
+        stage.report.add(facts);
+        let named = named(&stage.cluster.leader().await?.status);
+        judge(damaged, &named, &mut stage.report);
+        stage.finish().await
+    }
+
+    /// Chooses all replicas of each segment except one. Skips segments whose backups are changing,
+    /// because the drill cannot tell which of their replicas are current.
+    fn all_but_one<'a>(
+        &self,
+        replicas: &'a [VictimReplica],
+        random: &mut SplitMix,
+    ) -> Vec<&'a VictimReplica> {
+        let segments = replicas.iter().map(|one| one.held.slot.segment);
+        let mut chosen = Vec::new();
+        for segment in segments.collect::<BTreeSet<SegmentId>>() {
+            let copies = replicas
+                .iter()
+                .filter(|one| one.held.slot.segment == segment);
+            let mut copies: Vec<&VictimReplica> = copies.collect();
+            let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.slot.epoch).collect();
+            if copies.len() == usize::from(self.common.replicas) && epochs.len() == 1 {
+                let honest = random.draw() % copies.len() as u64;
+                copies.swap_remove(honest as usize);
+                chosen.extend(copies);
+            }
+        }
+        chosen
+    }
+
+    /// Waits until `status` names every damaged replica, and no segment lacks a copy.
+    async fn until_healed(
+        &self,
+        stage: &Stage,
+        damaged: &BTreeSet<DamagedReplica>,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        let copies = self.common.size.0 * u64::from(self.common.replicas);
+        let longest = HEALING + Duration::from_secs(copies / READ_BACK);
+        loop {
+            let status = stage.cluster.leader().await?.status;
+            let found = damaged.intersection(&named(&status)).count();
+            if found == damaged.len() && lacking(&status, 0) == Some(0) {
+                let took = ms(began.elapsed());
+                let told = format!("all of them are named and replicated anew, {took} ms later");
+                stage.timeline.tell(told);
+                return Ok(());
+            }
+            if began.elapsed() > longest {
+                return Err(Failure::new(format_args!(
+                    "{found} of {} damaged replicas found in {longest:?}",
+                    damaged.len()
+                )));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    fn setup(&self) -> Result<DrillSetup, Failure> {
+        let servers = u64::from(self.common.servers);
+        let bytes = self.common.size.0 * servers;
+        // Room for what survivors take over, and for entries that are dead by then.
+        let taken_over = bytes / (servers - self.deaths()) * 3 / 2;
+        let mut setup = self.common.setup(SECONDS, taken_over)?;
+        setup.data = DataSet::of(bytes);
+        Ok(setup)
+    }
+
+    fn deaths(&self) -> u64 {
+        match self.copies {
+            CopiesToDamage::One | CopiesToDamage::AllButOne => 1,
+            CopiesToDamage::Healed | CopiesToDamage::Stale => 2,
+        }
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let replicas = u32::from(self.common.replicas);
+        if replicas < 2 {
+            return Err(Failure::usage(
+                "--replicas: with fewer than 2 no intact copy would be left",
+            ));
+        }
+        let needed = match self.copies {
+            CopiesToDamage::Healed => replicas + 3,
+            CopiesToDamage::One | CopiesToDamage::AllButOne | CopiesToDamage::Stale => replicas + 2,
+        };
+        if self.common.servers < needed {
+            return Err(Failure::usage(format_args!(
+                "--servers: with {replicas} replicas this drill needs {needed} or more"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Finds all replicas of the victim's segments.
+fn replicas(cluster: &Cluster, victim: ServerId) -> Result<Vec<VictimReplica>, Failure> {
+    let mut replicas = Vec::new();
+    for (at, member) in cluster.servers.iter().enumerate() {
+        let file = Rc::new(FrameFile::open(member.directory())?);
+        let held = file.replicas_of(victim)?.into_iter();
+        replicas.extend(held.map(|held| VictimReplica {
+            at,
+            backup: ServerId(member.announcement.id),
+            file: file.clone(),
+            held,
+        }));
+    }
+    Ok(replicas)
+}
+
+/// The index of a random backup that holds a wanted replica.
+fn holder(
+    replicas: &[VictimReplica],
+    is_wanted: impl Fn(&FramedReplica) -> bool,
+    random: &mut SplitMix,
+) -> Result<usize, Failure> {
+    let wanted = replicas.iter().filter(|one| is_wanted(&one.held));
+    let holders: BTreeSet<usize> = wanted.map(|one| one.at).collect();
+    let holders: Vec<usize> = holders.into_iter().collect();
+    if holders.is_empty() {
+        let what = "no backup has such a copy of the victim's; use a larger --size";
+        return Err(Failure::new(what));
+    }
+    Ok(*pick(random, &holders))
+}
+
+/// The index of the backup that holds most of the other replicas of the chosen segments.
+fn honest(replicas: &[VictimReplica], chosen: &[&VictimReplica]) -> usize {
+    let mut held: BTreeMap<usize, usize> = BTreeMap::new();
+    for one in replicas {
+        let is_other = |liar: &&&VictimReplica| {
+            liar.held.slot.segment == one.held.slot.segment && liar.at != one.at
+        };
+        *held.entry(one.at).or_default() += chosen.iter().filter(is_other).count();
+    }
+    let most = held.into_iter().max_by_key(|(_, count)| *count);
+    most.map_or(0, |(at, _)| at)
+}
+
+/// The ids of the backups that hold these replicas.
+fn backups(replicas: &BTreeSet<DamagedReplica>) -> BTreeSet<u64> {
+    replicas.iter().map(|one| one.backup.0).collect()
+}
+
+/// Plans the restart of a backup with its saved, older frames.
+fn revive(at: usize, stale: Vec<SavedFrame>) -> Revival {
+    let prepare = move |directory: &Path| {
+        let file = FrameFile::open(directory)?;
+        stale.iter().try_for_each(|saved| file.bring_back(saved))
+    };
+    (at, Box::new(prepare))
+}
+
+/// The replicas that the status lists as damaged.
+fn named(status: &ClusterStatus) -> BTreeSet<DamagedReplica> {
+    status.damaged.iter().copied().collect()
+}
+
+/// Compares damaged and named replicas. Recovery does not read every replica. The drill fails if
+/// none of many damaged replicas is named, or if an intact replica is named.
+fn judge(
+    damaged: &BTreeSet<DamagedReplica>,
+    named: &BTreeSet<DamagedReplica>,
+    report: &mut Report,
+) {
+    let found = damaged.intersection(named).count();
+    let is_unnoticed = found == 0 && damaged.len() >= MANY;
+    report.add(facts! {
+        replicas_damaged: damaged.len(),
+        replicas_named: found,
+        servers_named: backups(named),
+    });
+    report.check(facts! {
+        damage_unnoticed: if is_unnoticed { damaged.len() } else { 0 },
+        accused_wrongly: named.difference(damaged).count(),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replica(segment: u64) -> DamagedReplica {
+        DamagedReplica {
+            backup: ServerId(2),
+            master: ServerId(1),
+            segment: SegmentId(segment),
+        }
+    }
+
+    #[test]
+    fn damage_that_nobody_names_and_blame_of_the_innocent_spoil_a_drill() {
+        let set = |all: &[u64]| all.iter().map(|one| replica(*one)).collect();
+        let counts = |damaged: &[u64], named: &[u64]| {
+            let mut report = Report::new("corrupt");
+            judge(&set(damaged), &set(named), &mut report);
+            ["replicas_named", "damage_unnoticed", "accused_wrongly"]
+                .map(|name| report.get(name).and_then(|count| count.as_u64()).unwrap())
+        };
+        assert_eq!(counts(&[], &[]), [0, 0, 0]);
+        let many: Vec<u64> = (1..=MANY as u64).collect();
+        assert_eq!(counts(&many, &[2]), [1, 0, 0]);
+        assert_eq!(counts(&many, &[]), [0, MANY as u64, 0]);
+        assert_eq!(counts(&many[1..], &[]), [0, 0, 0]);
+        assert_eq!(counts(&[1], &[1, 2]), [1, 0, 1]);
+        assert_eq!(counts(&[], &[2]), [0, 0, 1]);
+    }
+}

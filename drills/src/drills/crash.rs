@@ -1,0 +1,307 @@
+//! `drill crash`: servers are killed under a verified workload; others recover their tablets.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::units::Size;
+use ramkeep_client::{Client, PollMode};
+use ramkeep_wire::limits::MAX_TABLES;
+
+use crate::harness::background::{Background, Times, repeat};
+use crate::harness::common::{Common, Rounds};
+use crate::harness::down::Down;
+use crate::harness::faults::{Aftermath, DrillFault, FaultBatch};
+use crate::harness::fill::ClusterMemory;
+use crate::harness::healing::latency_impact;
+use crate::harness::puts::Puts;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{DrillSetup, LEAST_MEMORY, Round, Stage};
+use crate::harness::values::sizes;
+use crate::harness::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
+
+/// Masters get memory for this many seconds of writes.
+const SECONDS: u64 = 120;
+/// Longest random wait before a kill, in milliseconds.
+const MOMENTS: u64 = 500;
+/// Pause between two clients of one loop. It is about the start time of a process, so a loop causes
+/// the load of `ramkeep put` in a shell loop.
+const CHURN_PACE: Duration = Duration::from_millis(20);
+
+/// The end of the `--help` text.
+const AFTERWARDS: &str = "\
+When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
+tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \
+of the others, and `status` says that they are stuck, and why: tablets_down counts those, \
+tablets_unexplained the ones without a reason.";
+
+/// The kind of process to kill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Victims {
+    /// Processes with a master and a backup
+    Server,
+    /// Processes that run only a backup
+    Backup,
+}
+
+/// Flags of `drill crash`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("size", |arg| arg.default_value("256MiB").help("Data of each master")))]
+#[command(after_help = AFTERWARDS)]
+pub struct CrashArgs {
+    /// Processes to kill in a round, each after the recovery of the previous one
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    kills: u32,
+    /// Kill them together
+    #[arg(long)]
+    at_once: bool,
+    /// Kill each process during the recovery of the previous one
+    #[arg(long, conflicts_with = "at_once")]
+    during_recovery: bool,
+    /// Kill the leading coordinator during the first recovery
+    #[arg(long)]
+    coordinator: bool,
+    /// The kind of process to kill. With `backup` the drill starts --kills + 1 extra backups
+    #[arg(long, value_enum, default_value_t = Victims::Server)]
+    role: Victims,
+    #[command(flatten)]
+    pub(crate) rounds: Rounds,
+    /// How long the workload runs before the first kill
+    #[arg(long, default_value = "2s", value_parser = ramkeep_cli_support::units::duration)]
+    steady: Duration,
+    /// Bytes of a loaded value: N or MIN..MAX
+    #[arg(long, default_value = "1000", value_name = "MIN..MAX", value_parser = sizes)]
+    value_size: RangeInclusive<usize>,
+    /// Instead of --size, load until this share of the masters' memory is used. JSON: fits (the
+    /// survivors have room for the victims' live data), fullest_before and fullest_after (share
+    /// used on the fullest master), memory_before and memory_after (per master)
+    #[arg(long, value_name = "SHARE", conflicts_with = "size", value_parser = share)]
+    fill: Option<f64>,
+    /// Spread the data over this many tables: half in the first table, half in every tenth of the
+    /// others. The rest stay empty
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MAX_TABLES as i64))]
+    tables: u32,
+    /// A crashed master gets one recovery master for each such amount of its data
+    #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
+    partition_size: Size,
+    /// How servers wait for requests: adaptive, always, never. With never, all CPU time is work
+    #[arg(long, default_value_t = PollMode::Adaptive)]
+    poll: PollMode,
+    /// Run N loops during the drill that connect, write once and disconnect. JSON: churn_clients
+    /// (all such clients), churn_failed (those that could not write)
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_024))]
+    client_churn: u32,
+    /// Wait until every segment has all its copies again, and compare the latency during that time
+    /// with the normal latency. Always on with --role backup
+    #[arg(long)]
+    heal: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl CrashArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        self.check()?;
+        let mut stage = Stage::begin("crash", round, self.setup()?).await?;
+        let churn = self.churn(&stage);
+        let calm = Instant::now();
+        tokio::time::sleep(self.steady).await;
+        let victims = self.victims(&mut stage);
+        let before = ClusterMemory::of(&stage.cluster.leader().await?.status);
+        let fits = before.holds(&victims.iter().map(|(_, id)| *id).collect::<Vec<_>>());
+
+        let recovery = self.kill(&mut stage, victims, fits).await?;
+        let mut facts = recovery.facts();
+        let owned = match self.role {
+            Victims::Server => stage.workload.shared.bytes / u64::from(self.common.servers),
+            Victims::Backup => 0,
+        };
+        facts.extend(facts! {
+            kills: recovery.deaths.len(),
+            bytes_recovered: owned * u64::from(self.kills),
+        });
+        stage.report.add(facts);
+        if let (Some(healing), Some(first)) = (recovery.healing, recovery.deaths.first()) {
+            let samples = &stage.workload.shared.samples;
+            let felt = latency_impact(samples, (calm, first.killed), healing);
+            stage.report.add(facts! { healing: felt });
+        }
+        self.check_tablets(&mut stage, &before, fits).await?;
+        if let Some(mut churn) = churn {
+            let clients = churn.finish().await?;
+            stage.report.add(facts! { churn_clients: clients.done });
+            stage.report.check(facts! { churn_failed: clients.failed });
+        }
+        let tally = stage.read_back().await?;
+        // Failures are expected on tablets that stay down for lack of memory.
+        let is_excused = |group: &KeyGroup| {
+            !fits && !stage.down.is_empty() && stage.cluster.gone.contains(&group.owner.0)
+        };
+        let excused = stage.workload.shared.tally(is_excused);
+        stage.end(tally.excuse(excused.failed, excused.uncertain))
+    }
+
+    fn setup(&self) -> Result<DrillSetup, Failure> {
+        let (servers, kills) = (u64::from(self.common.servers), u64::from(self.kills));
+        let left = match self.role {
+            Victims::Server => servers - kills,
+            Victims::Backup => servers,
+        };
+        // Room for what survivors take over, and for entries that are dead by then.
+        let taken_over = self.common.size.0 * servers / left * 3 / 2;
+        let mut setup = self.common.setup(SECONDS, taken_over)?;
+        if self.role == Victims::Backup {
+            setup.cluster.backups = self.kills + 1;
+        }
+        setup.cluster.partition_size = self.partition_size;
+        setup.cluster.poll = self.poll;
+        setup.data.sizes = self.value_size.clone();
+        setup.data.tables = self.tables;
+        setup.data.amount = Amount::Bytes(self.common.size.0 * servers);
+        if let Some(share) = self.fill {
+            setup.data.amount = Amount::Fill(share);
+            setup.cluster.memory = self.common.memory.unwrap_or(Size(LEAST_MEMORY));
+        }
+        Ok(setup)
+    }
+
+    /// Clients that come and go, each with a lease of its own.
+    fn churn(&self, stage: &Stage) -> Option<Background<Times>> {
+        let addresses = stage.cluster.addresses.clone();
+        let come_and_go = move |number| {
+            let builder = Client::builder().coordinators(addresses.clone());
+            let builder = builder.poll_mode(PollMode::Never);
+            async move {
+                let client = builder.deadline(RECOVERY_DEADLINE).connect().await?;
+                let table = client.table(TABLE).await?;
+                table.write(format!("churn {number}"), b"was here").await?;
+                Ok(())
+            }
+        };
+        (self.client_churn > 0).then(|| repeat(self.client_churn, CHURN_PACE, come_and_go))
+    }
+
+    /// Chooses the victims. Returns their indexes and ids, in the order of the kills.
+    fn victims(&self, stage: &mut Stage) -> Vec<(usize, u64)> {
+        let wanted = self.role == Victims::Backup;
+        let all = stage.cluster.servers.iter().enumerate();
+        let mut all: Vec<(usize, u64)> = all
+            .filter(|(_, one)| one.is_backup() == wanted)
+            .map(|(at, one)| (at, one.announcement.id))
+            .collect();
+        let mut victims = Vec::new();
+        while victims.len() < self.kills as usize && !all.is_empty() {
+            let at = stage.random.below(all.len() as u64) as usize;
+            victims.push(all.swap_remove(at));
+        }
+        victims
+    }
+
+    /// Kills the victims as the flags say. Stops early if tablets stay down.
+    async fn kill(
+        &self,
+        stage: &mut Stage,
+        victims: Vec<(usize, u64)>,
+        fits: bool,
+    ) -> Result<Aftermath, Failure> {
+        let mut victims: Vec<DrillFault> = victims
+            .iter()
+            .map(|(at, _)| DrillFault::Server(*at))
+            .collect();
+        let together = if self.at_once { victims.len() } else { 1 };
+        let mut all = Aftermath::default();
+        while !victims.is_empty() {
+            let wait = stage.random.draw() % MOMENTS;
+            tokio::time::sleep(Duration::from_millis(wait)).await;
+            let mut faults = FaultBatch {
+                at_once: victims.drain(..together).collect(),
+                heal: self.heal || self.role == Victims::Backup,
+                may_stay_down: !fits,
+                ..FaultBatch::default()
+            };
+            if self.during_recovery {
+                faults.while_recovering = std::mem::take(&mut victims);
+            }
+            if self.coordinator && all.deaths.is_empty() {
+                faults.while_recovering.push(DrillFault::Leader);
+            }
+            let recovery = stage.inject(faults).await?;
+            all.deaths.extend(recovery.deaths);
+            all.healing = all.healing.or(recovery.healing);
+            if !stage.down.is_empty() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// Writes to every tablet that is served, and reports which are not, and how full memory is.
+    async fn check_tablets(
+        &self,
+        stage: &mut Stage,
+        before: &ClusterMemory,
+        fits: bool,
+    ) -> Result<(), Failure> {
+        let puts = Puts::everywhere(&stage.reach).await?;
+        let status = stage.cluster.leader().await?.status;
+        let down = Down::of(&status, &stage.cluster.gone);
+        let excused = if fits { 0 } else { down.count() };
+        stage
+            .report
+            .add(facts! { puts: puts.wanted, tablets_down: excused });
+        stage.report.check(facts! {
+            puts_failed: puts.failed,
+            tablets_unserved: down.count() - excused,
+            tablets_unexplained: if fits { 0 } else { down.unexplained() },
+        });
+        stage.down = down;
+        if self.fill.is_some() {
+            let after = ClusterMemory::of(&status);
+            stage.report.add(facts! {
+                fits: fits,
+                fullest_before: before.fullest(),
+                fullest_after: after.fullest(),
+                memory_before: before.json(),
+                memory_after: after.json(),
+            });
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let replicas = u32::from(self.common.replicas);
+        if self.role == Victims::Backup {
+            if self.coordinator || self.during_recovery {
+                return Err(Failure::usage(
+                    "--role backup: there is no recovery for --coordinator or --during-recovery",
+                ));
+            }
+            if self.common.servers < replicas {
+                return Err(Failure::usage(format_args!(
+                    "--servers: {replicas} replicas need as many servers, so that enough backups are left"
+                )));
+            }
+        } else if self.common.servers <= self.kills + replicas {
+            return Err(Failure::usage(format_args!(
+                "--servers: with {} kills and {replicas} replicas a drill needs {} or more",
+                self.kills,
+                self.kills + replicas + 1
+            )));
+        }
+        if self.kills > replicas {
+            return Err(Failure::usage(
+                "--kills: expected at most --replicas; more kills could lose data",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Parses a share of memory, for clap.
+fn share(text: &str) -> Result<f64, String> {
+    let parsed = text.parse().ok();
+    let some = parsed.filter(|share| (0.01..=0.99).contains(share));
+    some.ok_or_else(|| "write a share from 0.01 to 0.99".to_owned())
+}

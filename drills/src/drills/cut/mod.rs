@@ -1,0 +1,342 @@
+//! `drill cut`: cuts and heals links between processes, and measures how soon work resumes.
+
+mod network;
+mod sides;
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::{authority, units};
+use ramkeep_cluster::ClusterDirectory;
+use ramkeep_cluster::watch::PATIENCE;
+use serde_json::{Value, json};
+
+use crate::harness::background::{Background, Times};
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::report::{Report, facts, table};
+use crate::harness::stage::{DrillSetup, Round, Stage};
+use network::{HostPair, NamespaceNetwork, POLL_EVERY, Pinger};
+use sides::CutSide;
+
+/// Pause before the next cut, after all work has resumed.
+const CALM: Duration = Duration::from_secs(2);
+/// Masters get memory for this many extra seconds of writes per cut, and once more for loading.
+const SECONDS: u64 = 60;
+
+/// Which link is cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CutLink {
+    /// Between the clients and one server
+    Client,
+    /// Pause between two servers
+    Server,
+    /// Between the leading coordinator and all other hosts
+    Coordinator,
+}
+
+/// The direction of a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CutDirection {
+    /// Nothing gets through
+    Both,
+    /// Drop only packets from the client, the first server or the coordinator
+    Out,
+    /// Drop only packets to the client, the first server or the coordinator
+    In,
+}
+
+/// Flags of `drill cut`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("servers", |arg| arg.default_value("3")))]
+#[command(mut_arg("size", |arg| arg.default_value("16MiB")))]
+#[command(after_help = "\
+Needs root and iproute2: each process runs in a network namespace that the drill makes, and nothing of \
+that is left behind. Without that permission the drill does nothing, says why (JSON: skipped) and exits \
+with 0. With as many servers as a write needs, the default, a cut between two servers \
+blocks both; with more servers the wait is shorter. JSON: cuts (of each: first_packet_ms after it healed; \
+sides, each with first_ms and all_ms from that packet until one operation and one of every task was \
+answered; failed_meanwhile), goes_on_ms (the longest all_ms), sides_stuck (did not go on in a minute), \
+sides_late (later than --within).")]
+pub struct CutArgs {
+    /// Which links are cut, one after the other
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "LINKS",
+        default_value = "client,server,coordinator"
+    )]
+    link: Vec<CutLink>,
+    /// In which direction each is cut
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "WAYS",
+        default_value = "both,out,in"
+    )]
+    way: Vec<CutDirection>,
+    /// How long each cut lasts
+    #[arg(long = "for", value_delimiter = ',', value_name = "TIMES", default_value = "3s,40s",
+          value_parser = units::duration)]
+    times: Vec<Duration>,
+    /// Fail if work resumes later than this after the first packet passes again [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    within: Option<Duration>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// One cut.
+#[derive(Clone, Copy, Debug)]
+struct Cut {
+    link: CutLink,
+    way: CutDirection,
+    time: Duration,
+}
+
+/// The links that a cut breaks, and the activities that must resume afterwards.
+struct Damage {
+    directions: Vec<HostPair>,
+    /// Servers whose keys the cut affects.
+    servers: Vec<u64>,
+    sides: Vec<CutSide>,
+    /// The background loops of `sides`.
+    beside: Vec<Background<Times>>,
+}
+
+impl CutArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let hosts = 1 + self.common.coordinators + self.common.servers;
+        let mut network = match NamespaceNetwork::make(hosts as usize) {
+            Err(Failure::Failed(_, why)) => {
+                let mut report = Report::new("cut");
+                report.add(facts! { skipped: why });
+                return Ok(report);
+            }
+            made => made?,
+        };
+        // Keeps the certificates.
+        let place = ClusterDirectory::open(None, 0)?;
+        let setup = self.setup(&network, &place)?;
+        let mut stage = Stage::begin("cut", round, setup).await?;
+        let mut cuts = Vec::new();
+        for cut in self.cuts() {
+            cuts.push(cut.run(&mut network, &mut stage).await?);
+            tokio::time::sleep(CALM).await;
+        }
+        let sides = cuts.iter().filter_map(|cut| cut["sides"].as_array());
+        let sides: Vec<&Value> = sides.flatten().collect();
+        let told = table(&sides, ["cut", "name", "first_ms", "all_ms"]);
+        stage
+            .timeline
+            .tell(format_args!("went on:\n{}", told.trim_end()));
+        let went_on = sides.iter().filter_map(|side| side["all_ms"].as_f64());
+        let went_on: Vec<f64> = went_on.collect();
+        let within = self.within.map_or(f64::MAX, ms);
+        let sum = |name: &str| cuts.iter().filter_map(|cut| cut[name].as_u64()).sum();
+        let (failed, uncertain) = (sum("failed_meanwhile"), sum("uncertain_meanwhile"));
+        let commands_failed: u64 = sum("commands_failed");
+        stage.report.check(facts! {
+            sides_stuck: sides.len() - went_on.len(),
+            sides_late: went_on.iter().filter(|all| **all > within).count(),
+            metadata_failed: commands_failed,
+        });
+        stage.report.add(facts! {
+            goes_on_ms: went_on.into_iter().reduce(f64::max),
+            cuts: cuts,
+        });
+        let tally = stage.read_back().await?;
+        stage.end(tally.excuse(failed, uncertain))
+    }
+
+    /// Every link in every direction for every length.
+    fn cuts(&self) -> Vec<Cut> {
+        let mut cuts = Vec::new();
+        for &time in &self.times {
+            for &link in &self.link {
+                cuts.extend(self.way.iter().map(|&way| Cut { link, way, time }));
+            }
+        }
+        cuts
+    }
+
+    /// Gives each process, and the clients, a separate host and a certificate.
+    fn setup(
+        &self,
+        network: &NamespaceNetwork,
+        place: &ClusterDirectory,
+    ) -> Result<DrillSetup, Failure> {
+        let cuts = self.cuts();
+        let lengths: u64 = cuts.iter().map(|cut| cut.time.as_secs()).sum();
+        let seconds = lengths + SECONDS * (1 + cuts.len() as u64);
+        let mut setup = self.common.setup(seconds, 0)?;
+        let secrets = place.directory("secrets")?;
+        let (authority, own) = (secrets.join("authority"), secrets.join("client"));
+        authority::make_authority(&authority)?;
+        let role = ramkeep_wire::Role::Client;
+        authority::certify(&authority, role, "client", 1, &own)?;
+        setup.cluster.authority = Some(authority);
+        setup.hosts = network.hosts[1..].to_vec();
+        setup.clients.credentials.certificate = Some(own);
+        setup.clients.namespace = network.hosts[0].namespace.clone();
+        Ok(setup)
+    }
+}
+
+impl Cut {
+    /// Cuts, waits, heals, and waits until all activities resume. Returns the report of this cut.
+    async fn run(
+        self,
+        network: &mut NamespaceNetwork,
+        stage: &mut Stage,
+    ) -> Result<Value, Failure> {
+        let damage = self.damage(network, stage).await?;
+        let (mut sides, shared) = (damage.sides, &stage.workload.shared);
+        let tally = || shared.tally(|group| damage.servers.contains(&group.owner.0));
+        let before = tally();
+        let pinger = network.pinger(damage.directions[0])?;
+        pinger.until_through().await?;
+        let what = format!("cut {}", self.name());
+        stage.timeline.note(Instant::now(), what);
+        network.cut(&damage.directions)?;
+        self.last(&pinger).await?;
+
+        sides.iter_mut().for_each(CutSide::begin);
+        let healed = Instant::now();
+        network.heal()?;
+        stage.timeline.note(healed, "healed");
+        let passed = pinger.until_through().await?;
+        while passed.elapsed() < PATIENCE && sides.iter().any(|side| side.all.is_none()) {
+            sides.iter_mut().for_each(CutSide::update);
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        let after = tally();
+        let mut commands_failed = 0;
+        for mut one in damage.beside {
+            commands_failed += one.finish().await?.failed;
+        }
+        let sides = sides.iter().map(|side| {
+            let after = |at: Option<Instant>| at.map(|at| ms(at.duration_since(passed)));
+            json!({
+                "cut": self.name(),
+                "name": side.name,
+                "first_ms": after(side.first),
+                "all_ms": after(side.all),
+            })
+        });
+        Ok(json!({
+            "cut": self.name(),
+            "seconds": self.time.as_secs_f64(),
+            "first_packet_ms": ms(passed.duration_since(healed)),
+            "sides": sides.collect::<Vec<_>>(),
+            "failed_meanwhile": after.failed - before.failed,
+            "uncertain_meanwhile": after.uncertain - before.uncertain,
+            "commands_failed": commands_failed,
+        }))
+    }
+
+    /// Waits as long as the cut lasts. Nothing may get through.
+    async fn last(self, pinger: &Pinger) -> Result<(), Failure> {
+        let until = Instant::now() + self.time;
+        // Let packets arrive that were sent before the cut.
+        tokio::time::sleep(POLL_EVERY).await;
+        pinger.ping();
+        tokio::time::sleep(POLL_EVERY).await;
+        while Instant::now() < until {
+            if pinger.ping() {
+                return Err(Failure::new("a packet gets through a link that is cut"));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    async fn damage(self, network: &NamespaceNetwork, stage: &Stage) -> Result<Damage, Failure> {
+        let (cluster, shared) = (&stage.cluster, &stage.workload.shared);
+        let first_server = 1 + cluster.coordinators.len();
+        let servers = match self.link {
+            CutLink::Client => 1,
+            CutLink::Server => 2,
+            CutLink::Coordinator => 0,
+        };
+        let servers = cluster.servers.iter().take(servers);
+        let servers: Vec<u64> = servers.map(|one| one.announcement.id).collect();
+        let sides = servers.iter().map(|id| CutSide::tasks(shared, *id));
+        let mut sides: Vec<CutSide> = sides.collect::<Result<_, _>>()?;
+        let mut beside = Vec::new();
+        let (host, peers) = match self.link {
+            CutLink::Client => (0, vec![first_server]),
+            CutLink::Server => (first_server, vec![first_server + 1]),
+            CutLink::Coordinator => {
+                let leader = u64::from(cluster.leader().await?.status.leader.0);
+                let mut members = cluster.coordinators.iter();
+                let place = members.position(|one| one.announcement.id == leader);
+                let host = 1 + place.unwrap_or_default();
+                for (side, running) in [
+                    sides::commands(&stage.reach),
+                    sides::coordinator(&stage.reach, leader)?,
+                ] {
+                    sides.push(side);
+                    beside.push(running);
+                }
+                let all = 0..network.hosts.len();
+                (host, all.filter(|one| *one != host).collect())
+            }
+        };
+        Ok(Damage {
+            directions: self.directions(host, &peers),
+            servers,
+            sides,
+            beside,
+        })
+    }
+
+    fn directions(self, host: usize, peers: &[usize]) -> Vec<HostPair> {
+        let mut directions = Vec::new();
+        for &peer in peers {
+            match self.way {
+                CutDirection::Both => directions.extend([[host, peer], [peer, host]]),
+                CutDirection::Out => directions.push([host, peer]),
+                CutDirection::In => directions.push([peer, host]),
+            }
+        }
+        directions
+    }
+
+    fn name(self) -> String {
+        let link = match self.link {
+            CutLink::Client => "clients from a server",
+            CutLink::Server => "a server from another",
+            CutLink::Coordinator => "the leader from all",
+        };
+        let time = humantime::format_duration(self.time);
+        let way = match self.way {
+            CutDirection::Both => "both ways",
+            CutDirection::Out => "what it sends",
+            CutDirection::In => "what it is sent",
+        };
+        format!("{link}, {way}, {time}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_one_way_cut_drops_one_direction_of_each_link() {
+        let cut = |way| Cut {
+            link: CutLink::Server,
+            way,
+            time: Duration::from_secs(3),
+        };
+        let directions = |way| cut(way).directions(1, &[2, 3]);
+        assert_eq!(directions(CutDirection::Out), [[1, 2], [1, 3]]);
+        assert_eq!(directions(CutDirection::In), [[2, 1], [3, 1]]);
+        assert_eq!(directions(CutDirection::Both).len(), 4);
+    }
+}

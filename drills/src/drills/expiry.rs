@@ -1,0 +1,193 @@
+//! `drill expiry`: writes objects with a time to live and kills servers. No expired object may be
+//! seen, and no living one may be lost. The drill and its servers read the same wall clock.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::units;
+use ramkeep_client::{Object, Table};
+use ramkeep_rpc::clock;
+use ramkeep_wire::WallTime;
+
+use crate::harness::background::{Background, Stop};
+use crate::harness::common::Common;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{Round, Stage};
+use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+
+/// Keys that expire.
+const KEYS: usize = 2_000;
+/// Keys that one pass changes. It then reads all keys.
+const CHANGES: usize = 40;
+/// Pause between two passes.
+const PASS_PACE: Duration = Duration::from_millis(100);
+/// Upper bounds for a time to live, in milliseconds: below, near and above a recovery's time.
+const TTLS: [u64; 4] = [1, 300, 3_000, 20_000];
+/// Pause before each kill.
+const KILL_EVERY: Duration = Duration::from_secs(5);
+
+/// Flags of `drill expiry`.
+#[derive(Clone, Debug, Args)]
+pub struct ExpiryDrillArgs {
+    /// Duration of the drill
+    #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = units::duration)]
+    time: Duration,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl ExpiryDrillArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let setup = self.common.setup(0, self.common.size.0.max(1))?;
+        let mut stage = Stage::begin("expiry", round, setup).await?;
+        let (reach, seed) = (stage.reach.clone(), stage.random.draw());
+        let mut watcher = Background::start(move |stop| watch(reach, seed, stop));
+        let (began, mut killed) = (Instant::now(), 0);
+        while killed == 0 || began.elapsed() < self.time {
+            tokio::time::sleep(KILL_EVERY.min(self.time)).await;
+            let at = killed % stage.cluster.servers.len();
+            stage.crash(at).await?;
+            stage.cluster.servers[at].restart().await?;
+            killed += 1;
+        }
+        let counts = watcher.finish().await?;
+        stage.report.add(facts! {
+            servers_killed: killed,
+            living_reads: counts.living_reads,
+            objects_expired: counts.expired,
+        });
+        stage.report.check(facts! {
+            expired_seen: counts.expired_seen,
+            living_lost: counts.living_lost,
+        });
+        stage.finish().await
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ExpiryCounts {
+    living_reads: u64,
+    expired: u64,
+    expired_seen: u64,
+    living_lost: u64,
+}
+
+/// An object that no answer has called absent yet.
+#[derive(Clone, Debug)]
+struct TimedObject {
+    value: [u8; 8],
+    /// The owner chose the deadline between a request and its answer.
+    deadline: RangeInclusive<WallTime>,
+}
+
+struct ExpiringKeys {
+    table: Table,
+    random: SplitMix,
+    keys: Vec<String>,
+    objects: Vec<Option<TimedObject>>,
+    counts: ExpiryCounts,
+}
+
+/// Changes and checks the keys until stopped. The last pass begins after the last recovery.
+async fn watch(reach: ClusterAccess, seed: u64, stop: Stop) -> Result<ExpiryCounts, Failure> {
+    let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
+    let mut all = ExpiringKeys {
+        table: client.create_table("expiring").await?,
+        random: SplitMix(seed),
+        keys: (0..KEYS).map(|number| number.to_string()).collect(),
+        objects: vec![None; KEYS],
+        counts: ExpiryCounts::default(),
+    };
+    loop {
+        let is_last = stop.is_set();
+        for _ in 0..CHANGES {
+            all.change_one().await?;
+        }
+        all.check().await?;
+        if is_last {
+            return Ok(all.counts);
+        }
+        tokio::time::sleep(PASS_PACE).await;
+    }
+}
+
+impl ExpiringKeys {
+    fn below(&mut self, end: usize) -> usize {
+        (self.random.draw() % end as u64) as usize
+    }
+
+    /// Writes a random key, or changes its time to live.
+    async fn change_one(&mut self) -> Result<(), Failure> {
+        let (at, most, persists) = (
+            self.below(KEYS),
+            TTLS[self.below(TTLS.len())],
+            self.below(4) == 0,
+        );
+        let mut ttl = Duration::from_millis(self.random.draw() % most);
+        let (key, asked) = (&self.keys[at], clock::wall());
+        let value = if let Some(TimedObject { value, .. }) = self.objects[at] {
+            let changed = if persists {
+                ttl = Duration::MAX;
+                self.table.persist(key).await?
+            } else {
+                self.table.expire(key, ttl).await?
+            };
+            let found = changed.map(|_| value);
+            self.judge(at, asked, found.as_ref().map(|value| &value[..]));
+            found
+        } else {
+            let value = self.random.draw().to_le_bytes();
+            self.table.write_for(key, value, ttl).await?;
+            Some(value)
+        };
+        let deadline = asked + ttl..=clock::wall() + ttl;
+        self.objects[at] = value.map(|value| TimedObject { value, deadline });
+        Ok(())
+    }
+
+    /// Reads or scans all keys.
+    async fn check(&mut self) -> Result<(), Failure> {
+        let asked = clock::wall();
+        let found = match self.below(2) {
+            0 => self.table.multi_read(&self.keys).await?,
+            _ => self.scan().await?,
+        };
+        for (at, object) in found.iter().enumerate() {
+            self.judge(at, asked, object.as_ref().map(|one| &one.value[..]));
+        }
+        Ok(())
+    }
+
+    async fn scan(&self) -> Result<Vec<Option<Object>>, Failure> {
+        let (mut scan, mut found) = (self.table.scan(), HashMap::new());
+        while let Some((key, object)) = scan.next().await.transpose()? {
+            found.insert(key, object);
+        }
+        let keys = self.keys.iter();
+        Ok(keys.map(|key| found.remove(key.as_bytes())).collect())
+    }
+
+    /// Judges the answer to a request that began at `asked`.
+    fn judge(&mut self, at: usize, asked: WallTime, found: Option<&[u8]>) {
+        let counts = &mut self.counts;
+        match (&self.objects[at], found) {
+            (None, None) => {}
+            (Some(known), Some(value)) if value == known.value && asked < *known.deadline.end() => {
+                counts.living_reads += 1;
+            }
+            (_, Some(_)) => counts.expired_seen += 1,
+            (Some(known), None) => {
+                match clock::wall() < *known.deadline.start() {
+                    true => counts.living_lost += 1,
+                    false => counts.expired += 1,
+                }
+                self.objects[at] = None;
+            }
+        }
+    }
+}

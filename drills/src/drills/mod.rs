@@ -1,0 +1,16 @@
+//! The drills: one module for each subcommand of `ramkeep drill`.
+
+pub(crate) mod all;
+pub(crate) mod churn;
+pub(crate) mod clients;
+pub(crate) mod cold;
+pub(crate) mod coordinator;
+pub(crate) mod corrupt;
+pub(crate) mod crash;
+pub(crate) mod cut;
+pub(crate) mod expiry;
+pub(crate) mod load;
+pub(crate) mod outage;
+pub(crate) mod pause;
+pub(crate) mod rejoin;
+pub(crate) mod upgrade;

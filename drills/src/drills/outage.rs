@@ -1,0 +1,130 @@
+//! `drill outage`: kills all coordinators for a long time. Reads and writes must continue. After
+//! the restart, enlisting, creating tables and replacing backups must work again.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_client::Client;
+use ramkeep_cluster::watch::PATIENCE;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState};
+
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::report::{Facts, Report, facts};
+use crate::harness::stage::{Round, Stage};
+use crate::harness::workload::TABLE;
+
+/// Backups beside the servers: two are killed in the end, one is started then.
+const BACKUPS: u32 = 3;
+/// The number of progress lines in the timeline.
+const REPORTS: u32 = 10;
+/// Extra seconds for loading and for the end of the drill.
+const SECONDS_AROUND: u64 = 60;
+
+/// Flags of `drill outage`.
+#[derive(Clone, Debug, Args)]
+pub struct OutageArgs {
+    /// How long no coordinator runs
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl OutageArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let mut setup = self.common.setup(self.seconds + SECONDS_AROUND, 0)?;
+        setup.cluster.backups = BACKUPS;
+        setup.sets_one_aside = true;
+        let mut stage = Stage::begin("outage", round, setup).await?;
+        let client = stage.reach.connect().await?;
+
+        let timeline = stage.timeline;
+        timeline.note(Instant::now(), "no coordinator: all are killed");
+        for coordinator in &mut stage.cluster.coordinators {
+            coordinator.kill().await?;
+        }
+        for _ in 0..REPORTS {
+            tokio::time::sleep(Duration::from_secs(self.seconds) / REPORTS).await;
+            let tally = stage.workload.shared.tally(|_| true);
+            let (done, failed) = (tally.operations, tally.failed);
+            timeline.tell(format_args!("{done} operations, {failed} failed"));
+        }
+        stage.workload.progress(|_| true).await?;
+        let resumed = resume(&mut stage, &client).await?;
+        stage.report.add(facts! { seconds: self.seconds });
+        stage.report.add(resumed);
+        stage.finish().await
+    }
+}
+
+/// Starts the coordinators, and measures how long things take to work again.
+async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
+    let (cluster, began) = (&mut stage.cluster, Instant::now());
+    let Some(mut spare) = cluster.servers.pop() else {
+        return Err(Failure::new("no backup was set aside"));
+    };
+    let enlisting = tokio::spawn(async move {
+        spare.restart().await?;
+        Ok::<_, Failure>((spare, began.elapsed()))
+    });
+    let patient = client.with_deadline(PATIENCE);
+    let creating = tokio::spawn(async move {
+        patient.create_table("after the outage").await?;
+        Ok::<_, Failure>(began.elapsed())
+    });
+    cluster.restart_dead_coordinators().await?;
+    let leader = cluster.leader().await?.at.duration_since(began);
+    stage.timeline.note(Instant::now(), "coordinators started");
+    let (spare, enlisted) = enlisting.await??;
+    let created = creating.await??;
+    let changed = lose_backups(stage, client).await?;
+    stage.cluster.servers.push(spare);
+    let gone = &stage.cluster.gone;
+    let is_up = |one: &ServerReport| {
+        one.entry.state == ServerState::Up || gone.contains(&one.entry.server.0)
+    };
+    let all_up = |status: &ClusterStatus| status.servers.iter().all(is_up);
+    stage
+        .cluster
+        .until("every other server is up", all_up)
+        .await?;
+    Ok(facts! {
+        leader_ms: ms(leader),
+        enlist_ms: ms(enlisted),
+        create_ms: ms(created),
+        epoch_change_ms: ms(changed),
+    })
+}
+
+/// Kills the backups one after the other. Returns the longest time from a kill until every server
+/// had acknowledged a new write.
+async fn lose_backups(stage: &mut Stage, client: &Client) -> Result<Duration, Failure> {
+    let table = client.table(TABLE).await?;
+    let mut longest = Duration::ZERO;
+    for at in 0..stage.cluster.servers.len() {
+        if !stage.cluster.servers[at].is_backup() {
+            continue;
+        }
+        let killed = Instant::now();
+        let id = stage.cluster.kill_server(at).await?;
+        stage
+            .timeline
+            .note(killed, format_args!("backup {id} killed"));
+        for probe in stage
+            .workload
+            .shared
+            .groups
+            .iter()
+            .filter_map(|group| group.probes.first())
+        {
+            table.write(probe, b"after the outage").await?;
+        }
+        longest = longest.max(killed.elapsed());
+        stage.timeline.tell("every server writes on");
+        stage.cluster.until_crashed(id).await?;
+    }
+    Ok(longest)
+}

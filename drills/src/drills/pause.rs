@@ -1,0 +1,150 @@
+//! `drill pause`: pauses a server until it is decided crashed, then resumes it. The server must no
+//! longer answer as the owner of its tablets.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::Cluster;
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use rustix::process::Signal;
+
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::down::Down;
+use crate::harness::healing::newest_list;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{Round, Stage};
+use crate::harness::workload::KeyGroup;
+use crate::harness::zombie::OldMap;
+
+/// Masters get memory for this many seconds of writes.
+const SECONDS: u64 = 120;
+/// Pairs of requests that wait for the paused server.
+const QUESTIONS: u32 = 20;
+/// How long the resumed server gets further requests.
+const ASKED_FOR: Duration = Duration::from_secs(2);
+/// Pause between these requests.
+const ASKED_EVERY: Duration = Duration::from_millis(10);
+
+/// Flags of `drill pause`.
+#[derive(Clone, Debug, Args)]
+pub struct PauseArgs {
+    /// How long the server stays stopped after it is fenced
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(..=86_400))]
+    seconds: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl PauseArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let setup = self
+            .common
+            .setup(SECONDS + self.seconds, self.common.size.0)?;
+        let mut stage = Stage::begin("pause", round, setup).await?;
+        let timeline = stage.timeline;
+        let victim = ServerId(stage.cluster.servers[0].announcement.id);
+        let elsewhere = |group: &KeyGroup| group.owner != victim;
+        let mut old = old_map(&stage, victim).await?;
+
+        let known = newest_list(&stage.cluster.leader().await?.status);
+        let stopped = Instant::now();
+        stage.cluster.servers[0].signal(Signal::STOP)?;
+        timeline.note(stopped, format_args!("server {victim} stopped"));
+        stage.cluster.until_crashed(victim.0).await?;
+        let detected = stopped.elapsed();
+        timeline.note(Instant::now(), "decided crashed");
+        until_fenced(&stage.cluster, known).await?;
+        let what = "fenced: every backup refuses it, and its leases have run out";
+        timeline.note(Instant::now(), what);
+        (0..QUESTIONS).for_each(|_| old.ask());
+        tokio::time::sleep(Duration::from_secs(self.seconds)).await;
+        stage.workload.progress(elsewhere).await?;
+
+        stage.cluster.servers[0].signal(Signal::CONT)?;
+        let waiting = 2 * QUESTIONS;
+        let what = format!("woken: {waiting} questions of an old map wait for it");
+        timeline.note(Instant::now(), what);
+        let answers = keep_asking(&mut old).await;
+        let back = come_back(&stage.cluster, victim).await?;
+        timeline.note(Instant::now(), format_args!("back as server {back}"));
+        stage.cluster.gone.insert(victim.0);
+        let gone = &stage.cluster.gone;
+        let is_served = |status: &_| Down::of(status, gone).is_empty();
+        let status = stage
+            .cluster
+            .until("others have its tablets", is_served)
+            .await?;
+        let down = Down::of(&status, gone).count();
+        stage.workload.progress(|_| true).await?;
+
+        let tally = stage.read_back().await?;
+        let others = stage.workload.shared.tally(elsewhere);
+        let own = stage.workload.shared.tally(|group| !elsewhere(group));
+        stage.report.add(facts! {
+            server: victim.0,
+            came_back_as: back.0,
+            detect_ms: ms(detected),
+            unavailable_ms: ms(others.slowest_read.max(others.slowest_write)),
+            failed_on_its_tablets: own.failed,
+            tablets_down: down,
+        });
+        stage.report.check(facts! { answers_after_fence: answers });
+        // A write that the stopped server held may or may not have been applied.
+        stage.end(tally.excuse(own.uncertain, own.uncertain))
+    }
+}
+
+async fn old_map(stage: &Stage, victim: ServerId) -> Result<OldMap, Failure> {
+    let shared = &stage.workload.shared;
+    let own = shared.of(victim.0);
+    let own = own.ok_or_else(|| Failure::new("the server owns no key; load more with --size"))?;
+    let address = stage.cluster.servers[0].address();
+    let probe = own.probes.first().map_or("", String::as_str);
+    OldMap::connect(&address, victim, (shared.table(), probe)).await
+}
+
+/// Waits until every live server has a list newer than `known`, then for one master lease.
+async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
+    let is_known = |status: &ClusterStatus| {
+        let living = status.servers.iter();
+        let mut living = living.filter(|one| one.entry.state != ServerState::Crashed);
+        living.all(|one| (one.heartbeat.as_ref()).is_some_and(|report| report.list.0 > known))
+    };
+    let status = cluster
+        .until("every living server knows of the crash", is_known)
+        .await?;
+    tokio::time::sleep(Duration::from_micros(status.settings.lease_us.into())).await;
+    Ok(())
+}
+
+/// Keeps sending requests to the resumed server. Counts all that it answered as an owner.
+async fn keep_asking(old: &mut OldMap) -> u64 {
+    let until = Instant::now() + ASKED_FOR;
+    while Instant::now() < until {
+        old.ask();
+        old.ask_anew();
+        tokio::time::sleep(ASKED_EVERY).await;
+    }
+    old.served(ASKED_FOR).await
+}
+
+/// Waits until the resumed process has enlisted again, and returns its new id.
+async fn come_back(cluster: &Cluster, victim: ServerId) -> Result<ServerId, Failure> {
+    let address = cluster.servers[0].address();
+    let successor = |status: &ClusterStatus| {
+        let mut servers = status.servers.iter().map(|one| &one.entry);
+        let found = servers.find(|entry| {
+            entry.server != victim
+                && entry.state == ServerState::Up
+                && entry.addresses.first() == Some(&address)
+        });
+        found.map(|entry| entry.server)
+    };
+    let what = "the woken process comes back as another server";
+    let status = cluster.until(what, |status| successor(status).is_some());
+    successor(&status.await?).ok_or_else(|| Failure::new("the server did not come back"))
+}

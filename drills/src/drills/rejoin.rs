@@ -1,0 +1,134 @@
+//! `drill rejoin`: erases a coordinator's disk. The coordinator must not vote until it has rejoined
+//! as a new incarnation. Afterwards the crash of any other member must lose no decided command.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::Cluster;
+
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::metadata::Metadata;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{Round, Stage};
+use crate::harness::workload::ClusterAccess;
+
+/// Tables made before the disk is lost.
+const TABLES: usize = 10;
+/// How long the erased member runs with only a minority. Enough for many elections.
+const ALONE: Duration = Duration::from_secs(3);
+/// Masters get memory for this many seconds of writes.
+const SECONDS: u64 = 120;
+
+/// Flags of `drill rejoin`.
+#[derive(Clone, Debug, Args)]
+pub struct RejoinArgs {
+    #[command(flatten)]
+    common: Common,
+}
+
+impl RejoinArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        let setup = self.common.setup(SECONDS, 0)?;
+        let mut stage = Stage::begin("rejoin", round, setup).await?;
+        let names: Vec<String> = (0..TABLES).map(|number| format!("kept {number}")).collect();
+        let client = stage.reach.connect().await?;
+        for name in &names {
+            client.create_table(name).await?;
+        }
+        let metadata = Metadata::start(&stage.reach).await?;
+
+        let (wiped, others) = roles(&stage.cluster).await?;
+        let voted = lose_disk(&mut stage, wiped, &others).await?;
+        let began = Instant::now();
+        stage.cluster.restart_dead_coordinators().await?;
+        stage.cluster.all_caught_up().await?;
+        let rejoined = began.elapsed();
+        let timeline = stage.timeline;
+        timeline.note(Instant::now(), "a member again: the others are back");
+        let mut missing = 0;
+        for other in &others {
+            metadata.progress().await?;
+            let lost = missing_without(&mut stage.cluster, &stage.reach, *other, &names).await?;
+            timeline.tell(format_args!(
+                "without coordinator {other} {lost} of {TABLES} tables are missing"
+            ));
+            missing += lost;
+        }
+        let mut ledger = metadata.finish().await?;
+        ledger.lost += missing;
+        stage.report.add(facts! {
+            member: wiped,
+            rejoined_ms: ms(rejoined),
+            tables: TABLES,
+        });
+        stage.report.check(facts! { leaders_elected_by_it: voted });
+        ledger.report(&mut stage.report);
+        stage.finish().await
+    }
+}
+
+/// A follower, and the other members with the leader last.
+async fn roles(cluster: &Cluster) -> Result<(u32, Vec<u32>), Failure> {
+    let status = cluster.all_caught_up().await?;
+    let members = status.coordinators.iter().map(|one| one.peer);
+    let mut followers: Vec<u32> = members
+        .filter(|peer| *peer != status.leader)
+        .map(|peer| peer.0)
+        .collect();
+    let wiped = followers.remove(0);
+    followers.push(status.leader.0);
+    Ok((wiped, followers))
+}
+
+/// Erases a member, and restarts it with so few others that a majority would need its vote. Returns
+/// 1 if a leader was elected, or else 0.
+async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64, Failure> {
+    let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
+    let quorum = cluster.coordinators.len() / 2 + 1;
+    // The leader is killed too, so that an election is needed.
+    for dead in [wiped].iter().chain(&others[quorum - 1..]) {
+        cluster.coordinator(*dead)?.kill().await?;
+    }
+    let member = cluster.coordinator(wiped)?;
+    let directory = member.directory();
+    let emptied = std::fs::remove_dir_all(directory).and_then(|()| std::fs::create_dir(directory));
+    emptied.map_err(|error| Failure::new(error).within(directory.display()))?;
+    member.restart().await?;
+    let alone = &others[..quorum - 1];
+    timeline.note(
+        Instant::now(),
+        format_args!(
+            "disk of {wiped} emptied: it is alone with {alone:?}, one vote short of a leader"
+        ),
+    );
+    let led = cluster.leader_within(ALONE, None).await?;
+    timeline.tell(match &led {
+        Some(led) => format!(
+            "coordinator {} leads with the vote of the erased coordinator",
+            led.status.leader
+        ),
+        None => format!("nobody leads for {ALONE:?}"),
+    });
+    Ok(u64::from(led.is_some()))
+}
+
+/// Kills a member, counts the missing tables, and restarts the member.
+async fn missing_without(
+    cluster: &mut Cluster,
+    reach: &ClusterAccess,
+    member: u32,
+    names: &[String],
+) -> Result<u64, Failure> {
+    cluster.coordinator(member)?.kill().await?;
+    cluster.leader().await?;
+    // A new client has no cached map, so it shows only what this leader has.
+    let tables = reach.connect().await?.tables().await?;
+    let is_there = |name: &&String| tables.iter().any(|table| table.name == **name);
+    let there = names.iter().filter(is_there).count();
+    cluster.restart_dead_coordinators().await?;
+    cluster.all_caught_up().await?;
+    Ok((names.len() - there) as u64)
+}

@@ -1,0 +1,138 @@
+//! The two `ramkeep` binaries of the drill, and their commands against its cluster.
+
+use std::fmt::{self, Display};
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use humantime::format_duration;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::command;
+use serde_json::Value;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+
+/// How long a program may take to say what it is.
+const INTRODUCTION: Duration = Duration::from_secs(20);
+
+/// A `ramkeep` binary. Without a path it is the drill's own.
+#[derive(Clone, Debug)]
+pub(super) struct Binary(Option<PathBuf>);
+
+/// How a command with `--json` ended.
+#[derive(Debug)]
+pub(super) enum CommandEnd {
+    /// It succeeded, and printed these lines.
+    Printed(Vec<Value>),
+    /// It failed. `kind` is a name of `docs/errors.md`.
+    Failed { kind: String, message: String },
+}
+
+impl Binary {
+    /// The binary that runs the drill.
+    pub(super) const OWN: Self = Self(None);
+
+    /// The binary of `--from`, unless a cluster of it cannot be upgraded while it runs.
+    pub(super) async fn old(from: &Path) -> Result<Self, Failure> {
+        let wrong =
+            |why: &dyn Display| Failure::usage(format_args!("--from {}: {why}", from.display()));
+        let path = std::fs::canonicalize(from).map_err(|error| wrong(&error))?;
+        let old = Self(Some(path));
+        let run = async |arguments: &[&str]| {
+            let mut command = command(old.path())?;
+            match timeout(INTRODUCTION, command.args(arguments).output()).await {
+                Ok(Ok(output)) => Ok(output),
+                Ok(Err(error)) => Err(wrong(&format_args!("it cannot be run: {error}"))),
+                Err(_) => Err(wrong(&"it does not end, so it is not a ramkeep binary")),
+            }
+        };
+        if !run(&["--version"]).await?.stdout.starts_with(b"ramkeep ") {
+            return Err(wrong(&"it is not a ramkeep binary"));
+        }
+        // Builds from before the first release print the same version, but lack this flag.
+        let help = run(&["coordinator", "--text-errors", "--new-cluster", "--help"]).await?;
+        if !help.status.success() {
+            return Err(wrong(
+                &"it is from before the first release, and cannot run in one cluster with this \
+                  build; docs/upgrading.md says how to move its data with `load --keep-versions`",
+            ));
+        }
+        Ok(old)
+    }
+
+    /// The file, unless it is the drill's own.
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.0.as_deref()
+    }
+
+    /// A command against the cluster that prints JSON, and outwaits a recovery.
+    pub(super) fn command(
+        &self,
+        reach: &ClusterAccess,
+        arguments: &[&str],
+    ) -> Result<Command, Failure> {
+        let mut command = command(self.path())?;
+        command
+            .args(arguments)
+            .args(["--json", "--coordinators", &reach.addresses.join(",")])
+            .arg(format!("--deadline={}", format_duration(RECOVERY_DEADLINE)))
+            .stderr(Stdio::piped());
+        Ok(command)
+    }
+
+    /// Runs a command against the cluster to its end.
+    pub(super) async fn run(
+        &self,
+        reach: &ClusterAccess,
+        arguments: &[&str],
+    ) -> Result<CommandEnd, Failure> {
+        let output = self.command(reach, arguments)?.output().await;
+        let cannot = |error| Failure::new(format_args!("cannot run the {self}: {error}"));
+        Ok(CommandEnd::of(&output.map_err(cannot)?))
+    }
+
+    /// Runs a command that the drill cannot do without, and returns what it printed.
+    pub(super) async fn json(
+        &self,
+        reach: &ClusterAccess,
+        arguments: &[&str],
+    ) -> Result<Value, Failure> {
+        match self.run(reach, arguments).await? {
+            CommandEnd::Printed(mut lines) => Ok(lines.pop().unwrap_or_default()),
+            CommandEnd::Failed { message, .. } => Err(Failure::new(format_args!(
+                "`{}` of the {self} failed: {message}",
+                arguments.join(" ")
+            ))),
+        }
+    }
+}
+
+impl Display for Binary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            Some(_) => "old binary",
+            None => "new binary",
+        })
+    }
+}
+
+impl CommandEnd {
+    /// Reads the output of a command. A line that is not JSON becomes a string.
+    pub(super) fn of(output: &Output) -> Self {
+        let lines = |bytes: &[u8]| -> Vec<Value> {
+            let json = |line: &str| serde_json::from_str(line).unwrap_or_else(|_| line.into());
+            String::from_utf8_lossy(bytes).lines().map(json).collect()
+        };
+        if output.status.success() {
+            return Self::Printed(lines(&output.stdout));
+        }
+        let said = lines(&output.stderr).pop().unwrap_or_default();
+        let other = || format!("{}: {said}", output.status);
+        Self::Failed {
+            kind: said["error"].as_str().unwrap_or_default().to_owned(),
+            message: said["message"].as_str().map_or_else(other, str::to_owned),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! `drill upgrade`: an older release makes a cluster. Under load from old and new clients every
+//! process is replaced, put back, and replaced again. Then the upgrade is finished.
+//!
+//! # Invariants
+//! 1. One process is down at a time, and the next waits as `docs/upgrading.md` says (`rolling`).
+//! 2. Old clients are processes of the old binary (`commands`, `loader`). New clients are those of
+//!    every drill.
+//! 3. No failed operation is excused.
+
+mod binary;
+mod commands;
+mod loader;
+mod old_clients;
+mod rolling;
+mod versions;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::failure::Failure;
+
+use crate::harness::common::Common;
+use crate::harness::counts::ms;
+use crate::harness::healing::newest_list;
+use crate::harness::metadata::Metadata;
+use crate::harness::report::{Report, facts};
+use crate::harness::stage::{Round, Stage};
+use binary::Binary;
+use old_clients::OldClients;
+use rolling::{MemberPlace, ReplacementOrder};
+use versions::VersionChecks;
+
+/// Masters get memory for this many seconds of writes.
+const SECONDS: u64 = 300;
+/// Bytes that a master may take over for each loaded byte: restarts can leave it all the data.
+const TAKEN_OVER: u64 = 2;
+
+/// Flags of `drill upgrade`.
+#[derive(Clone, Debug, Args)]
+pub struct UpgradeDrillArgs {
+    /// The ramkeep binary of the release to upgrade from
+    #[arg(long, value_name = "OLD_BINARY")]
+    from: PathBuf,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl UpgradeDrillArgs {
+    /// Runs the drill.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        if self.common.replicas == 0 {
+            return Err(Failure::usage(
+                "--replicas 0: a server without copies loses its data when it is replaced",
+            ));
+        }
+        let old = Binary::old(&self.from).await?;
+        let taken_over = self.common.size.0.max(1) * TAKEN_OVER;
+        let mut setup = self.common.setup(SECONDS, taken_over)?;
+        setup.program = old.path().map(PathBuf::from);
+        let stage = Stage::begin("upgrade", round, setup).await?;
+        let mut drill = UpgradeDrill::begin(stage, old.clone()).await?;
+
+        let (new, leader_last) = (Binary::OWN, ReplacementOrder::CoordinatorsFirst);
+        drill.replace_all(&new, leader_last, "upgrade").await?;
+        drill.replace_all(&old, leader_last, "going back").await?;
+        let interleaved = ReplacementOrder::Interleaved;
+        drill.replace_all(&new, interleaved, "upgrade").await?;
+        drill.finish_upgrade().await?;
+        if drill.versions.differ() {
+            drill.try_old_server().await?;
+        }
+        drill.restart_everything().await?;
+        drill.end().await
+    }
+}
+
+/// The drill under way.
+struct UpgradeDrill {
+    stage: Stage,
+    old: Binary,
+    old_clients: OldClients,
+    metadata: Metadata,
+    versions: VersionChecks,
+    /// How long each replacement took, until the next could begin.
+    replacements: Vec<Duration>,
+}
+
+impl UpgradeDrill {
+    async fn begin(stage: Stage, old: Binary) -> Result<Self, Failure> {
+        let mut versions = VersionChecks::begin(&stage.reach).await?;
+        stage.timeline.tell(versions.describe());
+        let old_clients = OldClients::start(&old, &stage.reach).await?;
+        // Last: its ledger counts the tables that are made from here on.
+        let metadata = Metadata::start(&stage.reach).await?;
+        let processes = stage.cluster.coordinators.len() + stage.cluster.servers.len();
+        versions.check_unfinished(processes).await?;
+        Ok(Self {
+            stage,
+            old,
+            old_clients,
+            metadata,
+            versions,
+            replacements: Vec::new(),
+        })
+    }
+
+    /// Waits until clients of every kind have had more answers.
+    async fn progress(&self) -> Result<(), Failure> {
+        self.stage.workload.progress(|_| true).await?;
+        self.metadata.progress().await?;
+        self.old_clients.progress().await
+    }
+
+    async fn replace_all(
+        &mut self,
+        by: &Binary,
+        order: ReplacementOrder,
+        purpose: &str,
+    ) -> Result<(), Failure> {
+        for place in order.places(&self.stage.cluster).await? {
+            let began = Instant::now();
+            let cluster = &mut self.stage.cluster;
+            rolling::replace(cluster, place, by).await?;
+            self.replacements.push(began.elapsed());
+            let what = format_args!("{purpose}: {place} runs the {by}");
+            self.stage.timeline.note(Instant::now(), what);
+            let members = cluster.coordinators.iter().chain(&cluster.servers);
+            let old = members.filter(|one| one.planned().program.is_some());
+            self.versions.check_unfinished(old.count()).await?;
+            self.progress().await?;
+        }
+        Ok(())
+    }
+
+    async fn finish_upgrade(&mut self) -> Result<(), Failure> {
+        self.versions.finish().await?;
+        let timeline = self.stage.timeline;
+        timeline.note(Instant::now(), "the upgrade is finished");
+        self.progress().await
+    }
+
+    /// Starts the old binary on a server's directory, as an operator might by mistake.
+    async fn try_old_server(&mut self) -> Result<(), Failure> {
+        let cluster = &mut self.stage.cluster;
+        let known = rolling::stop_server(cluster, 0).await?;
+        let mut planned = cluster.servers[0].planned().clone();
+        planned.program = self.old.path().map(PathBuf::from);
+        let said = self.versions.check_refused(&planned).await?;
+        let what = format_args!("an old server says: {said}");
+        self.stage.timeline.note(Instant::now(), what);
+        cluster.servers[0].restart().await?;
+        rolling::until_settled(cluster, MemberPlace::Server(0), known).await?;
+        self.progress().await
+    }
+
+    async fn restart_everything(&mut self) -> Result<(), Failure> {
+        // A command that finds no coordinator at all gives up at once, in every release.
+        let paused = self.old_clients.pause_commands().await;
+        let (cluster, timeline) = (&mut self.stage.cluster, self.stage.timeline);
+        let known = newest_list(&cluster.leader().await?.status);
+        cluster.kill_everything().await?;
+        timeline.note(Instant::now(), "everything killed");
+        cluster.restart_everything().await?;
+        rolling::until_settled(cluster, "all processes", known).await?;
+        timeline.note(Instant::now(), "started again, and all served");
+        drop(paused);
+        self.versions.check_finished().await?;
+        self.progress().await
+    }
+
+    async fn end(mut self) -> Result<Report, Failure> {
+        let ledger = self.metadata.finish().await?;
+        let old = self.old_clients.finish().await?;
+        let new = self.stage.read_back().await?;
+        let slowest = self.replacements.iter().max().copied();
+        let report = &mut self.stage.report;
+        report.add(facts! {
+            replacements: self.replacements.len(),
+            slowest_replacement_ms: ms(slowest.unwrap_or_default()),
+            old_client_operations: old.operations,
+            new_client_operations: new.operations,
+        });
+        self.versions.report(report);
+        ledger.report(report);
+        self.stage.end(new.and(old))
+    }
+}

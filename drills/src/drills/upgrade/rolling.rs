@@ -1,0 +1,147 @@
+//! Replaces one process, and waits for what an operator waits for before the next.
+
+use std::fmt::{self, Display};
+use std::time::{Duration, Instant};
+
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::Cluster;
+use ramkeep_cluster::watch::PATIENCE;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
+
+use super::binary::Binary;
+use crate::harness::healing::{lacking, newest_list};
+
+/// Pause between two looks at the status.
+const LOOK_EVERY: Duration = Duration::from_millis(30);
+
+/// A process of the cluster, by its index. A server keeps it when it gets a new id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemberPlace {
+    Coordinator(usize),
+    Server(usize),
+}
+
+/// The name of the process's directory.
+impl Display for MemberPlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Coordinator(at) => write!(f, "coordinator-{}", at + 1),
+            Self::Server(at) => write!(f, "server-{}", at + 1),
+        }
+    }
+}
+
+/// The order in which all processes are replaced.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReplacementOrder {
+    /// The followers, the leader, the servers. So a leader has followers of the other release.
+    CoordinatorsFirst,
+    /// Servers and coordinators take turns. The leader is early, and a follower is last.
+    Interleaved,
+}
+
+impl ReplacementOrder {
+    /// Every process of the cluster, in this order.
+    pub(super) async fn places(self, cluster: &Cluster) -> Result<Vec<MemberPlace>, Failure> {
+        let leader = u64::from(cluster.leader().await?.status.leader.0);
+        let mut coordinators: Vec<usize> = (0..cluster.coordinators.len()).collect();
+        coordinators.sort_by_key(|at| cluster.coordinators[*at].announcement.id == leader);
+        Ok(self.arrange(&coordinators, cluster.servers.len()))
+    }
+
+    /// `coordinators` has the leader last.
+    fn arrange(self, coordinators: &[usize], servers: usize) -> Vec<MemberPlace> {
+        let coordinators = coordinators.iter().copied().map(MemberPlace::Coordinator);
+        let mut servers = (0..servers).map(MemberPlace::Server);
+        if let Self::CoordinatorsFirst = self {
+            return coordinators.chain(servers).collect();
+        }
+        let mut places = Vec::new();
+        for coordinator in coordinators.rev() {
+            places.extend(servers.next_back());
+            places.push(coordinator);
+        }
+        let last = places.pop();
+        places.into_iter().chain(servers).chain(last).collect()
+    }
+}
+
+/// Stops a process, starts `by` in its place, and waits until the next process may be stopped.
+pub(super) async fn replace(
+    cluster: &mut Cluster,
+    place: MemberPlace,
+    by: &Binary,
+) -> Result<(), Failure> {
+    let (known, member) = match place {
+        MemberPlace::Coordinator(at) => (0, &mut cluster.coordinators[at]),
+        MemberPlace::Server(at) => (stop_server(cluster, at).await?, &mut cluster.servers[at]),
+    };
+    let started = member.replace(by.path()).await;
+    started.map_err(|error| Failure::new(format_args!("{place} with the {by}: {error}")))?;
+    until_settled(cluster, place, known).await
+}
+
+/// Stops a server. Returns the newest server list that still has it.
+pub(super) async fn stop_server(cluster: &mut Cluster, at: usize) -> Result<u64, Failure> {
+    let known = newest_list(&cluster.leader().await?.status);
+    cluster.gone.insert(cluster.servers[at].announcement.id);
+    cluster.servers[at].terminate().await;
+    Ok(known)
+}
+
+/// Waits until the cluster is whole again after a start. Reports of servers count if their list is
+/// newer than `known`.
+pub(super) async fn until_settled(
+    cluster: &Cluster,
+    started: impl Display,
+    known: u64,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    cluster.all_caught_up().await?;
+    while let Some(why) = unsettled(cluster, &cluster.leader().await?.status, known) {
+        if began.elapsed() > PATIENCE {
+            let what = format_args!("{PATIENCE:?} after the start of {started}, {why}");
+            return Err(Failure::new(what));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Why no further process may be stopped yet.
+fn unsettled(cluster: &Cluster, status: &ClusterStatus, known: u64) -> Option<String> {
+    let entries = status.servers.iter().map(|one| &one.entry);
+    let up = entries.filter(|one| one.state == ServerState::Up);
+    let up = up.filter(|one| !cluster.gone.contains(&one.server.0));
+    let (up, all) = (up.count(), cluster.servers.len());
+    if up < all {
+        return Some(format!("{up} of {all} servers are up"));
+    }
+    if let Some(recovery) = status.recoveries.first() {
+        let (server, phase) = (recovery.master, &recovery.phase);
+        return Some(format!("server {server} is not recovered: {phase}"));
+    }
+    if status.count_tablets(|state| matches!(state, TabletState::Down | TabletState::Recovering))
+        > 0
+    {
+        return Some("tablets are not served".to_owned());
+    }
+    match lacking(status, known) {
+        Some(0) => None,
+        Some(segments) => Some(format!("{segments} segments lack a copy")),
+        None => Some("a server has not reported its copies".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use MemberPlace::{Coordinator as C, Server as S};
+
+    #[test]
+    fn an_interleaved_order_has_each_process_once_and_a_follower_last() {
+        let order = |servers| ReplacementOrder::Interleaved.arrange(&[0, 2, 1], servers);
+        assert_eq!(order(4), [S(3), C(1), S(2), C(2), S(1), S(0), C(0)]);
+        assert_eq!(order(2), [S(1), C(1), S(0), C(2), C(0)]);
+    }
+}

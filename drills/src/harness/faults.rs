@@ -1,0 +1,448 @@
+//! Injects faults, and watches the recovery until all tablets are served again.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
+use rustix::process::Signal;
+use serde_json::{Map, Value};
+use tokio::task::JoinSet;
+
+use super::counts::ms;
+use super::down::Down;
+use super::healing::{lacking, newest_list};
+use super::picture::Part;
+use super::report::{Facts, facts};
+use super::stage::Stage;
+use super::steps::RecoverySteps;
+use super::workload::{ClusterAccess, KeyGroup, TABLE};
+
+/// How long a recovery must be reported as stuck before the drill stops waiting.
+const STUCK_FOR: Duration = Duration::from_secs(5);
+
+/// The pause between two looks at a recovery. Each look connects to all coordinators, which takes
+/// CPU time from the recovery.
+const WATCH_EVERY: Duration = Duration::from_millis(15);
+
+/// What a drill does to a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DrillFault {
+    /// Kills the server with this index.
+    Server(usize),
+    /// Stops the server with this index, so that it falls silent and closes no connection.
+    Hang(usize),
+    /// Kills the coordinator that leads; it is started again when all is recovered.
+    Leader,
+    /// Kills every process, and starts all of them again at once.
+    Everything,
+}
+
+/// Faults that are recovered together.
+#[derive(Default)]
+pub(crate) struct FaultBatch {
+    /// Faults to inject without a pause between them.
+    pub(crate) at_once: Vec<DrillFault>,
+    /// Faults to inject during the recovery, from the last to the first.
+    pub(crate) while_recovering: Vec<DrillFault>,
+    /// A victim that restarts at once with older frames.
+    pub(crate) revival: Option<Revival>,
+    /// Wait until every segment has all its copies again.
+    pub(crate) heal: bool,
+    /// Stop waiting if the status reports the recovery as stuck, with a reason.
+    pub(crate) may_stay_down: bool,
+}
+
+/// A victim's index, and a function that changes its directory before the restart.
+pub(crate) type Revival = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>);
+
+/// The measurements of a batch of faults.
+#[derive(Debug, Default)]
+pub(crate) struct Aftermath {
+    pub(crate) deaths: Vec<RecoveredDeath>,
+    /// Time from killing everything until all processes ran again.
+    pub(crate) restart: Duration,
+    /// From the end of the outage until every segment had all its copies. Only set with `heal`.
+    pub(crate) healing: Option<(Instant, Instant)>,
+}
+
+/// The measurements of one crash. Durations start at the kill.
+#[derive(Debug)]
+pub(crate) struct RecoveredDeath {
+    pub(crate) id: u64,
+    pub(crate) killed: Instant,
+    /// Until the crash was decided.
+    detect: Duration,
+    /// Until the first read of the server's keys succeeded.
+    first_read: Duration,
+    /// Until its tablets had new owners or, for a backup, its replicas were replaced.
+    recover: Duration,
+    /// Until the leader reported every tablet as served.
+    served: Duration,
+    /// Until all probe keys were read and every tablet was served.
+    unavailable: Duration,
+    parts: Vec<Part>,
+}
+
+impl Aftermath {
+    /// The maximum of each duration, and the parts of the longest outage.
+    pub(crate) fn facts(&self) -> Facts {
+        let longest = |of: fn(&RecoveredDeath) -> Duration| {
+            let longest = self.deaths.iter().map(of).max();
+            ms(longest.unwrap_or_default())
+        };
+        let victims: Vec<u64> = self.deaths.iter().map(|one| one.id).collect();
+        let mut facts = facts! {
+            victims: victims,
+            detect_ms: longest(|one| one.detect),
+            first_read_ms: longest(|one| one.first_read),
+            recover_ms: longest(|one| one.recover),
+            served_ms: longest(|one| one.served),
+        };
+        let worst = self.deaths.iter().max_by_key(|one| one.unavailable);
+        if let Some(worst) = worst {
+            let parts = worst.parts.iter();
+            let parts = parts.map(|part| (part.name.to_owned(), ms(part.to - part.from).into()));
+            facts.extend(facts! { parts_ms: parts.collect::<Map<String, Value>>() });
+            if worst.unavailable > Duration::ZERO {
+                facts.extend(facts! { unavailable_ms: ms(worst.unavailable) });
+            }
+        }
+        facts
+    }
+}
+
+struct WatchedDeath {
+    id: u64,
+    is_backup: bool,
+    killed: Instant,
+    steps: RecoverySteps,
+    /// Yields when the first and the last probe key was read. Empty if the server owned no keys.
+    reads: JoinSet<Result<(Instant, Instant), Failure>>,
+}
+
+struct RecoveryWatch<'a> {
+    stage: &'a mut Stage,
+    deaths: Vec<WatchedDeath>,
+    /// The time of the latest fault.
+    since: Instant,
+    /// Since when the recoveries of all unserved tablets are reported as stuck.
+    stuck: Option<Instant>,
+    restart: Duration,
+}
+
+impl Stage {
+    /// Kills the server with this index, and waits for its recovery.
+    pub(crate) async fn crash(&mut self, at: usize) -> Result<Aftermath, Failure> {
+        let mut faults = FaultBatch::default();
+        faults.at_once.push(DrillFault::Server(at));
+        self.inject(faults).await
+    }
+
+    /// Stops the server with this index, waits for its recovery, and then kills it.
+    pub(crate) async fn hang(&mut self, at: usize) -> Result<Aftermath, Failure> {
+        let mut faults = FaultBatch::default();
+        faults.at_once.push(DrillFault::Hang(at));
+        let aftermath = self.inject(faults).await;
+        self.cluster.kill_server(at).await?;
+        aftermath
+    }
+
+    /// Injects the faults, and waits until all tablets are served and the workload makes progress.
+    pub(crate) async fn inject(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
+        if !self.down.is_empty() {
+            return Err(Failure::new("tablets are down since an earlier fault"));
+        }
+        let known = newest_list(&self.cluster.leader().await?.status);
+        self.timeline.begin_picture();
+        let mut watch = RecoveryWatch {
+            stage: self,
+            deaths: Vec::new(),
+            since: Instant::now(),
+            stuck: None,
+            restart: Duration::ZERO,
+        };
+        for fault in faults.at_once {
+            watch.inject(fault).await?;
+        }
+        if let Some(revival) = faults.revival {
+            watch.revive(revival).await?;
+        }
+        let (served, down) = watch
+            .until_served(faults.while_recovering, faults.may_stay_down)
+            .await?;
+        let mut healed = None;
+        if faults.heal {
+            healed = Some(watch.until_healed(known).await?);
+        }
+        let mut deaths = Vec::new();
+        for death in watch.deaths {
+            deaths.push(match healed {
+                Some(healed) if death.is_backup => death.end_of_backup(served, healed),
+                _ => death.end(served, down.is_empty()).await?,
+            });
+        }
+        let restart = watch.restart;
+        self.cluster.restart_dead_coordinators().await?;
+        let worst = deaths.iter().max_by_key(|one| one.unavailable);
+        let parts = worst.into_iter().flat_map(|one| &one.parts);
+        parts.for_each(|part| self.timeline.part(part.clone()));
+        let over = deaths.iter().map(|one| one.killed + one.unavailable);
+        let over = over.max().unwrap_or(served).max(served);
+        let gone = &self.cluster.gone;
+        let is_whole = |group: &KeyGroup| down.is_empty() || !gone.contains(&group.owner.0);
+        self.workload.progress(is_whole).await?;
+        self.down = down;
+        Ok(Aftermath {
+            deaths,
+            restart,
+            healing: healed.map(|healed| (over, healed.max(over))),
+        })
+    }
+}
+
+impl RecoveryWatch<'_> {
+    async fn inject(&mut self, fault: DrillFault) -> Result<(), Failure> {
+        let timeline = self.stage.timeline;
+        let shared = self.stage.workload.shared.clone();
+        self.since = Instant::now();
+        match fault {
+            DrillFault::Server(at) => {
+                let is_backup = self.stage.cluster.servers[at].is_backup();
+                let id = self.stage.cluster.kill_server(at).await?;
+                timeline.note(self.since, format_args!("server {id} killed"));
+                self.watch_death(id, is_backup, shared.of(id));
+            }
+            DrillFault::Hang(at) => {
+                let server = &self.stage.cluster.servers[at];
+                let (id, is_backup) = (server.announcement.id, server.is_backup());
+                server.signal(Signal::STOP)?;
+                self.stage.cluster.gone.insert(id);
+                timeline.note(self.since, format_args!("server {id} stopped"));
+                self.watch_death(id, is_backup, shared.of(id));
+            }
+            DrillFault::Leader => {
+                let leader = self.stage.cluster.leader().await?.status.leader;
+                self.since = Instant::now();
+                self.stage.cluster.coordinator(leader.0)?.kill().await?;
+                timeline.note(self.since, format_args!("leader {leader} killed"));
+            }
+            DrillFault::Everything => {
+                let cluster = &mut self.stage.cluster;
+                let old = cluster.servers.iter().map(|one| one.announcement.id);
+                let old: Vec<u64> = old.collect();
+                cluster.kill_everything().await?;
+                timeline.note(self.since, "everything killed");
+                cluster.restart_everything().await?;
+                self.restart = self.restart.max(self.since.elapsed());
+                timeline.note(Instant::now(), "started again");
+                for (at, id) in old.into_iter().enumerate() {
+                    self.watch_death(id, false, shared.groups.get(at));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts to measure when a killed server's keys are served again.
+    fn watch_death(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
+        let mut reads = JoinSet::new();
+        if let Some(group) = keys {
+            reads.spawn(read_again(self.stage.reach.clone(), group.probes.clone()));
+        }
+        self.deaths.push(WatchedDeath {
+            id,
+            is_backup,
+            killed: self.since,
+            steps: RecoverySteps::default(),
+            reads,
+        });
+    }
+
+    async fn revive(&mut self, (at, prepare): Revival) -> Result<(), Failure> {
+        let member = &mut self.stage.cluster.servers[at];
+        let old = member.announcement.id;
+        prepare(member.directory())?;
+        member.restart().await?;
+        let (now, new) = (Instant::now(), member.announcement.id);
+        let timeline = self.stage.timeline;
+        timeline.note(now, format_args!("server {old} back as server {new}"));
+        Ok(())
+    }
+
+    /// Waits until every tablet is served, or gives up. Returns the time and the unserved tablets.
+    async fn until_served(
+        &mut self,
+        mut next: Vec<DrillFault>,
+        may_stay_down: bool,
+    ) -> Result<(Instant, Down), Failure> {
+        loop {
+            let asked = Instant::now();
+            let led = self.stage.cluster.leader().await?;
+            self.note_steps(&led);
+            if let Some(fault) = next.pop_if(|fault| is_disturbed_by(&led.status, *fault)) {
+                self.inject(fault).await?;
+                continue;
+            }
+            let down = Down::of(&led.status, &self.stage.cluster.gone);
+            let all_detected = self.deaths.iter().all(|one| one.steps.detected().is_some());
+            if all_detected && (down.is_empty() || self.gives_up(&down, may_stay_down)) {
+                self.tell_served(&led, &down);
+                if next.is_empty() {
+                    return Ok((led.at, down));
+                }
+                return Err(Failure::new(
+                    "the recovery was over before it could be disturbed; use a larger --size",
+                ));
+            }
+            if !all_detected && self.since.elapsed() > PATIENCE {
+                let what = format_args!("the crash was not decided within {PATIENCE:?}");
+                return Err(Failure::new(what));
+            }
+            // A fault that is still to come must not miss the recovery.
+            let pause = if next.is_empty() {
+                WATCH_EVERY
+            } else {
+                ASK_EVERY
+            };
+            // A large status is expensive: use at most half of the leader's time.
+            tokio::time::sleep(pause.max(asked.elapsed())).await;
+        }
+    }
+
+    /// Adds new recovery steps to the timeline.
+    fn note_steps(&mut self, led: &LeaderStatus) {
+        let timeline = self.stage.timeline;
+        let reports = || led.status.recovered.iter().chain(&led.status.recoveries);
+        for death in &mut self.deaths {
+            let id = death.id;
+            let mut news = Vec::new();
+            for report in reports().filter(|report| report.master.0 == id) {
+                news.extend(death.steps.record(led.at, report));
+            }
+            if state(&led.status, id) == Some(ServerState::Crashed) {
+                news.extend(death.steps.detect(led.at));
+            }
+            for (at, what) in news {
+                timeline.note(at, format_args!("server {id} {what}"));
+            }
+        }
+    }
+
+    /// Whether to stop waiting for the tablets that are down.
+    fn gives_up(&mut self, down: &Down, may_stay_down: bool) -> bool {
+        self.stuck = match down.unexplained() {
+            0 => self.stuck.or(Some(Instant::now())),
+            _ => None,
+        };
+        let is_settled = self.stuck.is_some_and(|since| since.elapsed() > STUCK_FOR);
+        may_stay_down && is_settled || self.since.elapsed() > PATIENCE
+    }
+
+    fn tell_served(&self, led: &LeaderStatus, down: &Down) {
+        let tablets = led.status.count_tablets(|_| true);
+        let what = match (down.count(), down.reasons()) {
+            (0, _) => format!("all served: {tablets} tablets"),
+            (count, why) => format!("{count} of {tablets} tablets are not served: {why}"),
+        };
+        self.stage.timeline.note(led.at, what);
+    }
+
+    /// Waits until all masters have a server list newer than `known` and report no missing copies.
+    async fn until_healed(&self, known: u64) -> Result<Instant, Failure> {
+        let mut progress = (u32::MAX, Instant::now());
+        loop {
+            let led = self.stage.cluster.leader().await?;
+            let lacking = lacking(&led.status, known).unwrap_or(u32::MAX);
+            if lacking == 0 {
+                let what = "replicated anew: every segment has all its copies again";
+                self.stage.timeline.note(led.at, what);
+                return Ok(led.at);
+            }
+            if lacking < progress.0 {
+                progress = (lacking, led.at);
+            } else if progress.1.elapsed() > PATIENCE {
+                return Err(Failure::new(format_args!(
+                    "{lacking} segments lack a copy, as many as {PATIENCE:?} ago"
+                )));
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+}
+
+/// Whether this fault would now interrupt a recovery.
+fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
+    let mut tablets = status.tablets.iter();
+    match fault {
+        DrillFault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
+        DrillFault::Server(_) | DrillFault::Hang(_) | DrillFault::Leader => {
+            !status.recoveries.is_empty()
+        }
+    }
+}
+
+impl WatchedDeath {
+    /// Completes the measurements. `served` is when all tablets were served or the drill gave up.
+    async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredDeath, Failure> {
+        self.steps.close(served);
+        let committed = self.steps.committed().unwrap_or(served);
+        let (first, last) = match is_whole {
+            false => (served, served),
+            true => match self.reads.join_next().await {
+                Some(read) => read??,
+                None => (committed, committed),
+            },
+        };
+        let last = last.max(served);
+        let after = |at: Instant| at.duration_since(self.killed);
+        Ok(RecoveredDeath {
+            id: self.id,
+            killed: self.killed,
+            detect: self.steps.detected().map_or(Duration::ZERO, after),
+            first_read: after(first),
+            recover: after(committed),
+            served: after(served),
+            unavailable: after(last),
+            parts: self.steps.parts(self.killed, last),
+        })
+    }
+
+    /// Completes the measurements for a backup, which had replicas but no tablets.
+    fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredDeath {
+        let part = |name, from, to| Part { name, from, to };
+        RecoveredDeath {
+            id: self.id,
+            killed: self.killed,
+            detect: detected.duration_since(self.killed),
+            first_read: Duration::ZERO,
+            recover: healed.duration_since(self.killed),
+            served: Duration::ZERO,
+            unavailable: Duration::ZERO,
+            parts: vec![
+                part("detect", self.killed, detected),
+                part("copy", detected, healed),
+            ],
+        }
+    }
+}
+
+/// Reads the probe keys of a killed server. Returns when the first and the last read succeeded.
+async fn read_again(
+    reach: ClusterAccess,
+    probes: Vec<String>,
+) -> Result<(Instant, Instant), Failure> {
+    let client = reach.connect().await?.with_deadline(PATIENCE);
+    let table = client.table(TABLE).await?;
+    let mut reads = JoinSet::new();
+    for probe in probes {
+        let table = table.clone();
+        reads.spawn(async move { table.read(&probe).await.map(|_| Instant::now()) });
+    }
+    let read = reads.join_all().await;
+    let read: Vec<Instant> = read.into_iter().collect::<Result<_, _>>()?;
+    let now = Instant::now();
+    let (first, last) = (read.iter().min(), read.iter().max());
+    Ok((*first.unwrap_or(&now), *last.unwrap_or(&now)))
+}

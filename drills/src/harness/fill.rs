@@ -1,0 +1,112 @@
+//! How full the masters are, and whether the survivors have room for a killed master's data.
+
+use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerState};
+use serde_json::{Value, json};
+
+/// Key hashes split a master's objects only roughly evenly. Data that fits into the survivors with
+/// this margin must be recovered.
+const MARGIN_PERCENT: u64 = 5;
+
+/// The id and the memory figures of each live master.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterMemory(Vec<(u64, MasterStats)>);
+
+impl ClusterMemory {
+    /// Takes the figures from the servers' latest heartbeats.
+    pub(crate) fn of(status: &ClusterStatus) -> Self {
+        let living = status.servers.iter();
+        let living = living.filter(|one| one.entry.state == ServerState::Up);
+        let reported = living.filter_map(|one| {
+            let stats = one.heartbeat.as_ref()?.master?;
+            Some((one.entry.server.0, stats))
+        });
+        Self(reported.collect())
+    }
+
+    /// Bytes to write until this share of all memory is used.
+    pub(crate) fn bytes_to(&self, share: f64) -> u64 {
+        let wanted = (self.sum(|one| one.memory) as f64 * share) as u64;
+        wanted.saturating_sub(self.sum(|one| one.used))
+    }
+
+    /// Bytes that are free.
+    pub(crate) fn room(&self) -> u64 {
+        self.sum(|one| one.room)
+    }
+
+    /// Whether the live data of the `dead` servers fits into the free memory of the others.
+    pub(crate) fn holds(&self, dead: &[u64]) -> bool {
+        let (mut needed, mut free) = (0, 0);
+        for (id, one) in &self.0 {
+            if dead.contains(id) {
+                needed += one.takes() + one.takes() * MARGIN_PERCENT / 100;
+            } else {
+                free += one.room;
+            }
+        }
+        needed <= free
+    }
+
+    /// The used share of the fullest master's memory.
+    pub(crate) fn fullest(&self) -> f64 {
+        let shares = self.0.iter().map(|(_, one)| share(one.used, one.memory));
+        shares.fold(0.0, f64::max)
+    }
+
+    /// The JSON form.
+    pub(crate) fn json(&self) -> Value {
+        let each = self.0.iter().map(|(id, one)| {
+            json!({ "server": id, "memory": one.memory, "used": one.used, "live": one.live })
+        });
+        each.collect()
+    }
+
+    fn sum(&self, of: impl Fn(&MasterStats) -> u64) -> u64 {
+        self.0.iter().map(|(_, one)| of(one)).sum()
+    }
+}
+
+/// The ratio, rounded to two decimals.
+fn share(part: u64, whole: u64) -> f64 {
+    (part as f64 / whole.max(1) as f64 * 100.0).round() / 100.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn memory(used_mib: u64) -> ClusterMemory {
+        let one = |id| {
+            let stats = MasterStats {
+                memory: 128 << 20,
+                used: used_mib << 20,
+                live: used_mib << 20,
+                room: (118 - used_mib) << 20,
+                ..<_>::default()
+            };
+            (id, stats)
+        };
+        ClusterMemory((1..=4).map(one).collect())
+    }
+
+    #[test]
+    fn one_of_four_fits_into_the_others_up_to_two_thirds() {
+        for (used, fits) in [
+            (38, true),
+            (77, true),
+            (84, true),
+            (92, false),
+            (103, false),
+        ] {
+            assert_eq!(memory(used).holds(&[2]), fits, "{used}");
+        }
+        assert!(!memory(64).holds(&[1, 2, 3]));
+    }
+
+    #[test]
+    fn what_is_missing_is_counted_over_all_masters() {
+        assert_eq!(memory(32).bytes_to(0.5), 128 << 20);
+        assert_eq!(memory(64).bytes_to(0.5), 0);
+        assert_eq!(memory(32).fullest(), 0.25);
+    }
+}

@@ -1,0 +1,81 @@
+//! Measures healing: the time in which masters replace the replicas of a crashed backup.
+
+use std::time::{Duration, Instant};
+
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use serde_json::{Value, json};
+
+use super::counts::ms;
+use super::samples::{Samples, percentile};
+
+/// Compares the workload's latency during healing with that from `calm` until the kill.
+pub(crate) fn latency_impact(
+    samples: &Samples,
+    (calm, killed): (Instant, Instant),
+    (from, to): (Instant, Instant),
+) -> Value {
+    let (healthy, healthy_p99) = latency(samples, calm, killed);
+    let (healing, healing_p99) = latency(samples, from, to);
+    let ratio = healing_p99.as_secs_f64() / healthy_p99.as_secs_f64().max(1e-9);
+    json!({
+        "ms": ms(to.duration_since(from)),
+        "healthy": healthy,
+        "healing": healing,
+        "p99_ratio": (ratio * 100.0).round() / 100.0,
+    })
+}
+
+/// Latency figures of the operations that ended in this interval, and their 99th percentile.
+fn latency(samples: &Samples, from: Instant, to: Instant) -> (Value, Duration) {
+    let ended = samples.between(from, to);
+    let mut sorted: Vec<Duration> = ended.iter().map(|one| one.took).collect();
+    sorted.sort_unstable();
+    let p99 = percentile(&sorted, 99);
+    let facts = json!({
+        "operations": sorted.len(),
+        "p50_ms": ms(percentile(&sorted, 50)),
+        "p99_ms": ms(p99),
+    });
+    (facts, p99)
+}
+
+/// The newest server list that any server has.
+pub(crate) fn newest_list(status: &ClusterStatus) -> u64 {
+    let lists = status.servers.iter();
+    let lists = lists.filter_map(|one| one.heartbeat.as_ref().map(|report| report.list.0));
+    lists.max().unwrap_or(0)
+}
+
+/// Counts segments that lack a copy. `None` until all live servers have a list newer than `known`.
+pub(crate) fn lacking(status: &ClusterStatus, known: u64) -> Option<u32> {
+    let living = status.servers.iter();
+    let mut living = living.filter(|one| one.entry.state == ServerState::Up);
+    living.try_fold(0, |sum, one| {
+        let report = one.heartbeat.as_ref()?;
+        let lacking = report.master.map_or(0, |master| master.under_replicated);
+        (report.list.0 > known).then_some(sum + lacking)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_felt_is_what_ended_in_each_span() {
+        let samples = Samples::default();
+        let calm = Instant::now();
+        (0..100).for_each(|_| samples.note(0, Duration::from_millis(2)));
+        let killed = Instant::now();
+        samples.note(0, Duration::from_secs(1));
+        let from = Instant::now();
+        (0..100).for_each(|_| samples.note(0, Duration::from_millis(3)));
+        let to = Instant::now();
+        let felt_then = latency_impact(&samples, (calm, killed), (from, to));
+        assert_eq!(felt_then["healthy"]["p99_ms"], 2.0);
+        assert_eq!(felt_then["healing"]["p99_ms"], 3.0);
+        assert_eq!(felt_then["p99_ratio"], 1.5);
+        let nothing = latency_impact(&samples, (to, to), (to, to));
+        assert_eq!(nothing["healing"]["operations"], 0);
+    }
+}

@@ -1,0 +1,23 @@
+//! What the drills share: the cluster, the checked workload, the faults and the report.
+
+pub(crate) mod background;
+pub(crate) mod common;
+pub(crate) mod counts;
+pub(crate) mod down;
+pub(crate) mod faults;
+pub(crate) mod fill;
+pub(crate) mod healing;
+pub(crate) mod ledger;
+pub(crate) mod metadata;
+pub(crate) mod picture;
+pub(crate) mod ports;
+pub(crate) mod puts;
+pub(crate) mod record;
+pub(crate) mod report;
+pub(crate) mod samples;
+pub(crate) mod stage;
+pub(crate) mod steps;
+pub(crate) mod timeline;
+pub(crate) mod values;
+pub(crate) mod workload;
+pub(crate) mod zombie;

@@ -1,0 +1,32 @@
+//! The events, intervals and samples that a picture shows.
+
+use std::time::Instant;
+
+use crate::harness::samples::LatencySample;
+
+/// An event on the timeline.
+#[derive(Clone, Debug)]
+pub(crate) struct Mark {
+    pub(crate) at: Instant,
+    pub(crate) name: String,
+}
+
+/// An interval on the timeline.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
+    pub(crate) from: Instant,
+    pub(crate) to: Instant,
+}
+
+/// What a picture shows.
+#[derive(Debug)]
+pub(crate) struct Scene<'a> {
+    pub(crate) title: &'a str,
+    pub(crate) marks: &'a [Mark],
+    pub(crate) parts: &'a [Part],
+    /// The samples within the picture's interval.
+    pub(crate) samples: &'a [LatencySample],
+    /// For each key group, whether its server was killed.
+    pub(crate) hurt: &'a [bool],
+}

@@ -1,0 +1,263 @@
+//! The findings of a drill as named values. Text and JSON output show the same values.
+
+use std::borrow::Borrow;
+
+use ramkeep_cli_support::columns::Columns;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::units::Size;
+use serde_json::{Map, Value, json};
+
+/// Facts that a table shows of each round.
+const OF_ROUNDS: [&str; 11] = [
+    "seed",
+    "victims",
+    "detect_ms",
+    "recover_ms",
+    "unavailable_ms",
+    "acknowledged_writes",
+    "lost_writes",
+    "stale_reads",
+    "wrong_values",
+    "failed_operations",
+    "passed",
+];
+/// Numbers with such a word in their name are bytes.
+const BYTES: [&str; 3] = ["bytes", "memory", "resident"];
+
+/// Names with values, in the order in which people read them.
+pub(crate) type Facts = Vec<(&'static str, Value)>;
+
+/// `facts! { kills: 3, restart_ms: ms(took) }`.
+macro_rules! facts {
+    ($($name:ident: $value:expr),* $(,)?) => {
+        vec![$((stringify!($name), serde_json::json!($value))),*]
+    };
+}
+pub(crate) use facts;
+
+/// What one drill found.
+#[derive(Clone, Debug)]
+pub(crate) struct Report {
+    pub(crate) drill: &'static str,
+    /// Facts that belong together.
+    lines: Vec<Facts>,
+    /// Names of the facts that must be 0.
+    checks: Vec<&'static str>,
+}
+
+impl Report {
+    /// An empty report for the drill with this name.
+    pub(crate) fn new(drill: &'static str) -> Self {
+        Self {
+            drill,
+            lines: Vec::new(),
+            checks: Vec::new(),
+        }
+    }
+
+    /// Adds facts that belong together: people read them on one line.
+    pub(crate) fn add(&mut self, facts: Facts) {
+        self.lines.push(facts);
+    }
+
+    /// Adds counts of violations. Any count other than 0 fails the drill.
+    pub(crate) fn check(&mut self, counts: Facts) {
+        self.checks.extend(counts.iter().map(|(name, _)| *name));
+        self.add(counts);
+    }
+
+    /// A fact, if it is known.
+    pub(crate) fn get(&self, name: &str) -> Option<&Value> {
+        let mut facts = self.lines.iter().flatten();
+        facts
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value)
+    }
+
+    /// A time in milliseconds; 0 if it is not known.
+    pub(crate) fn ms(&self, name: &str) -> f64 {
+        self.get(name).and_then(Value::as_f64).unwrap_or(0.0)
+    }
+
+    /// The checks that failed, with their counts.
+    fn failed_checks(&self) -> Vec<String> {
+        let found = self.checks.iter().filter_map(|name| {
+            let count = self.get(name)?;
+            (*count != 0).then(|| format!("{name} {count}"))
+        });
+        found.collect()
+    }
+
+    /// The JSON form.
+    pub(crate) fn json(&self) -> Map<String, Value> {
+        let mut json = Map::new();
+        json.insert("drill".to_owned(), self.drill.into());
+        let facts = self.lines.iter().flatten();
+        json.extend(facts.map(|(name, value)| ((*name).to_owned(), value.clone())));
+        if self.get("skipped").is_none() {
+            json.insert("passed".to_owned(), self.failed_checks().is_empty().into());
+        }
+        json
+    }
+
+    /// The text form.
+    pub(crate) fn text(&self) -> String {
+        let text: String = self.lines.iter().map(|facts| line(facts) + "\n").collect();
+        let word = match (self.get("skipped"), self.failed_checks().is_empty()) {
+            (Some(_), _) => "skipped",
+            (None, true) => "passed",
+            (None, false) => "FAILED",
+        };
+        text + self.drill + ": " + word
+    }
+
+    /// Prints the report. Returns a failure if a check failed.
+    pub(crate) fn end(&self, table: &str, output: Printer) -> Result<(), Failure> {
+        output.line(table.to_owned() + &self.text(), &Value::Object(self.json()))?;
+        let found = self.failed_checks();
+        if found.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(format_args!(
+            "the drill failed these checks: {}",
+            found.join(", ")
+        )))
+    }
+
+    /// Combines rounds: sums of counts, maxima of times, and the other facts of the round with the
+    /// longest outage. Also returns a table if there are several rounds.
+    pub(crate) fn of_rounds(seed: u64, rounds: &[Self]) -> (Self, String) {
+        let outage = |round: &&Self| round.ms("unavailable_ms");
+        let worst = rounds.iter().max_by(|a, b| outage(a).total_cmp(&outage(b)));
+        let mut all = worst.cloned().unwrap_or(Self::new("none"));
+        for (name, value) in all.lines.iter_mut().flatten() {
+            let values = || rounds.iter().filter_map(|round| round.get(name));
+            if let Some(sum) = values().map(Value::as_u64).sum::<Option<u64>>() {
+                *value = sum.into();
+            } else if name.ends_with("_ms") && value.is_f64() {
+                let longest = values().filter_map(Value::as_f64).fold(0.0, f64::max);
+                *value = longest.into();
+            }
+        }
+        let each = rounds.iter().zip(seed..).map(|(round, seed)| {
+            let mut json = round.json();
+            json.insert("seed".to_owned(), seed.into());
+            Value::Object(json)
+        });
+        let each: Vec<Value> = each.collect();
+        let passed = each.iter().filter(|one| one["passed"] == true).count();
+        let median = |name| {
+            let mut all: Vec<f64> = rounds.iter().map(|round| round.ms(name)).collect();
+            all.sort_unstable_by(f64::total_cmp);
+            all.get(all.len() / 2).copied()
+        };
+        let table = match rounds {
+            [_] => String::new(),
+            _ => table(&each, OF_ROUNDS),
+        };
+        all.add(facts! {
+            seed: seed,
+            rounds: rounds.len(),
+            rounds_passed: passed,
+            median_ms: json!({
+                "detect": median("detect_ms"),
+                "recover": median("recover_ms"),
+                "unavailable": median("unavailable_ms"),
+            }),
+            each: each,
+        });
+        (all, table)
+    }
+}
+
+/// Facts on one line, for people.
+pub(crate) fn line(facts: &Facts) -> String {
+    let told = facts.iter().filter_map(|(name, value)| told(name, value));
+    told.collect::<Vec<_>>().join(", ")
+}
+
+/// `first_read_ms` with 809.0 is "first read 809 ms". Lists of objects are for programs alone.
+fn told(name: &str, value: &Value) -> Option<String> {
+    let (name, unit) = match name.strip_suffix("_ms") {
+        Some(name) => (name, " ms"),
+        None => (name, ""),
+    };
+    let value = match value {
+        Value::Null => return None,
+        Value::Array(all) if all.iter().any(Value::is_object) => return None,
+        Value::Object(inner) => {
+            let inner = inner.iter().filter_map(|(name, value)| told(name, value));
+            format!("({})", inner.collect::<Vec<_>>().join(", "))
+        }
+        value => shown(name, value),
+    };
+    Some(format!("{} {value}{unit}", name.replace('_', " ")))
+}
+
+fn shown(name: &str, value: &Value) -> String {
+    match (value.as_u64(), value) {
+        (Some(bytes), _) if BYTES.iter().any(|word| name.contains(word)) => Size(bytes).to_string(),
+        (None, Value::Number(number)) => number.as_f64().unwrap_or_default().to_string(),
+        (_, Value::String(text)) => text.clone(),
+        _ => value.to_string(),
+    }
+}
+
+/// These facts of several reports, a line each.
+pub(crate) fn table<const N: usize>(reports: &[impl Borrow<Value>], names: [&str; N]) -> String {
+    let headings = names.map(|name| format!(">{}", name.replace('_', " ")));
+    let mut columns = Columns::new(headings.each_ref().map(String::as_str));
+    for report in reports {
+        let report = report.borrow();
+        columns.row(names.map(|name| shown(name, &report[name])));
+    }
+    columns.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn round(unavailable_ms: f64, lost_writes: u64) -> Report {
+        let mut report = Report::new("crash");
+        report.add(facts! { victims: [7], unavailable_ms: unavailable_ms, bytes: 1 << 20 });
+        report.check(facts! { lost_writes: lost_writes, stale_reads: 0 });
+        report
+    }
+
+    #[test]
+    fn one_finding_spoils_a_drill() {
+        assert!(round(1.0, 0).failed_checks().is_empty());
+        assert_eq!(round(1.0, 0).json()["passed"], true);
+        assert_eq!(round(1.0, 2).failed_checks(), ["lost_writes 2"]);
+        assert_eq!(round(1.0, 2).json()["passed"], false);
+    }
+
+    #[test]
+    fn rounds_are_sums_of_counts_and_the_longest_of_times() {
+        let rounds = [round(100.0, 0), round(300.0, 1), round(200.0, 0)];
+        let (all, table) = Report::of_rounds(5, &rounds);
+        let json = all.json();
+        assert_eq!(
+            (&json["lost_writes"], &json["seed"]),
+            (&1.into(), &5.into())
+        );
+        assert_eq!(json["unavailable_ms"], 300.0);
+        assert_eq!(json["median_ms"]["unavailable"], 200.0);
+        assert_eq!(
+            (&json["rounds"], &json["rounds_passed"]),
+            (&3.into(), &2.into())
+        );
+        assert_eq!(json["each"][1]["passed"], false);
+        assert_eq!(json["each"][2]["seed"], 7);
+        assert_eq!(table.lines().count(), 4);
+    }
+
+    #[test]
+    fn people_read_what_programs_do() {
+        let text = round(809.0, 0).text();
+        let wanted = "victims [7], unavailable 809 ms, bytes 1MiB\nlost writes 0, stale reads 0\ncrash: passed";
+        assert_eq!(text, wanted);
+    }
+}

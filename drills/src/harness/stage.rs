@@ -1,0 +1,191 @@
+//! What all drills have in common: a cluster, a workload that checks every answer, and a report.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::cluster::args::UpArgs;
+use ramkeep_cli_support::cluster::plan::{Host, plan_cluster};
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::global::Global;
+use ramkeep_cli_support::units::Size;
+use ramkeep_cluster::Cluster;
+
+use super::common::Common;
+use super::counts::{Tally, ms};
+use super::down::Down;
+use super::picture;
+use super::ports::free_ports;
+use super::report::{Report, facts};
+use super::timeline::Timeline;
+use super::workload::{
+    ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
+};
+
+/// Bytes of log that loaded data takes at most for each of its bytes, with keys and headers.
+const LOAD_TAKES: u64 = 2;
+/// Bytes of log that the workload writes to one master in a second, at most.
+const WRITES_PER_SECOND: u64 = 256 << 10;
+/// Minimum memory of a master.
+pub(crate) const LEAST_MEMORY: u64 = 128 << 20;
+
+/// One round of a drill.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Round<'a> {
+    pub(crate) global: &'a Global,
+    pub(crate) timeline: Timeline,
+    /// The seed of the drill's random choices.
+    pub(crate) seed: u64,
+}
+
+/// What a drill needs before it breaks anything.
+#[derive(Debug)]
+pub(crate) struct DrillSetup {
+    pub(crate) cluster: UpArgs,
+    pub(crate) data: DataSet,
+    /// How long an operation may wait.
+    deadline: Duration,
+    /// The last process is ended before data is loaded, to join later.
+    pub(crate) sets_one_aside: bool,
+    /// The binary that the processes begin with. `None` for that of the drill.
+    pub(crate) program: Option<PathBuf>,
+    /// Where the processes run; without any, on loopback.
+    pub(crate) hosts: Vec<Host>,
+    /// The namespace and the credentials of the clients.
+    pub(crate) clients: ClusterAccess,
+    svg: Option<PathBuf>,
+}
+
+impl Common {
+    /// A setup in which each master has memory for `seconds` of writes, and for `taken_over` bytes
+    /// from crashed masters. `taken_over` is 0 if no master is killed.
+    pub(crate) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
+        if self.coordinators < 3 {
+            return Err(Failure::usage(
+                "--coordinators: a drill needs 3 or 5, so that one can be lost",
+            ));
+        }
+        let loaded = self.size.0 * LOAD_TAKES / u64::from(self.servers.max(1));
+        let usual = LEAST_MEMORY + loaded + seconds * WRITES_PER_SECOND + taken_over;
+        Ok(DrillSetup {
+            cluster: UpArgs {
+                coordinators: self.coordinators,
+                servers: self.servers,
+                replicas: self.replicas,
+                memory: self.memory.unwrap_or(Size(usual)),
+                prefault: self.prefault,
+                suspect_after: self.suspect_after,
+                ..UpArgs::default()
+            },
+            data: DataSet::of(self.size.0),
+            deadline: match taken_over {
+                0 => DEFAULT_DEADLINE,
+                _ => RECOVERY_DEADLINE,
+            },
+            sets_one_aside: false,
+            program: None,
+            hosts: Vec::new(),
+            clients: ClusterAccess::default(),
+            svg: self.svg.clone(),
+        })
+    }
+}
+
+/// A drill under way.
+pub(crate) struct Stage {
+    pub(crate) cluster: Cluster,
+    pub(crate) workload: VerifiedWorkload,
+    pub(crate) timeline: Timeline,
+    pub(crate) random: SplitMix,
+    pub(crate) report: Report,
+    /// The tablets that are down after the last fault.
+    pub(crate) down: Down,
+    /// How clients reach the cluster.
+    pub(crate) reach: ClusterAccess,
+    svg: Option<PathBuf>,
+}
+
+impl Stage {
+    /// Starts the cluster, loads the data, and lets the workload run.
+    pub(crate) async fn begin(
+        drill: &'static str,
+        round: Round<'_>,
+
+        mut setup: DrillSetup,
+    ) -> Result<Self, Failure> {
+        let timeline = round.timeline;
+        setup.cluster.port = free_ports()?;
+        let mut plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        for planned in plan.coordinators.iter_mut().chain(&mut plan.servers) {
+            planned.program.clone_from(&setup.program);
+        }
+        let mut cluster = Cluster::start(plan, |_| {}).await?;
+        if setup.sets_one_aside {
+            cluster.set_aside_last().await?;
+        }
+        timeline.tell("cluster ready");
+        let reach = ClusterAccess {
+            addresses: cluster.addresses.clone(),
+            ..setup.clients
+        };
+        let workload = VerifiedWorkload::start(&reach, &setup.data, setup.deadline).await?;
+        let bytes = workload.shared.bytes;
+        timeline.tell(format_args!("{} loaded, workload runs", Size(bytes)));
+        let mut report = Report::new(drill);
+        report.add(facts! { objects: workload.shared.objects(), bytes: bytes });
+        Ok(Self {
+            cluster,
+            workload,
+            timeline,
+            random: SplitMix(round.seed),
+            report,
+            down: Down::default(),
+            reach,
+            svg: setup.svg,
+        })
+    }
+
+    /// Stops the workload, reads back every served key, and returns the tally of all keys.
+    pub(crate) async fn read_back(&mut self) -> Result<Tally, Failure> {
+        if self.svg.is_some() {
+            // The picture also shows some time after the last event.
+            tokio::time::sleep(picture::AFTER).await;
+        }
+        self.workload.finish().await?;
+        if !self.down.is_empty() {
+            let client = self.reach.connect().await?;
+            self.down.locate(&client.tablet_map().await?);
+        }
+        let shared = &self.workload.shared;
+        let read = read_back(&self.reach, shared, &self.down).await?;
+        self.timeline.tell(format_args!("{read} objects read back"));
+        Ok(shared.tally(|_| true))
+    }
+
+    /// Reads back all keys and completes the report, in a drill that excuses no failure.
+    pub(crate) async fn finish(mut self) -> Result<Report, Failure> {
+        let tally = self.read_back().await?;
+        self.end(tally)
+    }
+
+    /// The report, with what the workload found.
+    pub(crate) fn end(mut self, tally: Tally) -> Result<Report, Failure> {
+        tally.report(&mut self.report);
+        if self.report.get("unavailable_ms").is_none() {
+            let slowest = tally.slowest_read.max(tally.slowest_write);
+            self.report.add(facts! { unavailable_ms: ms(slowest) });
+        }
+        if self.report.get("tablets_unserved").is_none() {
+            let unserved = self.down.count();
+            self.report.check(facts! { tablets_unserved: unserved });
+        }
+        if let Some(path) = &self.svg {
+            let what = (self.report.drill, self.report.ms("unavailable_ms"));
+            let gone = &self.cluster.gone;
+            let hurt = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
+            self.timeline
+                .draw(path, what, &self.workload.shared, hurt)?;
+        }
+        Ok(self.report)
+    }
+}

@@ -1,0 +1,109 @@
+//! Prints a drill's events as they happen (except with `--json`), and draws them at the end.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::output::Printer;
+use serde_json::Value;
+
+use super::counts::ms;
+use super::picture::{self, Mark, Part, Scene};
+use super::workload::{KeyGroup, WorkloadState};
+
+/// The events of a drill since its start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeline {
+    start: Instant,
+    output: Printer,
+    /// Lives as long as the process.
+    story: &'static Mutex<Story>,
+}
+
+/// What a picture is to show.
+#[derive(Debug, Default)]
+struct Story {
+    marks: Vec<Mark>,
+    parts: Vec<Part>,
+    /// The longest outage that was drawn.
+    drawn_ms: Option<f64>,
+}
+
+impl Timeline {
+    /// A timeline that starts now.
+    pub(crate) fn new(output: Printer) -> Self {
+        Self {
+            start: Instant::now(),
+            output,
+            story: Box::leak(Box::default()),
+        }
+    }
+
+    /// Prints a line with the time since the start.
+    pub(crate) fn tell(self, what: impl Display) {
+        if !self.output.is_json() {
+            let at = self.start.elapsed().as_secs_f64();
+            // The drill continues when standard output is closed.
+            let _ = self
+                .output
+                .line(format!("{at:8.3} s  {what}"), &Value::Null);
+        }
+    }
+
+    /// Records and prints an event, with the time since the first event. The text before a colon is
+    /// its label in the picture.
+    pub(crate) fn note(self, at: Instant, what: impl Display) {
+        let what = what.to_string();
+        let name = what.split(':').next().unwrap_or_default().to_owned();
+        let mut story = self.story.lock();
+        story.marks.push(Mark { at, name });
+        let after = at.duration_since(story.marks[0].at);
+        drop(story);
+        self.tell(format_args!("{:8.1} ms  {what}", ms(after)));
+    }
+
+    /// Adds an interval to the picture.
+    pub(crate) fn part(self, part: Part) {
+        self.story.lock().parts.push(part);
+    }
+
+    /// Removes all earlier events and intervals from the picture.
+    pub(crate) fn begin_picture(self) {
+        let mut story = self.story.lock();
+        story.marks.clear();
+        story.parts.clear();
+    }
+
+    /// Draws the picture, unless an earlier round drew a longer outage. `hurt` selects the key
+    /// groups of killed servers.
+    pub(crate) fn draw(
+        self,
+        path: &Path,
+        (drill, outage_ms): (&str, f64),
+        shared: &WorkloadState,
+        hurt: impl Fn(&KeyGroup) -> bool,
+    ) -> Result<(), Failure> {
+        let mut story = self.story.lock();
+        if story.drawn_ms.is_some_and(|drawn| drawn >= outage_ms) {
+            return Ok(());
+        }
+        story.drawn_ms = Some(outage_ms);
+        let first = story.marks.first().map_or("", |mark| &mark.name);
+        let span = picture::span(&story.marks);
+        let samples = span.map(|(from, to)| shared.samples.between(from, to));
+        let hurt: Vec<bool> = shared.groups.iter().map(hurt).collect();
+        let scene = Scene {
+            title: &format!("{drill}: {first}"),
+            marks: &story.marks,
+            parts: &story.parts,
+            samples: &samples.unwrap_or_default(),
+            hurt: &hurt,
+        };
+        picture::save(&scene, path)?;
+        drop(story);
+        self.tell(format_args!("picture: {}", path.display()));
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! How a drill's clients connect to its cluster, and their deadlines.
+
+use std::time::Duration;
+
+use ramkeep_cli_support::credentials::CredentialArgs;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_client::Client;
+use ramkeep_cluster::Namespace;
+use ramkeep_cluster::watch::PATIENCE;
+
+/// The table of the workload.
+pub(crate) const TABLE: &str = "drill";
+/// Deadline of an operation in drills that kill no master.
+pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
+/// Deadline of an operation during loading. Creating many tables is slow.
+pub(super) const LOAD_DEADLINE: Duration = Duration::from_secs(60);
+/// How long an operation may wait for its tablet to be recovered.
+pub(crate) const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
+
+/// How clients reach a cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterAccess {
+    /// The addresses of the coordinators.
+    pub(crate) addresses: Vec<String>,
+    /// The clients' credentials.
+    pub(crate) credentials: CredentialArgs,
+    /// The workload's network namespace. `None` for that of the drill.
+    pub(crate) namespace: Option<Namespace>,
+}
+
+impl ClusterAccess {
+    /// Moves this thread into the clients' namespace, and connects.
+    pub(crate) async fn enter_and_connect(&self) -> Result<Client, Failure> {
+        if let Some(namespace) = &self.namespace {
+            namespace.enter()?;
+        }
+        self.connect().await
+    }
+
+    /// A client of the cluster.
+    pub(crate) async fn connect(&self) -> Result<Client, Failure> {
+        let builder = Client::builder().coordinators(self.addresses.clone());
+        // There may be no leader for a while.
+        let builder = self.credentials.give(builder).deadline(PATIENCE);
+        Ok(builder.connect().await?.with_deadline(DEFAULT_DEADLINE))
+    }
+}

@@ -1,0 +1,159 @@
+//! Loads the objects, and groups their keys by owner.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::failure::Failure;
+use ramkeep_client::{Client, Table, Version};
+use ramkeep_wire::KeyHasher;
+use ramkeep_wire::coordinator::{MappedTable, Tablet};
+
+use super::spread::Spread;
+use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
+use crate::harness::counts::Counts;
+use crate::harness::fill::ClusterMemory;
+use crate::harness::record::TrackedObject;
+use crate::harness::values::{key, length, mean, value};
+
+/// Loading tasks side by side.
+const LOADERS: u64 = 4;
+/// Keys of a server that show when it is served again.
+const PROBES: usize = 8;
+/// Minimum bytes of values in one step of filling the memory.
+const LEAST_PART: u64 = 1 << 20;
+/// Bytes that an object takes beside its value, its place in the index included.
+const BESIDE_VALUE: f64 = 50.0;
+/// Time after which every server has reported its memory use.
+const REPORTED: Duration = Duration::from_millis(250);
+
+/// Loads a data set into its tables.
+#[derive(Clone)]
+pub(super) struct Loader {
+    pub(super) client: Client,
+    pub(super) spread: Spread,
+    pub(super) tables: Vec<Table>,
+    pub(super) data: DataSet,
+}
+
+type LoadedData = Vec<(TrackedObject, Version)>;
+
+impl Loader {
+    /// Loads as much as is wanted.
+    pub(super) async fn load(&self) -> Result<LoadedData, Failure> {
+        match self.data.amount {
+            Amount::Bytes(bytes) => {
+                let objects = self.data.objects(bytes);
+                self.load_side_by_side(0..objects).await
+            }
+            Amount::Fill(share) => self.fill(share).await,
+            Amount::Room(share) => {
+                tokio::time::sleep(REPORTED).await;
+                let room = ClusterMemory::of(&self.client.status().await?).room() as f64;
+                let objects = room * share / (mean(&self.data.sizes) + BESIDE_VALUE);
+                self.load_side_by_side(0..objects as u64).await
+            }
+        }
+    }
+
+    /// Loads until this share of memory is used. Each step loads half of the missing bytes.
+    async fn fill(&self, share: f64) -> Result<LoadedData, Failure> {
+        let mut loaded = Vec::new();
+        loop {
+            tokio::time::sleep(REPORTED).await;
+            let status = self.client.status().await?;
+            let missing = ClusterMemory::of(&status).bytes_to(share);
+            if missing == 0 {
+                return Ok(loaded);
+            }
+            let first = loaded.len() as u64;
+            let objects = self.data.objects((missing / 2).max(LEAST_PART));
+            let numbers = first..first + objects;
+            let more = self.load_side_by_side(numbers).await;
+            let what = format_args!("loading to {share} of memory");
+            loaded.extend(more.map_err(|failure| failure.within(what))?);
+        }
+    }
+
+    async fn load_side_by_side(&self, numbers: Range<u64>) -> Result<LoadedData, Failure> {
+        let part = (numbers.end - numbers.start).div_ceil(LOADERS).max(1);
+        let mut loaders = Vec::new();
+        for first in numbers.clone().step_by(part as usize) {
+            let numbers = first..(first + part).min(numbers.end);
+            loaders.push(tokio::spawn(self.clone().load_part(numbers)));
+        }
+        let mut loaded = Vec::new();
+        for loader in loaders {
+            loaded.extend(loader.await??);
+        }
+        Ok(loaded)
+    }
+
+    async fn load_part(self, numbers: Range<u64>) -> Result<LoadedData, Failure> {
+        let mut loaded = Vec::new();
+        let mut random = SplitMix(numbers.start);
+        let numbers: Vec<u64> = numbers.collect();
+        for (place, batch) in self.spread.parts(&numbers, BATCH) {
+            let table = &self.tables[place];
+            let mut items = Vec::with_capacity(batch.len());
+            for number in batch {
+                let len = length(&self.data.sizes, &mut random);
+                items.push((key(*number), value(table.id(), *number, 1, len)));
+            }
+            for written in table.multi_write(&items).await {
+                let record = TrackedObject::default();
+                record.acknowledge(record.begin());
+                loaded.push((record, written?));
+            }
+        }
+        Ok(loaded)
+    }
+}
+
+/// The keys by owner.
+pub(super) fn groups(
+    map: &[MappedTable],
+    hasher: &KeyHasher,
+    spread: &Spread,
+    objects: u64,
+) -> Result<Vec<KeyGroup>, Failure> {
+    let tablets = |id| {
+        let found = map.binary_search_by_key(&id, |one| one.table);
+        found.map_or(&[][..], |at| &map[at].tablets[..])
+    };
+    let tablets: Vec<&[Tablet]> = spread.ids().iter().map(|id| tablets(*id)).collect();
+    let owner = |place: usize, key: &str| {
+        let hash = hasher.hash(spread.ids()[place], key.as_bytes());
+        let mut found = tablets[place].iter();
+        let tablet = found.find(|tablet| (tablet.first..=tablet.last).contains(&hash));
+        tablet.map(|tablet| tablet.owner)
+    };
+    let mut groups: Vec<KeyGroup> = Vec::new();
+    for number in 0..objects {
+        let owner = owner(spread.place(number), &key(number))
+            .ok_or_else(|| Failure::new("a key of the drill belongs to no tablet"))?;
+        match groups.iter_mut().find(|group| group.owner == owner) {
+            Some(group) => group.keys.push(number),
+            None => groups.push(KeyGroup {
+                owner,
+                keys: vec![number],
+                probes: Vec::new(),
+                counters: Vec::new(),
+                counts: Counts::default(),
+                done: Default::default(),
+            }),
+        }
+    }
+    for group in &mut groups {
+        let own = |prefix: &'static str| {
+            let names = (0u64..).map(move |number| format!("{prefix} {number}"));
+            names.filter(|name| owner(0, name) == Some(group.owner))
+        };
+        let counters = own("counter").take(TASKS_PER_SERVER as usize);
+        group.counters = counters
+            .map(|name| (name, TrackedObject::default()))
+            .collect();
+        group.probes = own("probe").take(PROBES).collect();
+    }
+    Ok(groups)
+}

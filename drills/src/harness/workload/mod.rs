@@ -1,0 +1,94 @@
+//! The verified workload: writers and readers that know what must be found.
+//!
+//! # Invariants
+//! 1. Keys are grouped by their first owner, so the effects of a fault are counted per server.
+//! 2. A key is not written again after a write with an unknown outcome: a late write would look
+//!    like a lost write.
+//! 3. Writes, removals, conditional writes, increments and reads continue until the drill ends
+//!    them.
+
+mod access;
+mod check;
+mod load;
+mod spread;
+mod state;
+mod tasks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_cli_support::failure::Failure;
+
+use super::background::{Background, until};
+use super::samples::Samples;
+use super::values::mean;
+use access::LOAD_DEADLINE;
+pub(crate) use access::{ClusterAccess, DEFAULT_DEADLINE, RECOVERY_DEADLINE, TABLE};
+pub(crate) use check::read_back;
+use load::Loader;
+use spread::Spread;
+use state::PACE;
+pub(crate) use state::{Amount, DataSet, KeyGroup, WorkloadState};
+
+/// This many operations on one server count as progress.
+const SOME: u64 = 20;
+
+/// The running workload.
+#[derive(Debug)]
+pub(crate) struct VerifiedWorkload {
+    /// The state that the tasks share.
+    pub(crate) shared: Arc<WorkloadState>,
+    background: Background<()>,
+}
+
+impl VerifiedWorkload {
+    /// Loads `data` and begins, with operations that wait up to `deadline`.
+    pub(crate) async fn start(
+        reach: &ClusterAccess,
+        data: &DataSet,
+        deadline: Duration,
+    ) -> Result<Self, Failure> {
+        let client = reach.connect().await?.with_deadline(LOAD_DEADLINE);
+        let (spread, tables) = Spread::make(reach, &client, data.tables).await?;
+        let loader = Loader {
+            client: client.clone(),
+            spread: spread.clone(),
+            tables,
+            data: data.clone(),
+        };
+        let records = loader.load().await?;
+        let objects = records.len() as u64;
+        let map = client.tablet_map().await?;
+        let groups = load::groups(&map, &client.key_hasher(), &spread, objects)?;
+        let shared = Arc::new(WorkloadState {
+            spread,
+            bytes: match data.amount {
+                Amount::Bytes(bytes) => bytes,
+                Amount::Fill(_) | Amount::Room(_) => (objects as f64 * mean(&data.sizes)) as u64,
+            },
+            data: data.clone(),
+            records,
+            groups,
+            samples: Samples::default(),
+        });
+        let (reach, running) = (reach.clone(), shared.clone());
+        let background = Background::start(move |stop| tasks::run(reach, running, deadline, stop));
+        let workload = Self { shared, background };
+        workload.progress(|_| true).await?;
+        Ok(workload)
+    }
+
+    /// Waits until each wanted group has completed more operations.
+    pub(crate) async fn progress(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Result<(), Failure> {
+        let done = |group: &KeyGroup| group.counts.tally().operations;
+        let groups = self.shared.groups.iter().filter(|group| wanted(group));
+        let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
+        let is_done = || before.iter().all(|(one, count)| done(one) >= count + SOME);
+        until("progress of the workload", PACE, is_done).await
+    }
+
+    /// Stops the workload.
+    pub(crate) async fn finish(&mut self) -> Result<(), Failure> {
+        self.background.finish().await
+    }
+}

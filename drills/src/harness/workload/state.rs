@@ -1,0 +1,127 @@
+//! The data of the workload, and the state that its tasks share.
+
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use ramkeep_client::{TableId, Version};
+use ramkeep_wire::ServerId;
+
+use super::spread::Spread;
+use crate::harness::counts::{Counts, Tally};
+use crate::harness::record::TrackedObject;
+use crate::harness::samples::Samples;
+use crate::harness::values::mean;
+
+/// Bytes of a loaded value.
+pub(crate) const LOADED_VALUE: usize = 1_000;
+/// Objects in one batch.
+pub(super) const BATCH: usize = 64;
+/// Writers of each server's keys, and as many readers.
+pub(super) const TASKS_PER_SERVER: u64 = 2;
+/// Pause between two operations of one task. The machine is shared with the cluster.
+pub(super) const PACE: Duration = Duration::from_millis(3);
+
+/// What is loaded before the workload begins.
+#[derive(Clone, Debug)]
+pub(crate) struct DataSet {
+    /// How much.
+    pub(crate) amount: Amount,
+    /// Bytes of each value, each doubling as likely as any other.
+    pub(crate) sizes: RangeInclusive<usize>,
+    /// The number of tables. Half of the data is in the first, half in every tenth of the others.
+    pub(crate) tables: u32,
+    /// Whether writers overwrite batches of objects as fast as they can.
+    pub(crate) churns: bool,
+}
+
+/// How much is loaded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Amount {
+    /// Bytes of values.
+    Bytes(u64),
+    /// Until this share of the masters' memory is used.
+    Fill(f64),
+    /// Enough objects to fill this share of the room for objects.
+    Room(f64),
+}
+
+impl DataSet {
+    /// This many bytes in one table.
+    pub(crate) fn of(bytes: u64) -> Self {
+        Self {
+            amount: Amount::Bytes(bytes),
+            sizes: LOADED_VALUE..=LOADED_VALUE,
+            tables: 1,
+            churns: false,
+        }
+    }
+
+    /// The number of objects whose values add up to `bytes`.
+    pub(super) fn objects(&self, bytes: u64) -> u64 {
+        (bytes as f64 / mean(&self.sizes)).max(1.0) as u64
+    }
+}
+
+/// The keys that one server owned at the start, and what was found about them.
+#[derive(Debug)]
+pub(crate) struct KeyGroup {
+    /// The server.
+    pub(crate) owner: ServerId,
+    /// Numbers of its objects.
+    pub(crate) keys: Vec<u64>,
+    /// Keys that the workload does not use. Reading them shows when the tablets are served again.
+    pub(crate) probes: Vec<String>,
+    /// Its counters, one for each writer.
+    pub(super) counters: Vec<(String, TrackedObject)>,
+    /// Operations and findings on these keys.
+    pub(crate) counts: Counts,
+    /// Completed operations per task.
+    pub(super) done: [AtomicU64; 2 * TASKS_PER_SERVER as usize],
+}
+
+impl KeyGroup {
+    /// Completed operations per task.
+    pub(crate) fn done(&self) -> Vec<u64> {
+        self.done.iter().map(|count| count.load(Relaxed)).collect()
+    }
+}
+
+/// What all tasks share.
+#[derive(Debug)]
+pub(crate) struct WorkloadState {
+    pub(super) spread: Spread,
+    pub(super) data: DataSet,
+    /// Bytes of loaded values.
+    pub(crate) bytes: u64,
+    pub(super) records: Vec<(TrackedObject, Version)>,
+    /// The keys, grouped by their first owner.
+    pub(crate) groups: Vec<KeyGroup>,
+    /// How long operations took, for the picture.
+    pub(crate) samples: Samples,
+}
+
+impl WorkloadState {
+    /// How many objects were loaded.
+    pub(crate) fn objects(&self) -> usize {
+        self.records.len()
+    }
+
+    /// The first table of the workload.
+    pub(crate) fn table(&self) -> TableId {
+        self.spread.ids()[0]
+    }
+
+    /// The group of that server's keys.
+    pub(crate) fn of(&self, owner: u64) -> Option<&KeyGroup> {
+        self.groups.iter().find(|group| group.owner.0 == owner)
+    }
+
+    /// The combined tally of the wanted groups.
+    pub(crate) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
+        let groups = self.groups.iter().filter(|group| wanted(group));
+        groups.fold(Tally::default(), |tally, group| {
+            tally.and(group.counts.tally())
+        })
+    }
+}

@@ -1,0 +1,142 @@
+//! `ramkeep drill`: breaks a cluster of real processes on purpose, under a workload that checks
+//! every answer.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
+//! A drill starts a cluster and a workload (`stage`), injects faults (`faults`), and adds its
+//! findings to a report (`report`).
+//!
+//! # Invariants
+//! 1. Times are measured and shown. They fail a drill only if a flag sets a limit.
+//! 2. Every key has one writer, so that what a read may return is known (`record`).
+//! 3. No process of a drill outlives it.
+//! 4. Each round has a new cluster, so rounds are independent. The round's seed determines the
+//!    drill's random choices.
+#![forbid(unsafe_code)]
+// These macros panic when their output fails. See `output` and `spool` in `ramkeep-cli-support`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
+mod drills;
+mod harness;
+
+use clap::Subcommand;
+use ramkeep_cli_support::failure::{Failure, FailureKind};
+use ramkeep_cli_support::global::Global;
+use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::runtime;
+use ramkeep_cli_support::signals::StopSignals;
+
+use crate::drills::{
+    all, churn, clients, cold, coordinator, corrupt, crash, cut, expiry, load, outage, pause,
+    rejoin, upgrade,
+};
+use crate::harness::report::Report;
+use crate::harness::stage::Round;
+use crate::harness::timeline::Timeline;
+
+/// What to break.
+#[derive(Clone, Debug, Subcommand)]
+pub enum DrillArgs {
+    /// Kill servers, and check that others recover their tablets without loss
+    Crash(crash::CrashArgs),
+    /// Damage a server's replicas, kill it, and check that recovery uses only intact ones
+    Corrupt(corrupt::CorruptArgs),
+    /// Kill all processes at once, and check the restart from frames and journals
+    Cold(cold::ColdArgs),
+    /// Kill the leading coordinator, again and again, while tables are made and dropped
+    Coordinator(coordinator::CoordinatorDrillArgs),
+    /// Stop a server beyond its lease, and wake it when it is fenced
+    Pause(pause::PauseArgs),
+    /// Kill all coordinators for a long time while clients read and write
+    Outage(outage::OutageArgs),
+    /// Erase a coordinator's disk, and check that it rejoins safely
+    Rejoin(rejoin::RejoinArgs),
+    /// Keep every core busy, and check that no live process is declared crashed
+    Load(load::LoadDrillArgs),
+    /// Overwrite, remove and drop for a long time while memory is nearly full
+    Churn(churn::ChurnArgs),
+    /// Keep thousands of clients connected while one server joins and another is recovered
+    Clients(clients::ClientsArgs),
+    /// Cut links between processes, and check that work resumes when the links heal
+    Cut(cut::CutArgs),
+    /// Kill servers while objects expire, and check that none returns and none goes early
+    Expiry(expiry::ExpiryDrillArgs),
+    /// Replace every process of an older release, go back, replace again, and finish the upgrade
+    Upgrade(upgrade::UpgradeDrillArgs),
+    /// Run the crash, corrupt and cold drills several times, and print one table
+    All(all::AllArgs),
+}
+
+/// Runs a drill to its end, or until a signal.
+pub fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
+    // On the main thread: children die with the thread that started them.
+    runtime::current_thread()?.block_on(async {
+        let mut signals = StopSignals::listen()?;
+        tokio::select! {
+            done = args.run(global) => done.map_err(not_passed),
+            () = signals.recv() => Err(FailureKind::NotPassed.saying("the drill was stopped")),
+        }
+    })
+}
+
+/// A drill that fails has not passed, whatever stopped it.
+fn not_passed(failure: Failure) -> Failure {
+    match failure {
+        Failure::Failed(_, message) => FailureKind::NotPassed.saying(message),
+        other => other,
+    }
+}
+
+impl DrillArgs {
+    async fn run(&self, global: &Global) -> Result<(), Failure> {
+        let output = Printer::new(global.json);
+        // A seed that a person can type.
+        let random = u64::from(getrandom::u32()?);
+        let mut round = Round {
+            global,
+            timeline: Timeline::new(output),
+            seed: random,
+        };
+        let (Self::Crash(crash::CrashArgs { rounds, .. })
+        | Self::Corrupt(corrupt::CorruptArgs { rounds, .. })) = self
+        else {
+            return self.round(round).await?.end("", output);
+        };
+        let (count, first) = (rounds.rounds, rounds.seed.map_or(random, u64::from));
+        let mut reports = Vec::new();
+        for number in 1..=count {
+            let seed = first + u64::from(number) - 1;
+            round.seed = seed;
+            let what = format!("round {number} of {count}, seed {seed}");
+            round.timeline.tell(what);
+            let report = self.round(round).await.map_err(|failure| {
+                failure.within(format_args!("round {number}, which --seed {seed} repeats"))
+            })?;
+            if count > 1 {
+                round.timeline.tell(report.text());
+            }
+            reports.push(report);
+        }
+        let (report, table) = Report::of_rounds(first, &reports);
+        report.end(&table, output)
+    }
+
+    async fn round(&self, round: Round<'_>) -> Result<Report, Failure> {
+        match self {
+            Self::Crash(args) => args.run(round).await,
+            Self::Corrupt(args) => args.run(round).await,
+            Self::Cold(args) => args.run(round).await,
+            Self::Coordinator(args) => args.run(round).await,
+            Self::Pause(args) => args.run(round).await,
+            Self::Outage(args) => args.run(round).await,
+            Self::Rejoin(args) => args.run(round).await,
+            Self::Load(args) => args.run(round).await,
+            Self::Churn(args) => args.run(round).await,
+            Self::Clients(args) => args.run(round).await,
+            Self::Cut(args) => args.run(round).await,
+            Self::Expiry(args) => args.run(round).await,
+            Self::Upgrade(args) => args.run(round).await,
+            Self::All(args) => args.run(round).await,
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The operations of one client: chooses them, gives them to its session, and checks the results.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
+use ramkeep_client::{Error, Operation, Outcome, Reject, ScanPosition};
+use ramkeep_rpc::Link;
+use ramkeep_wire::Micros;
+
+use crate::driver::micros;
+use crate::keys::{KeyChooser, Random, key_text};
+use crate::pacing::StartSchedule;
+use crate::plan::BenchPlan;
+use crate::report::Measured;
+use crate::workload::BenchOp;
+
+/// Most objects that a scan of workload e takes; YCSB's.
+const MAX_SCAN: u64 = 100;
+
+/// What all clients of a run share.
+pub(crate) struct BenchState {
+    pub(crate) plan: BenchPlan,
+    pub(crate) stop: AtomicBool,
+    keys: KeyChooser,
+    /// The number of the last key. Each insert raises it.
+    newest: AtomicU64,
+    value: Vec<u8>,
+}
+
+impl BenchState {
+    pub(crate) fn new(plan: BenchPlan) -> Self {
+        Self {
+            stop: AtomicBool::new(false),
+            keys: KeyChooser::new(plan.workload.distribution, plan.keys),
+            newest: AtomicU64::new(plan.keys.saturating_sub(1)),
+            value: vec![b'v'; plan.value_size],
+            plan,
+        }
+    }
+}
+
+/// An operation of the workload. A scan and a read-modify-write take several requests.
+struct StartedOp {
+    action: BenchOp,
+    request: BenchRequest,
+    /// Its latency counts from this time.
+    intended: Duration,
+}
+
+enum BenchRequest {
+    /// Of the key with this number.
+    Read(u64),
+    Write(u64),
+    /// From this position, with so many objects still wanted.
+    Page(Box<(ScanPosition, usize)>),
+}
+
+/// The operations that one client has under way.
+pub(crate) struct ClientOperations {
+    shared: Arc<BenchState>,
+    random: Random,
+    /// The session does not have their next request yet, which ends at this deadline.
+    waiting: VecDeque<(StartedOp, Duration)>,
+    running: Vec<(CallId, OpId, StartedOp)>,
+}
+
+impl ClientOperations {
+    pub(crate) fn new(shared: Arc<BenchState>, client: u16) -> Self {
+        Self {
+            random: Random::new(shared.plan.seed.wrapping_add(u64::from(client) + 1)),
+            shared,
+            waiting: VecDeque::new(),
+            running: Vec::new(),
+        }
+    }
+
+    pub(crate) fn under_way(&self) -> usize {
+        self.waiting.len() + self.running.len()
+    }
+
+    /// When there is work even if no answer comes.
+    pub(crate) fn next_time(&self, schedule: &mut StartSchedule, now: Duration) -> Duration {
+        match self.waiting.front() {
+            Some((_, deadline)) => *deadline,
+            None if schedule.is_over(now) => Duration::MAX,
+            None if self.under_way() == self.shared.plan.depth => Duration::MAX,
+            None => schedule.next(now),
+        }
+    }
+
+    /// Takes the results that are there, and starts the operations that are due.
+    pub(crate) fn turn(
+        &mut self,
+        session: &mut ClientSession<Link>,
+        schedule: &mut StartSchedule,
+        measured: &mut Measured,
+        now: Duration,
+    ) {
+        let deadline = now.saturating_add(self.shared.plan.deadline);
+        for at in (0..self.running.len()).rev() {
+            if !session.is_over(self.running[at].0) {
+                continue;
+            }
+            let (call, id, op) = self.running.swap_remove(at);
+            match session
+                .take(id)
+                .and_then(|outcome| self.after(&op, outcome))
+            {
+                Ok(Some(request)) => self
+                    .waiting
+                    .push_back((StartedOp { request, ..op }, deadline)),
+                Ok(None) if op.intended < schedule.measured.start => {}
+                Ok(None) => {
+                    measured.done(op.action, now - op.intended, now > schedule.measured.end);
+                }
+                Err(error) => measured.failed(&error),
+            }
+            session.close(call);
+        }
+        if self.shared.stop.load(Relaxed) {
+            schedule.stop();
+        }
+        let ends = (micros(now), micros(deadline));
+        while self.running.len() < self.shared.plan.depth {
+            let (op, until) = match self.waiting.pop_front() {
+                Some(waiting) => waiting,
+                None => match schedule.start(now) {
+                    Some(intended) => (self.choose(session, intended), deadline),
+                    None => return,
+                },
+            };
+            let call = session.open(false);
+            let refusal = match self.begin(session, call, &op.request, ends) {
+                Ok(id) => {
+                    self.running.push((call, id, op));
+                    continue;
+                }
+                Err(refusal) => refusal,
+            };
+            match refusal {
+                NotStarted::Full if now < until => self.waiting.push_front((op, until)),
+                refusal => measured.failed(&refusal),
+            }
+            return session.close(call);
+        }
+    }
+
+    #[inline]
+    fn choose(&mut self, session: &ClientSession<Link>, intended: Duration) -> StartedOp {
+        let BenchState {
+            plan, keys, newest, ..
+        } = &*self.shared;
+        let action = plan.workload.next(&mut self.random);
+        let key = keys.choose(&mut self.random, newest.load(Relaxed));
+        let request = match action {
+            BenchOp::Read | BenchOp::ReadModifyWrite => BenchRequest::Read(key),
+            BenchOp::Update => BenchRequest::Write(key),
+            BenchOp::Insert => BenchRequest::Write(newest.fetch_add(1, Relaxed) + 1),
+            BenchOp::Scan => {
+                let hash = session.key_hasher().hash(plan.table, &key_text(key));
+                let wanted = 1 + self.random.below(MAX_SCAN) as usize;
+                BenchRequest::Page(Box::new((ScanPosition::sample(hash, hash.spot()), wanted)))
+            }
+        };
+        StartedOp {
+            action,
+            request,
+            intended,
+        }
+    }
+
+    #[inline]
+    fn begin(
+        &self,
+        session: &mut ClientSession<Link>,
+        call: CallId,
+        request: &BenchRequest,
+        (now, deadline): (Micros, Micros),
+    ) -> Result<OpId, NotStarted> {
+        let table = self.shared.plan.table;
+        let operation = match request {
+            BenchRequest::Read(key) => Operation::Read {
+                table,
+                key: &key_text(*key),
+            },
+            BenchRequest::Write(key) => Operation::Write {
+                table,
+                key: &key_text(*key),
+                value: &self.shared.value,
+                reject: Reject::never(),
+            },
+            BenchRequest::Page(page) => Operation::Scan {
+                table,
+                from: &page.0,
+            },
+        };
+        session.begin(now, call, operation, deadline)
+    }
+
+    /// Checks an outcome. Returns the operation's next request, if it has one.
+    #[inline]
+    fn after(&self, op: &StartedOp, outcome: Outcome) -> Result<Option<BenchRequest>, Error> {
+        let plan = &self.shared.plan;
+        let wrong = |what: &str| Err(Error::Protocol(what.to_owned()));
+        match (&op.request, outcome) {
+            // Only the initial keys must exist: another client may still be inserting a newer key.
+            (BenchRequest::Read(key), Outcome::Read(None)) if *key < plan.keys => {
+                wrong("a key is missing: was the table filled with as many --keys?")
+            }
+            (_, Outcome::Read(Some(object))) if object.value.len() != plan.value_size => {
+                wrong("a value has another size: was the table filled with this --value-size?")
+            }
+            (BenchRequest::Read(key), _) if op.action == BenchOp::ReadModifyWrite => {
+                Ok(Some(BenchRequest::Write(*key)))
+            }
+            (BenchRequest::Page(asked), Outcome::Page(page)) => {
+                let wanted = asked.1.saturating_sub(page.objects.len());
+                let next = page.next.filter(|_| wanted > 0);
+                Ok(next.map(|from| BenchRequest::Page(Box::new((from, wanted)))))
+            }
+            _ => Ok(None),
+        }
+    }
+}

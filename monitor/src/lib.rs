@@ -1,0 +1,14 @@
+//! A cluster's status for programs: as JSON, and as metrics for Prometheus.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
+//! The encoders do no IO and know nothing of the command line, so a server can use them too.
+#![forbid(unsafe_code)]
+
+pub mod figures;
+pub mod json;
+mod process;
+pub mod prometheus;
+pub mod recoveries;
+
+pub use process::Process;

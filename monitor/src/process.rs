@@ -1,0 +1,27 @@
+//! What one process of a cluster says about itself.
+
+use std::fmt;
+
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::report::ProcessReport;
+
+/// A coordinator or a server.
+#[derive(Clone, Debug)]
+pub struct Process {
+    /// `coordinator` or `server`.
+    pub role: &'static str,
+    /// The id among the processes of its role.
+    pub id: u64,
+    /// Where it listens.
+    pub address: String,
+    /// The newest version that it speaks. `None`: it did not answer in time.
+    pub version: Option<ProtocolVersion>,
+    /// `None`: it did not answer in time, or its version has no reports.
+    pub report: Option<ProcessReport>,
+}
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.role, self.id)
+    }
+}
