@@ -31,7 +31,7 @@ use self::cert::CertArgs;
 use self::config::ConfigArgs;
 use self::coordinator::CoordinatorArgs;
 use self::load::LoadArgs;
-use self::objects::{ExpireArgs, GetArgs, IncrArgs, KeyArgs, PutArgs, RmArgs};
+use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
 use self::scan::{ExportArgs, ScanArgs};
 use self::server::ServerArgs;
@@ -88,20 +88,8 @@ pub(crate) enum CliCommand {
     Revoke(ChangeArgs),
     /// Show the rights of clients, or block certificates
     User(UserArgs),
-    /// Set the value of a key
-    Put(PutArgs),
-    /// Show the value of a key
-    Get(GetArgs),
-    /// Remove a key
-    Rm(RmArgs),
-    /// Add to a counter and show it
-    Incr(IncrArgs),
-    /// Let a key expire after some time
-    Expire(ExpireArgs),
-    /// Keep a key from expiring
-    Persist(KeyArgs),
-    /// Show the seconds that a key still lives, or `none`
-    Ttl(KeyArgs),
+    #[command(flatten)]
+    Object(ObjectCommand),
     /// Show every object of a table
     Scan(ScanArgs),
     /// Load a file's rows into a table
@@ -142,13 +130,7 @@ impl CliCommand {
             Self::Grant(args) => block_on(args.run(true, output)),
             Self::Revoke(args) => block_on(args.run(false, output)),
             Self::User(args) => block_on(args.run(output)),
-            Self::Put(args) => block_on(objects::put(&args, output)),
-            Self::Get(args) => block_on(objects::get(&args, output)),
-            Self::Rm(args) => block_on(objects::rm(&args, output)),
-            Self::Incr(args) => block_on(objects::incr(&args, output)),
-            Self::Expire(args) => block_on(objects::expire(&args, output)),
-            Self::Persist(args) => block_on(objects::persist(&args, output)),
-            Self::Ttl(args) => block_on(objects::ttl(&args, output)),
+            Self::Object(command) => block_on(command.run(output)),
             Self::Scan(args) => block_on(scan::scan(&args, output)),
             Self::Load(args) => block_on(args.run(output)),
             Self::Export(args) => block_on(scan::export(&args, output)),

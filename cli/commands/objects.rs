@@ -1,11 +1,11 @@
-//! `put`, `get`, `rm`, `incr`, `expire`, `persist` and `ttl`: one object, one operation.
+//! The commands on one object. A new one needs a variant of [`ObjectCommand`] and its function.
 
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use ramkeep_cli_support::connect::{ConnectArgs, operation_failed};
 use ramkeep_cli_support::coordinators::write_failed;
 use ramkeep_cli_support::failure::{Failure, FailureKind};
@@ -13,60 +13,61 @@ use ramkeep_cli_support::output::{
     Printer, counter_json, escaped, object_json, put_bytes, ttl_ms, value_text,
 };
 use ramkeep_cli_support::units::time_to_live;
-use ramkeep_client::{NewObject, NewValue, Reject, Table, Version};
+use ramkeep_client::{Error, NewObject, NewValue, Reject, Table, Version};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
 
+/// The commands, in the order of the help.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ObjectCommand {
+    /// Set the value of a key
+    Put(PutArgs),
+    /// Show the value of a key
+    Get(GetArgs),
+    /// Remove a key
+    Rm(RmArgs),
+    /// Add to a counter and show it
+    Incr(IncrArgs),
+    /// Let a key expire after some time
+    Expire(ExpireArgs),
+    /// Keep a key from expiring
+    Persist(KeyArgs),
+    /// Show the seconds that a key still lives, or `none`
+    Ttl(KeyArgs),
+}
+
+impl ObjectCommand {
+    /// Runs the operation and prints its result.
+    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        match self {
+            Self::Put(args) => put(args, output).await,
+            Self::Get(args) => get(args, output).await,
+            Self::Rm(args) => rm(args, output).await,
+            Self::Incr(args) => incr(args, output).await,
+            Self::Expire(args) => expire(args, output).await,
+            Self::Persist(args) => persist(args, output).await,
+            Self::Ttl(args) => ttl(args, output).await,
+        }
+    }
+}
+
 /// Which object.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ObjectArgs {
+struct ObjectArgs {
     /// The table's name
     table: String,
     /// The key
     key: OsString,
 }
 
-impl ObjectArgs {
-    fn key(&self) -> &[u8] {
-        self.key.as_bytes()
-    }
-
-    /// Opens the object's table, unless the key is too long.
-    async fn open(&self, connect: &ConnectArgs) -> Result<Table, Failure> {
-        let bytes = self.key().len();
-        if bytes > MAX_KEY {
-            return Err(FailureKind::Limit.saying(format_args!(
-                "the key has {bytes} bytes, and at most {MAX_KEY} are allowed; use a shorter key"
-            )));
-        }
-        connect.table(&self.table).await
-    }
-
-    fn absent(&self) -> Failure {
-        FailureKind::NotFound.saying(format_args!(
-            "table {} has no key {}",
-            self.table,
-            escaped(self.key())
-        ))
-    }
-
-    /// The key and one more field.
-    fn json(&self, name: &str, value: impl Into<Value>) -> Value {
-        let mut object = Map::new();
-        put_bytes(&mut object, "key", self.key());
-        object.insert(name.to_owned(), value.into());
-        object.into()
-    }
-}
-
 /// Arguments of `put`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PutArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     /// The value; - reads it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
@@ -96,7 +97,7 @@ pub(crate) struct PutArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     /// Also let the object expire after this time from now on, such as 30s
     #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
     touch: Option<Duration>,
@@ -108,7 +109,7 @@ pub(crate) struct GetArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     /// Only if the object has exactly this version
     #[arg(long, value_name = "VERSION", conflicts_with = "if_exists")]
     if_version: Option<u64>,
@@ -123,7 +124,7 @@ pub(crate) struct RmArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct IncrArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     /// What to add
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     n: i64,
@@ -138,7 +139,7 @@ pub(crate) struct IncrArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KeyArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -147,7 +148,7 @@ pub(crate) struct KeyArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExpireArgs {
     #[command(flatten)]
-    place: ObjectArgs,
+    object: ObjectArgs,
     /// How long the object lives from now on, such as 30s
     #[arg(value_parser = time_to_live)]
     ttl: Duration,
@@ -159,127 +160,146 @@ pub(crate) struct ExpireArgs {
 }
 
 /// Sets a value and shows the new version.
-pub(crate) async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
+async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     let value = value(&args.value, args.literal)?;
-    let reject = match (args.if_version, args.if_absent, args.if_exists) {
-        (Some(version), ..) => Reject::unless_version(Version(version)),
-        (None, true, _) => Reject::exists(),
-        (None, false, true) => Reject::absent(),
-        (None, false, false) => Reject::never(),
+    let reject = match args.if_absent {
+        true => Reject::exists(),
+        false => condition(args.if_version, args.if_exists),
     };
-    let ObjectArgs { table, .. } = &args.place;
-    let opened = args.place.open(&args.connect).await?;
-    let (key, value, ttl) = (args.place.key(), NewValue::Bytes(&value), args.ttl);
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let (value, ttl) = (NewValue::Bytes(&value), args.ttl);
     let written = match args.keep_ttl {
-        true => opened.put_keeping_ttl(key, value, reject).await,
-        false => opened.put(key, NewObject { value, ttl }, reject).await,
+        true => at.table.put_keeping_ttl(at.key, value, reject).await,
+        false => at.table.put(at.key, NewObject { value, ttl }, reject).await,
     };
-    let version = match written {
-        Ok(version) => version,
-        Err(error) => return Err(write_failed(&args.connect, table, &error).await),
-    };
-    let json = args.place.json("version", version.0);
-    Ok(output.line(format_args!("version {version}"), &json)?)
+    at.print_version(Some(at.explain_write(written).await?), output)
 }
 
 /// Prints a value. A pipe gets exactly its bytes.
-pub(crate) async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
-    let ObjectArgs { table, .. } = &args.place;
-    let opened = args.place.open(&args.connect).await?;
+async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
     let found = match args.touch {
-        Some(ttl) => match opened.touch(args.place.key(), ttl).await {
-            Ok(found) => found,
-            Err(error) => return Err(write_failed(&args.connect, table, &error).await),
-        },
-        None => {
-            let read = opened.read(args.place.key()).await;
-            read.map_err(|error| operation_failed(table, &error))?
-        }
+        Some(ttl) => at.explain_write(at.table.touch(at.key, ttl).await).await?,
+        None => at.explain(at.table.read(at.key).await)?,
     };
-    let object = found.ok_or_else(|| args.place.absent())?;
-    if output.is_json() {
-        let json = object_json(args.place.key(), &object);
-        Ok(output.line("", &json)?)
-    } else {
-        Ok(output.bytes(&value_text(&object))?)
-    }
+    let object = at.found(found)?;
+    Ok(match output.is_json() {
+        true => output.line("", &object_json(at.key, &object)),
+        false => output.bytes(&value_text(&object)),
+    }?)
 }
 
 /// Removes an object and shows the version that it had.
-pub(crate) async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
-    let reject = match (args.if_version, args.if_exists) {
-        (Some(version), _) => Reject::unless_version(Version(version)),
-        (None, true) => Reject::absent(),
-        (None, false) => Reject::never(),
-    };
-    let ObjectArgs { table, .. } = &args.place;
-    let opened = args.place.open(&args.connect).await?;
-    let removed = opened.remove_with(args.place.key(), reject).await;
-    let removed = removed.map_err(|error| operation_failed(table, &error))?;
-    let version = removed.ok_or_else(|| args.place.absent())?;
-    let json = args.place.json("version", version.0);
+async fn rm(args: &RmArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let reject = condition(args.if_version, args.if_exists);
+    let version = at.found(at.explain(at.table.remove_with(at.key, reject).await)?)?;
+    let json = at.json("version", version.0.into());
     Ok(output.line(format_args!("removed version {version}"), &json)?)
 }
 
 /// Adds to a counter and shows its new value.
-pub(crate) async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
-    let ObjectArgs { table, .. } = &args.place;
-    let opened = args.place.open(&args.connect).await?;
+async fn incr(args: &IncrArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
     let sum = match args.ttl {
-        Some(ttl) => opened.increment_for(args.place.key(), args.n, ttl).await,
-        None => opened.increment(args.place.key(), args.n).await,
+        Some(ttl) => at.table.increment_for(at.key, args.n, ttl).await,
+        None => at.table.increment(at.key, args.n).await,
     };
-    let value = match sum {
-        Ok(value) => value,
-        Err(error) => return Err(write_failed(&args.connect, table, &error).await),
-    };
-    let json = args.place.json("value", counter_json(value));
-    Ok(output.line(value, &json)?)
+    let sum = at.explain_write(sum).await?;
+    Ok(output.line(sum, &at.json("value", counter_json(sum)))?)
 }
 
 /// Lets an object expire and shows its new version.
-pub(crate) async fn expire(args: &ExpireArgs, output: Printer) -> Result<(), Failure> {
-    let unless = |version| Reject::unless_version(Version(version));
-    let term = (args.ttl, args.if_version.map_or_else(Reject::never, unless));
-    set_ttl(&args.place, &args.connect, Some(term), output).await
+async fn expire(args: &ExpireArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let reject = condition(args.if_version, false);
+    let changed = at.table.expire_with(at.key, args.ttl, reject).await;
+    at.print_version(at.explain_write(changed).await?, output)
 }
 
 /// Keeps an object from expiring and shows its new version.
-pub(crate) async fn persist(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
-    set_ttl(&args.place, &args.connect, None, output).await
+async fn persist(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let changed = at.table.persist(at.key).await;
+    at.print_version(at.explain_write(changed).await?, output)
 }
 
 /// Shows how long an object still lives.
-pub(crate) async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
-    let ObjectArgs { table, .. } = &args.place;
-    let opened = args.place.open(&args.connect).await?;
-    let read = opened.read(args.place.key()).await;
-    let found = read.map_err(|error| operation_failed(table, &error))?;
-    let left = found.ok_or_else(|| args.place.absent())?.ttl.map(ttl_ms);
-    let text = match left {
-        Some(ms) => ms.div_ceil(1_000).to_string(),
-        None => "none".to_owned(),
-    };
-    Ok(output.line(text, &args.place.json("ttl_ms", left))?)
+async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let object = at.found(at.explain(at.table.read(at.key).await)?)?;
+    let left = object.ttl.map(ttl_ms);
+    let text = left.map_or("none".to_owned(), |ms| ms.div_ceil(1_000).to_string());
+    Ok(output.line(text, &at.json("ttl_ms", left.into()))?)
 }
 
-async fn set_ttl(
-    place: &ObjectArgs,
-    connect: &ConnectArgs,
-    term: Option<(Duration, Reject)>,
-    output: Printer,
-) -> Result<(), Failure> {
-    let opened = place.open(connect).await?;
-    let changed = match term {
-        Some((ttl, reject)) => opened.expire_with(place.key(), ttl, reject).await,
-        None => opened.persist(place.key()).await,
-    };
-    let version = match changed {
-        Ok(version) => version.ok_or_else(|| place.absent())?,
-        Err(error) => return Err(write_failed(connect, &place.table, &error).await),
-    };
-    let json = place.json("version", version.0);
-    Ok(output.line(format_args!("version {version}"), &json)?)
+/// A key with its table, and what explains a failure of an operation on it.
+struct OpenedKey<'a> {
+    table: Table,
+    table_name: &'a str,
+    key: &'a [u8],
+    connect: &'a ConnectArgs,
+}
+
+impl<'a> OpenedKey<'a> {
+    /// Opens the object's table, unless the key is too long.
+    async fn open(object: &'a ObjectArgs, connect: &'a ConnectArgs) -> Result<Self, Failure> {
+        let bytes = object.key.len();
+        if bytes > MAX_KEY {
+            return Err(FailureKind::Limit.saying(format_args!(
+                "the key has {bytes} bytes, and at most {MAX_KEY} are allowed; use a shorter key"
+            )));
+        }
+        Ok(Self {
+            table: connect.table(&object.table).await?,
+            table_name: &object.table,
+            key: object.key.as_bytes(),
+            connect,
+        })
+    }
+
+    fn explain<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
+        result.map_err(|error| operation_failed(self.table_name, &error))
+    }
+
+    /// Also asks the cluster what is full, if that may be the cause.
+    async fn explain_write<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
+        match result {
+            Ok(done) => Ok(done),
+            Err(error) => Err(write_failed(self.connect, self.table_name, &error).await),
+        }
+    }
+
+    /// Fails if the operation found no object.
+    fn found<T>(&self, found: Option<T>) -> Result<T, Failure> {
+        found.ok_or_else(|| {
+            let (table, key) = (self.table_name, escaped(self.key));
+            FailureKind::NotFound.saying(format_args!("table {table} has no key {key}"))
+        })
+    }
+
+    fn print_version(&self, version: Option<Version>, output: Printer) -> Result<(), Failure> {
+        let version = self.found(version)?;
+        let json = self.json("version", version.0.into());
+        Ok(output.line(format_args!("version {version}"), &json)?)
+    }
+
+    /// The key and one more field.
+    fn json(&self, name: &str, value: Value) -> Value {
+        let mut object = Map::new();
+        put_bytes(&mut object, "key", self.key);
+        object.insert(name.to_owned(), value);
+        object.into()
+    }
+}
+
+/// The condition of `--if-version` and `--if-exists`.
+fn condition(if_version: Option<u64>, if_exists: bool) -> Reject {
+    match (if_version, if_exists) {
+        (Some(version), _) => Reject::unless_version(Version(version)),
+        (None, true) => Reject::absent(),
+        (None, false) => Reject::never(),
+    }
 }
 
 fn value(argument: &OsString, literal: bool) -> Result<Vec<u8>, Failure> {
