@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. Every metric is a gauge: a new leader starts with empty soft state, so any value can fall.
 //! 2. A figure that nobody has reported is left out, never shown as 0.
+//! 3. A released name stays. A renamed metric keeps its old name as a deprecated twin.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -10,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::{Metric, Registry, Unit};
 use ramkeep_wire::coordinator::{
     BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
 };
@@ -33,6 +34,51 @@ const TABLET_STATES: [TabletState; 5] = [
     TabletState::Dropping,
 ];
 
+/// Names with their deprecated twins, both without the prefix and the unit.
+const TWINS: [(&str, &str); 5] = [
+    ("frames_required", "frames_bound"),
+    ("memory_recovery_headroom", "memory_room"),
+    ("recovery_age", "recovery_under_way"),
+    ("recovery_duration", "recovery_took"),
+    ("segments_corrupt", "segments_rotten"),
+];
+
+/// A metric's name, its help, and how it is read from a server's statistics.
+type Figure<Stats> = (&'static str, &'static str, fn(Stats) -> u64);
+
+#[rustfmt::skip]
+const MASTER_BYTES: [Figure<MasterStats>; 14] = [
+    ("memory_limit", "Memory that the master may use", |m| m.memory),
+    ("memory_used", "Segments and index in use", |m| m.used),
+    ("memory_live", "Live entries", |m| m.live),
+    ("memory_free", "Unused memory", |m| m.free()),
+    ("memory_reclaimable", "Memory that cleaning could free", |m| m.reclaimable()),
+    ("memory_reserved", "Memory kept free for tombstones", |m| m.reserved),
+    ("memory_recovery_headroom", "Data that the master can take in a recovery", |m| m.room),
+    ("tombstones", "Live tombstones", |m| m.tombstones),
+    ("results", "Results of mutations that clients may still ask for", |m| m.results),
+    ("index", "Memory of the index", |m| m.index),
+    ("payload", "Keys and values of the live objects", |m| m.payload),
+    ("log_written", "Appended to the log since the master started", |m| m.cleaning.written),
+    ("log_relocated", "Copied by the cleaner since the master started", |m| m.cleaning.relocated),
+    ("log_emptied", "Emptied by the cleaner since the master started", |m| m.cleaning.emptied),
+];
+#[rustfmt::skip]
+const MASTER_COUNTS: [Figure<MasterStats>; 5] = [
+    ("objects", "Live objects", |m| m.objects),
+    ("segments", "Segments of the log", |m| m.segments.into()),
+    ("segments_under_replicated", "Segments that lack a replica", |m| m.under_replicated.into()),
+    ("segments_corrupt", "Segments whose memory is not what was written", |m| m.rotten.into()),
+    ("cleaner_waits", "Times that a mutation had to wait for the cleaner", |m| m.cleaning.waits),
+];
+#[rustfmt::skip]
+const BACKUP_COUNTS: [Figure<BackupStats>; 4] = [
+    ("frames", "Frames that the backup has", |b| b.frames.into()),
+    ("frames_used", "Frames that hold a replica", |b| b.used.into()),
+    ("frames_inherited", "Frames with a replica from before a restart", |b| b.inherited.into()),
+    ("frames_damaged", "Frames found torn or damaged when they were opened", |b| b.damaged.into()),
+];
+
 type Labels = Vec<(&'static str, String)>;
 
 /// All metrics of the cluster. `certificates` has each holder with an expiry in Unix time, the
@@ -51,6 +97,7 @@ pub fn status(
     metrics.health(status);
     metrics.tablets(status);
     metrics.recoveries(status);
+    metrics.shortages(status);
     metrics.certificates(certificates);
     metrics.processes(version, processes);
     let mut text = String::new();
@@ -67,6 +114,10 @@ struct LabelledGauge {
 
 impl LabelledGauge {
     fn set(self, values: impl IntoIterator<Item = (Labels, u64)>) {
+        self.set_each(&mut values.into_iter());
+    }
+
+    fn set_each(self, values: &mut dyn Iterator<Item = (Labels, u64)>) {
         for (labels, value) in values {
             let gauge = self.family.get_or_create(&labels);
             gauge.set(value as f64 / self.divisor);
@@ -74,15 +125,42 @@ impl LabelledGauge {
     }
 }
 
+/// The help of a deprecated twin of the metric `name`.
+fn deprecated(name: &str, unit: Option<&Unit>) -> String {
+    let unit = unit.map_or(String::new(), |unit| format!("_{}", unit.as_str()));
+    format!("Deprecated: use {PREFIX}_{name}{unit}")
+}
+
 struct Metrics(Registry);
 
 impl Metrics {
-    fn gauge(&mut self, name: &str, help: &str, unit: Option<Unit>, divisor: f64) -> LabelledGauge {
-        let family = Family::default();
-        match unit {
-            Some(unit) => self.0.register_with_unit(name, help, unit, family.clone()),
-            None => self.0.register(name, help, family.clone()),
+    /// Registers a metric, and its twin if it has one. Clones of a metric share its values.
+    fn register(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<&Unit>,
+        metric: &(impl Metric + Clone),
+    ) {
+        let twin = TWINS.iter().find(|(new, _)| *new == name);
+        let twin = twin.map(|(_, old)| (*old, deprecated(name, unit)));
+        for (name, help) in [(name, help.to_owned())].into_iter().chain(twin) {
+            match unit.cloned() {
+                Some(unit) => self.0.register_with_unit(name, help, unit, metric.clone()),
+                None => self.0.register(name, help, metric.clone()),
+            }
         }
+    }
+
+    fn gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<&Unit>,
+        divisor: f64,
+    ) -> LabelledGauge {
+        let family = Family::default();
+        self.register(name, help, unit, &family);
         LabelledGauge { family, divisor }
     }
 
@@ -91,25 +169,25 @@ impl Metrics {
     }
 
     fn bytes(&mut self, name: &str, help: &str) -> LabelledGauge {
-        self.gauge(name, help, Some(Unit::Bytes), 1.0)
+        self.gauge(name, help, Some(&Unit::Bytes), 1.0)
     }
 
     /// A duration. Its values are set in microseconds.
     fn seconds(&mut self, name: &str, help: &str) -> LabelledGauge {
-        self.gauge(name, help, Some(Unit::Seconds), 1e6)
+        self.gauge(name, help, Some(&Unit::Seconds), 1e6)
     }
 
     /// A metric without labels.
     fn single(&mut self, name: &str, help: &str, value: u64) {
         let gauge = Gauge::<f64, AtomicU64>::default();
         gauge.set(value as f64);
-        self.0.register(name, help, gauge);
+        self.register(name, help, None, &gauge);
     }
 
     fn coordinators(&mut self, status: &ClusterStatus, ballot: Ballot) {
         let each = || status.coordinators.iter();
         let of = |peer: u32| label("coordinator", &peer);
-        self.count("coordinator_leads", "1 for the coordinator that leads")
+        self.count("coordinator_leads", "1 for the leader")
             .set(each().map(|one| (of(one.peer.0), (one.peer == status.leader).into())));
         self.count("coordinator_member", "1 for a coordinator that votes")
             .set(each().map(|one| (of(one.peer.0), one.member.into())));
@@ -134,11 +212,9 @@ impl Metrics {
         let help = "Log lines that the process could not write, since its start";
         self.count("process_dropped_lines", help)
             .set(each(|one| one.dropped_lines));
-        self.count(
-            "process_dropped_audit_lines",
-            "Those of them that belong to the audit",
-        )
-        .set(each(|one| one.dropped_audit_lines));
+        let help = "Audit lines that the process could not write, since its start";
+        self.count("process_dropped_audit_lines", help)
+            .set(each(|one| one.dropped_audit_lines));
         let help = "1 if the data directory of the process was removed or replaced";
         self.count("process_lost_files", help)
             .set(each(|one| one.has_lost_files.into()));
@@ -161,91 +237,44 @@ impl Metrics {
                 one.heartbeat.as_ref()?.master.map(figure)
             })
         };
-        self.bytes("memory_limit", "Memory that the master may use")
-            .set(each(|one| one.memory));
-        self.bytes("memory_used", "Segments and index in use")
-            .set(each(|one| one.used));
-        self.bytes("memory_live", "Live entries")
-            .set(each(|one| one.live));
-        self.bytes("memory_free", "Unused memory")
-            .set(each(|one| one.free()));
-        self.bytes("memory_reclaimable", "What cleaning could give back")
-            .set(each(|one| one.reclaimable()));
-        self.bytes("tombstones", "Live tombstones")
-            .set(each(|one| one.tombstones));
-        self.bytes("results", "Results that clients may still ask for")
-            .set(each(|one| one.results));
-        self.bytes("memory_reserved", "Kept free for tombstones")
-            .set(each(|one| one.reserved));
-        self.bytes(
-            "memory_room",
-            "What a recovery could add to the master's memory",
-        )
-        .set(each(|one| one.room));
-        self.bytes("index", "Memory of the index")
-            .set(each(|one| one.index));
-        self.bytes("payload", "Keys and values of the objects alive")
-            .set(each(|one| one.payload));
-        self.count("objects", "Objects alive")
-            .set(each(|one| one.objects));
-        self.count("segments", "Segments of the log")
-            .set(each(|one| one.segments.into()));
-        self.count("segments_under_replicated", "Segments that lack a replica")
-            .set(each(|one| one.under_replicated.into()));
-        self.bytes(
-            "log_written",
-            "Appended by clients and recoveries since the master began",
-        )
-        .set(each(|one| one.cleaning.written));
-        self.bytes(
-            "log_relocated",
-            "Copied by the cleaner since the master began",
-        )
-        .set(each(|one| one.cleaning.relocated));
-        self.bytes(
-            "log_emptied",
-            "Segments that the cleaner emptied since the master began",
-        )
-        .set(each(|one| one.cleaning.emptied));
-        self.count(
-            "cleaner_waits",
-            "Times that a mutation was told to wait for the cleaner",
-        )
-        .set(each(|one| one.cleaning.waits));
-        self.seconds(
-            "cleaner_waited",
-            "Time that mutations waited for the cleaner",
-        )
-        .set(each(|one| one.cleaning.waited_us));
-        self.count(
-            "segments_rotten",
-            "Segments whose memory is not what was written",
-        )
-        .set(each(|one| one.rotten.into()));
+        for (name, help, figure) in MASTER_BYTES {
+            self.bytes(name, help).set(each(figure));
+        }
+        for (name, help, figure) in MASTER_COUNTS {
+            self.count(name, help).set(each(figure));
+        }
+        let help = "Time that mutations waited for the cleaner";
+        self.seconds("cleaner_waited", help)
+            .set(each(|one| one.cleaning.waited_us));
     }
 
     fn backups(&mut self, status: &ClusterStatus) {
-        let each = |figure: fn(BackupStats) -> u32| {
-            living(status, move |one| {
-                Some(figure(one.heartbeat.as_ref()?.backup?).into())
+        for (name, help, figure) in BACKUP_COUNTS {
+            let figure = |one: &ServerReport| one.heartbeat.as_ref()?.backup.map(figure);
+            self.count(name, help).set(living(status, figure));
+        }
+        let help = "Frames needed to replicate all memory of all masters";
+        self.single("frames_required", help, frames_bound(status));
+    }
+
+    /// The twin differs in a label's value, so it is a metric of its own.
+    fn shortages(&mut self, status: &ClusterStatus) {
+        const NAME: &str = "resource_shortage";
+        let each = |after_crash: &'static str| {
+            status.shortages.iter().map(move |short| {
+                let when = if short.is_now { "now" } else { after_crash };
+                let labels = vec![
+                    ("kind", shortage_kind(short.kind).to_owned()),
+                    ("server", short.server.to_string()),
+                    ("when", when.to_owned()),
+                ];
+                (labels, 1)
             })
         };
-        self.count("frames", "Frames that the backup has")
-            .set(each(|one| one.frames));
-        self.count("frames_used", "Frames that hold a replica")
-            .set(each(|one| one.used));
-        self.count(
-            "frames_inherited",
-            "Frames with a replica from before a restart",
-        )
-        .set(each(|one| one.inherited));
-        self.count(
-            "frames_damaged",
-            "Frames found torn or damaged when they were opened",
-        )
-        .set(each(|one| one.damaged));
-        let help = "Frames needed to replicate all memory of all masters";
-        self.single("frames_bound", help, frames_bound(status));
+        let help = "1 for a resource that is short now, or would be after a crash of the server";
+        self.count(NAME, help).set(each("after_crash"));
+        self.count("shortage", &deprecated(NAME, None))
+            .set(each("should_it_die"));
     }
 
     fn health(&mut self, status: &ClusterStatus) {
@@ -266,13 +295,9 @@ impl Metrics {
         let help = "When the first certificate of this holder expires, in Unix time";
         // Of several values with one label, the last one stays.
         let all = certificates.iter().copied().rev();
-        self.gauge(
-            "certificate_expiry_timestamp",
-            help,
-            Some(Unit::Seconds),
-            1.0,
-        )
-        .set(all.map(|(holder, at)| (label("holder", &holder), at)));
+        let name = "certificate_expiry_timestamp";
+        self.gauge(name, help, Some(&Unit::Seconds), 1.0)
+            .set(all.map(|(holder, at)| (label("holder", &holder), at)));
     }
 
     fn tablets(&mut self, status: &ClusterStatus) {
@@ -297,22 +322,11 @@ impl Metrics {
             "Recoveries that can't go on without something that is missing",
             under_way().filter(|one| one.stuck).count() as u64,
         );
-        let help = "What is lacking (when=\"now\"), or would be should a server die, by kind";
-        let short = status.shortages.iter().map(|short| {
-            let when = if short.is_now { "now" } else { "should_it_die" };
-            let labels = vec![
-                ("kind", shortage_kind(short.kind).to_owned()),
-                ("server", short.server.to_string()),
-                ("when", when.to_owned()),
-            ];
-            (labels, 1)
-        });
-        self.count("shortage", help).set(short);
-        self.seconds("recovery_under_way", "Age of the recovery")
+        self.seconds("recovery_age", "Time since an unfinished recovery began")
             .set(under_way().map(|one| (of(one.master.0), one.since_us)));
-        let help = "From the decision that the master crashed to its last tablet's new owner";
+        let help = "Time from declaring the master crashed until its last tablet had a new owner";
         let recovered = status.recovered.iter();
-        self.seconds("recovery_took", help)
+        self.seconds("recovery_duration", help)
             .set(recovered.filter_map(|one| Some((of(one.master.0), one.moments.committed_us?))));
         self.single(
             "losses_accepted",
@@ -336,4 +350,29 @@ fn living(
 
 fn label(name: &'static str, value: &impl fmt::Display) -> Labels {
     vec![(name, value.to_string())]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_twin_has_the_same_values_and_names_the_new_metric() {
+        let mut metrics = Metrics(Registry::with_prefix(PREFIX));
+        let took = (label("master", &7), 1_500_000);
+        metrics.seconds("recovery_duration", "Time").set([took]);
+        metrics.single("frames_required", "Frames", 3);
+        let mut text = String::new();
+        encode(&mut text, &metrics.0).unwrap();
+        for line in [
+            r#"ramkeep_recovery_duration_seconds{master="7"} 1.5"#,
+            r#"ramkeep_recovery_took_seconds{master="7"} 1.5"#,
+            "# HELP ramkeep_recovery_took_seconds Deprecated: use ramkeep_recovery_duration_seconds.",
+            "ramkeep_frames_required 3.0",
+            "ramkeep_frames_bound 3.0",
+            "# HELP ramkeep_frames_bound Deprecated: use ramkeep_frames_required.",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
 }
