@@ -4,28 +4,48 @@ use std::io::{self, IsTerminal, Write};
 
 use ramkeep_cli_support::failure::one_line;
 use ramkeep_cli_support::spool;
-use tracing::Metadata;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::Directive;
+use tracing::{Level, Metadata};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+/// The filter without `--trace` and `--verbose`.
+const QUIET: &str = "warn,audit=info";
 
 /// Starts tracing with `filter` (as in `info,ramkeep_master=debug`). The default is `debug` when
 /// `verbose`, else warnings and audit events.
 pub(crate) fn start(filter: Option<&str>, verbose: bool) {
-    let fallback = if verbose { "debug" } else { "warn,audit=info" };
-    let parts = filter.unwrap_or(fallback).split(',');
-    let valid: Vec<_> = parts.filter(|part| is_directive(part)).collect();
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(valid.join(",")))
+    let fallback = if verbose { "debug" } else { QUIET };
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(TraceWriter { is_audit: false })
-        .with_ansi(io::stderr().is_terminal())
+        .with_ansi(io::stderr().is_terminal());
+    let filter = targets(filter.unwrap_or(fallback));
+    tracing_subscriber::registry()
+        .with(lines)
+        .with(filter)
         .init();
 }
 
-/// Reports a malformed part of a filter. The library would panic if it could not print that.
+/// The valid parts of a filter. Without any, errors pass. Ramkeep has no spans, so a filter needs
+/// no regular expressions, which take long to build.
+fn targets(filter: &str) -> Targets {
+    let parts = filter.split(',').filter(|part| is_directive(part));
+    // A target without a level passes everything, also with a `=` after it.
+    let valid: Vec<_> = parts.map(|part| part.trim_end_matches('=')).collect();
+    let parsed = valid.join(",").parse().ok().filter(|_| !valid.is_empty());
+    parsed.unwrap_or_else(|| Targets::new().with_default(Level::ERROR))
+}
+
+/// Reports a malformed part of a filter.
 fn is_directive(part: &str) -> bool {
-    let tell = |error: &_| spool::say(one_line(&format!("ignoring `{part}`: {error}")));
-    !part.is_empty() && part.parse::<Directive>().inspect_err(tell).is_ok()
+    let error = match part.parse::<Targets>() {
+        Err(error) => error.to_string(),
+        Ok(_) if part.starts_with('=') => "a target must stand before `=`".to_owned(),
+        Ok(_) => return !part.is_empty(),
+    };
+    spool::say(one_line(&format!("ignoring `{part}` of --trace: {error}")));
+    false
 }
 
 /// Takes each event as one line, and never fails.
@@ -55,5 +75,38 @@ impl Write for TraceWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_sets_the_level_of_each_target_by_its_longest_prefix() {
+        const MASTER: &str = "ramkeep_master::store";
+        for (filter, target, last) in [
+            (QUIET, "ramkeep_cli_support::machine", Level::WARN),
+            (QUIET, "audit", Level::INFO),
+            ("info,ramkeep_master=debug", MASTER, Level::DEBUG),
+            ("info,ramkeep_master=debug", "ramkeep_drills", Level::INFO),
+            ("ramkeep=info", "ramkeep_loadgen::driver", Level::INFO),
+            ("ramkeep_master", MASTER, Level::TRACE),
+            ("warn,ramkeep_master=", MASTER, Level::TRACE),
+            ("WARN,,ramkeep_master=loud", MASTER, Level::WARN),
+            ("=debug", MASTER, Level::ERROR),
+            ("", MASTER, Level::ERROR),
+        ] {
+            let targets = targets(filter);
+            let levels = [
+                Level::TRACE,
+                Level::DEBUG,
+                Level::INFO,
+                Level::WARN,
+                Level::ERROR,
+            ];
+            let found = levels.iter().find(|one| targets.would_enable(target, one));
+            assert_eq!(found, Some(&last), "{filter}");
+        }
     }
 }
