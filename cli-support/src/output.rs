@@ -74,6 +74,10 @@ impl Printer {
     /// Writes one result, as `json` or as `text`, and flushes it. A process that serves only queues
     /// it, which cannot fail.
     pub fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
+        self.write_line(&text, json)
+    }
+
+    fn write_line(self, text: &dyn Display, json: &Value) -> io::Result<()> {
         HAS_PRINTED.store(true, Relaxed);
         let line = match self.json {
             true => json_text(json),

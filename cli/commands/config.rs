@@ -10,7 +10,6 @@ use ramkeep_cli_support::connect::{self, ConnectArgs};
 use ramkeep_cli_support::coordinators::CoordinatorClient;
 use ramkeep_cli_support::failure::Failure;
 use ramkeep_cli_support::output::Printer;
-use ramkeep_wire::coordinator::{Answer, Request};
 use serde_json::json;
 
 use super::CliCommand;
@@ -68,10 +67,8 @@ impl ShowArgs {
 
     async fn of_cluster(&self) -> Option<[Setting; 6]> {
         let coordinators = CoordinatorClient::of(&self.connect).ok()?;
-        let asked = tokio::time::timeout(SHOW_PATIENCE, coordinators.ask(&Request::Status)).await;
-        let Answer::Status(status) = asked.ok()?.ok()?.answer else {
-            return None;
-        };
+        let asked = tokio::time::timeout(SHOW_PATIENCE, coordinators.status()).await;
+        let status = asked.ok()?.ok()?;
         Some(
             cluster::flags(&status.settings).map(|(name, value)| Setting {
                 command: String::new(),

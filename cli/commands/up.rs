@@ -22,7 +22,7 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
     let output = Printer::new(global.json);
     let plan = plan_cluster(args, global, &[])?;
     // On the main thread: children die with the thread that started them.
-    runtime::current_thread()?.block_on(supervise(plan, output))
+    runtime::block_on(supervise(plan, output))
 }
 
 async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {

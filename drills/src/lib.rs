@@ -24,7 +24,6 @@ use ramkeep_cli_support::failure::{Failure, FailureKind};
 use ramkeep_cli_support::global::Global;
 use ramkeep_cli_support::output::Printer;
 use ramkeep_cli_support::runtime;
-use ramkeep_cli_support::signals::StopSignals;
 
 use crate::drills::{
     all, churn, clients, cold, coordinator, corrupt, crash, cut, expiry, load, outage, pause,
@@ -69,14 +68,8 @@ pub enum DrillArgs {
 
 /// Runs a drill to its end, or until a signal.
 pub fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
-    // On the main thread: children die with the thread that started them.
-    runtime::current_thread()?.block_on(async {
-        let mut signals = StopSignals::listen()?;
-        tokio::select! {
-            done = args.run(global) => done.map_err(not_passed),
-            () = signals.recv() => Err(FailureKind::NotPassed.saying("the drill was stopped")),
-        }
-    })
+    let drill = async { args.run(global).await.map_err(not_passed) };
+    runtime::block_on_until_stopped("the drill", drill)
 }
 
 /// A drill that fails has not passed, whatever stopped it.

@@ -27,10 +27,11 @@ use ramkeep_cli_support::failure::{Failure, FailureKind};
 use ramkeep_cli_support::global::Global;
 use ramkeep_cli_support::machine::allow_files;
 use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::signals::StopSignals;
 use ramkeep_cli_support::units::{self, Size};
+use ramkeep_cli_support::{runtime, spool};
 use ramkeep_client::{Error, PollMode};
 use ramkeep_cluster::{ChildProcess, Cluster, cpu_time};
+use ramkeep_wire::limits::MAX_VALUE;
 use rustix::time::ClockId;
 
 pub use plan::BenchPlan;
@@ -115,19 +116,12 @@ fn rate(text: &str) -> Result<f64, String> {
 impl BenchArgs {
     /// Runs the benchmark.
     pub fn run(self, global: &Global) -> Result<(), Failure> {
-        if self.value_size > ramkeep_wire::limits::MAX_VALUE {
-            let limit = units::Size(ramkeep_wire::limits::MAX_VALUE as u64);
+        if self.value_size > MAX_VALUE {
+            let limit = Size(MAX_VALUE as u64);
             return Err(Failure::usage(format_args!("a value has at most {limit}")));
         }
         allow_files()?;
-        // On the main thread: children die with the thread that started them.
-        ramkeep_cli_support::runtime::current_thread()?.block_on(async {
-            let mut signals = StopSignals::listen()?;
-            tokio::select! {
-                measured = self.measure(global) => measured,
-                () = signals.recv() => Err(FailureKind::NotPassed.saying("the run was stopped")),
-            }
-        })
+        runtime::block_on_until_stopped("the run", self.measure(global))
     }
 
     /// The cluster that is started when none is named. It ends with the benchmark.
@@ -142,7 +136,7 @@ impl BenchArgs {
             ..UpArgs::default()
         };
         if !global.json {
-            ramkeep_cli_support::spool::say(format_args!(
+            spool::say(format_args!(
                 "starting a cluster: {} servers, {} backups, {} copies",
                 self.servers, self.backups, self.replicas
             ));

@@ -48,9 +48,8 @@ impl<T: Send + 'static> Background<T> {
         let (tell, end) = oneshot::channel();
         let until = stop.clone();
         std::thread::spawn(move || {
-            let ended = runtime::current_thread().and_then(|runtime| runtime.block_on(load(until)));
             // The receiver is gone if the drill has failed.
-            let _ = tell.send(ended);
+            let _ = tell.send(runtime::block_on(load(until)));
         });
         Self { stop, end }
     }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use ramkeep_cli_support::coordinators::CoordinatorClient;
 use ramkeep_cli_support::failure::Failure;
 use ramkeep_cluster::watch::has_caught_up;
-use ramkeep_wire::coordinator::{Answer, Request};
 use tokio::sync::OnceCell;
 
 use crate::harness::background::{Background, Times, repeat};
@@ -106,9 +105,7 @@ pub(super) fn coordinator(
         let (asked, decided, counted) = (asked.clone(), decided.clone(), counted.clone());
         async move {
             // Without a leader there is no progress to count.
-            if let Ok(response) = asked.ask(&Request::Status).await
-                && let Answer::Status(status) = response.answer
-            {
+            if let Ok(status) = asked.status().await {
                 let before = decided.swap(status.decided, Relaxed);
                 counted.fetch_add(has_caught_up(&status, id, before).into(), Relaxed);
             }
