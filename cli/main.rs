@@ -24,7 +24,7 @@ use crate::process::trace;
 use crate::settings::Layers;
 
 fn main() -> ExitCode {
-    process::take_name();
+    process::set_name();
     let layers = Layers::read(Cli::command(), std::env::args_os().collect());
     let (cli, layers) = match layers.and_then(|layers| Ok((layers.parse::<Cli>()?, layers))) {
         Ok(parsed) => parsed,
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     trace::start(cli.global.trace.as_deref(), cli.global.verbose);
     layers.warn_of_unknown_variables(output);
     if !cli.global.core_dumps {
-        process::leave_no_core();
+        process::disable_core_dumps();
         // The programs that a drill runs open its network namespaces through /proc.
         if !matches!(cli.command, CliCommand::Drill(_)) {
             process::forbid_dumps();

@@ -49,7 +49,7 @@ impl ConnectArgs {
             let builder = Client::builder().coordinators(self.addresses());
             match self
                 .credentials
-                .give(builder.deadline(time))
+                .apply_to(builder.deadline(time))
                 .connect()
                 .await
             {
@@ -94,7 +94,7 @@ pub(crate) async fn find_leader<T, F: Future<Output = Result<T, String>>>(
     };
     let diagnosis = Diagnosis::make(addresses, identity, &reason).await;
     let rest = deadline.saturating_sub(begin.elapsed());
-    if rest.is_zero() || !diagnosis.may_pass() {
+    if rest.is_zero() || !diagnosis.may_be_transient() {
         return Err(diagnosis);
     }
     tracing::info!(reason, "no leader yet; trying until the deadline");

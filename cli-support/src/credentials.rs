@@ -38,7 +38,7 @@ impl CredentialArgs {
     }
 
     /// Sets these credentials on a client builder.
-    pub fn give(&self, mut builder: Builder) -> Builder {
+    pub fn apply_to(&self, mut builder: Builder) -> Builder {
         if let Some(file) = &self.key_file {
             builder = builder.key_file(file);
         }

@@ -86,7 +86,8 @@ impl Obstacle {
             Self::UnknownName => "check the names in --coordinators, and this machine's resolver",
             Self::SlowLookup => "check this machine's resolver, or allow a longer --deadline",
             Self::Version => {
-                "it is older than any that this one works with: docs/upgrading.md says how to move its data"
+                "the cluster is older than any that this program works with: docs/upgrading.md says \
+                 how to move its data"
             }
             Self::Credentials => {
                 "give the cluster's --key-file or a --certificate of its authority"
@@ -136,7 +137,7 @@ impl Diagnosis {
     }
 
     /// Whether a coordinator may be there that is only slow, or waits for an election.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn may_be_transient(&self) -> bool {
         use Obstacle::{NoElection, NoLeader, NotReady, Silence, SlowLookup};
         matches!(
             self.obstacle,
@@ -176,9 +177,10 @@ async fn examine(address: &Address, identity: &Identity) -> (Obstacle, String) {
         Err(error) => Err((Obstacle::Unreachable, format!("{error}"))),
     };
     let (obstacle, detail) = match answer {
-        Ok(Answer::Refused(Refused::NotLeader { .. })) => {
-            (Obstacle::NoLeader, "it does not lead".to_owned())
-        }
+        Ok(Answer::Refused(Refused::NotLeader { .. })) => (
+            Obstacle::NoLeader,
+            "that coordinator is not the leader".to_owned(),
+        ),
         Ok(_) => return (Obstacle::NotReady, String::new()),
         Err(met) => met,
     };

@@ -184,7 +184,7 @@ impl Display for Failure {
         match self {
             Self::Failed(_, message) | Self::Usage(message) => f.write_str(&one_line(message)),
             Self::Parser(error) => Display::fmt(error, f),
-            Self::NoReader => f.write_str("nobody reads standard output"),
+            Self::NoReader => f.write_str("standard output is closed"),
         }
     }
 }
@@ -317,11 +317,11 @@ mod tests {
     #[test]
     fn a_program_is_told_what_kind_of_failure_it_is() {
         let failure = FailureKind::NoCluster
-            .saying("nobody\n  leads")
+            .saying("no\n  leader")
             .within("status");
         let told = failure.json();
         assert_eq!(told["error"], "no_cluster");
-        assert_eq!(told["message"], "status: nobody leads");
+        assert_eq!(told["message"], "status: no leader");
         assert_eq!(failure.code(), 4);
         assert_eq!(Failure::usage("--data").json()["error"], "usage");
         assert_eq!(Failure::usage("--data").code(), 2);

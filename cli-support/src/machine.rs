@@ -53,7 +53,7 @@ pub fn file_limit() -> Option<Size> {
 }
 
 /// Raises the limit of open files to the hard limit, and returns it. Children inherit the limit.
-pub fn allow_files() -> Result<u64, Failure> {
+pub fn raise_file_limit() -> Result<u64, Failure> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let most = maximum.unwrap_or(u64::MAX);
     if current.unwrap_or(u64::MAX) < most {

@@ -19,9 +19,9 @@ pub(crate) struct ChangeArgs {
     /// read, write, admin or all; several as read,write
     rights: Rights,
     #[command(flatten)]
-    who: Who,
+    who: GranteeArgs,
     #[command(flatten)]
-    place: ScopeArgs,
+    scope: ScopeArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -29,7 +29,7 @@ pub(crate) struct ChangeArgs {
 /// The clients whose rights change.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Who {
+struct GranteeArgs {
     /// The client whose certificate has this name
     #[arg(long, value_name = "NAME", value_parser = cert::name)]
     user: Option<String>,
@@ -117,11 +117,11 @@ impl BlockArgs {
 impl ChangeArgs {
     /// Grants or revokes the rights, and prints the resulting rights.
     pub(crate) async fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
-        let (who, place) = (self.who.user.as_deref(), self.place.table.as_deref());
+        let (who, table_name) = (self.who.user.as_deref(), self.scope.table.as_deref());
 
         let client = self.connect.client().await?;
         let connect = &self.connect;
-        let table = match place {
+        let table = match table_name {
             Some(name) => Some(connect.explain(name, client.table(name).await).await?.id()),
             None => None,
         };
@@ -132,7 +132,9 @@ impl ChangeArgs {
             granted,
         };
         let rights = client.change_access(change).await;
-        let rights = connect.explain(place.unwrap_or_default(), rights).await?;
+        let rights = connect
+            .explain(table_name.unwrap_or_default(), rights)
+            .await?;
         let others = match who {
             Some(_) => Vec::new(),
             None => others_with_rights(
@@ -143,7 +145,7 @@ impl ChangeArgs {
         let mut text = format!(
             "{} may now do this with {}: {rights}",
             who.map_or("every client".to_owned(), |user| format!("client {user}")),
-            place.map_or("all tables".to_owned(), |table| format!("table {table}")),
+            table_name.map_or("all tables".to_owned(), |table| format!("table {table}")),
         );
         if !others.is_empty() {
             text += &format!(
@@ -151,7 +153,7 @@ impl ChangeArgs {
                 others.join(", ")
             );
         }
-        Ok(output.line(text, &rights_json(who, place, rights))?)
+        Ok(output.line(text, &rights_json(who, table_name, rights))?)
     }
 }
 

@@ -129,7 +129,7 @@ fn peer(text: &str) -> Result<(PeerId, Address), String> {
 
 impl RunArgs {
     /// `--listen` and `--data`, which only a subcommand does without.
-    fn place(&self) -> Result<(&Address, &PathBuf), Failure> {
+    fn listen_and_data(&self) -> Result<(&Address, &PathBuf), Failure> {
         let both = self.listen.as_ref().zip(self.data.as_ref());
         both.ok_or_else(|| Failure::usage("coordinator: --listen and --data are needed"))
     }
@@ -151,7 +151,7 @@ impl RunArgs {
 
     /// The address that others get for this coordinator.
     fn advertised(&self, credentials: &CredentialArgs) -> Result<Address, Failure> {
-        let (listen, _) = self.place()?;
+        let (listen, _) = self.listen_and_data()?;
         let listed = self.peers.iter().find(|(id, _)| id.0 == self.id);
         match (&self.advertise, listed) {
             (Some(given), _) => Ok(given.clone()),
@@ -208,11 +208,11 @@ pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure
 
 impl RunArgs {
     fn run(&self, credentials: &CredentialArgs, output: Printer) -> Result<(), Failure> {
-        let (listen, data) = self.place()?;
+        let (listen, data) = self.listen_and_data()?;
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
-        process::allow_connections(1);
+        process::reserve_files_for_listeners(1);
         let identity = credentials.watched_identity()?;
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(FailureKind::Credentials.saying(

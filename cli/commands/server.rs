@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The frame directory is locked before this process enlists or listens (SAFETY 6).
-//! 2. A server that was decided crashed carries no state over to a new identity. Its process
+//! 2. A server that was declared crashed carries no state over to a new identity. Its process
 //!    restarts with only its arguments and its frames, and joins as a new server.
 //! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).
 
@@ -158,12 +158,12 @@ impl ServerArgs {
     }
 }
 
-/// Runs a server until a signal. A server that is decided crashed restarts.
+/// Runs a server until a signal. A server that is declared crashed restarts.
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
-    process::allow_connections(args.listen.len() as u64);
+    process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::give_back_large_buffers();
     let runtime = runtime::current_thread()?;
     let pool = WorkerPool::start(args.workers.into(), args.poll)
@@ -175,7 +175,7 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         ServerExit::Crashed(end) => {
             spool::say(format_args!("ramkeep: {end}; joining again as a new one"));
             spool::flush();
-            Err(process::begin_again())
+            Err(process::exec_again())
         }
     }
 }
@@ -184,7 +184,7 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
 enum ServerExit {
     /// A signal stopped the server.
     Stopped,
-    /// The coordinators decided that the server crashed.
+    /// The coordinators declared the server crashed.
     Crashed(ServerEnd),
 }
 

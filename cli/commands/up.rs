@@ -28,16 +28,16 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
 async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let mut cluster = tokio::select! {
-        started = Cluster::start(plan, |event| tell(output, event)) => started?,
+        started = Cluster::start(plan, |event| print_event(output, event)) => started?,
         () = signals.recv() => return Ok(()),
     };
     let coordinators = cluster.addresses.clone();
-    tell(output, &ClusterEvent::Ready { coordinators });
+    print_event(output, &ClusterEvent::Ready { coordinators });
     let ended = loop {
         tokio::select! {
             () = signals.recv() => break Ok(()),
             event = cluster.next_event() => match event {
-                Some(event) => tell(output, &event),
+                Some(event) => print_event(output, &event),
                 None => break Err(Failure::new("every process of the cluster has ended; stopping")),
             },
         }
@@ -46,7 +46,7 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
     ended
 }
 
-fn tell(output: Printer, event: &ClusterEvent) {
+fn print_event(output: Printer, event: &ClusterEvent) {
     let text = match event {
         ClusterEvent::Process(announcement) => announcement.text(),
         ClusterEvent::Ready { coordinators } => {

@@ -1,8 +1,8 @@
 //! Holds back the growth of a frame file until its cluster is known to be one that this build runs.
 //!
-//! The frames of 4e6cfb2 have today's format, so a server cannot tell them from its own. They never
-//! join a cluster of this build, because no such cluster has their id. But 4e6cfb2 has fewer frames
-//! by default, and refuses a file that has grown.
+//! Frames from before the first release have the released format, so a server cannot tell them from
+//! its own. No cluster of a release has their id. Their data can only be exported by the program
+//! that wrote them, and that program refuses a file that has grown.
 //!
 //! # Invariants
 //! 1. Waiting costs nothing: a server does no work before a coordinator of its cluster answers.
@@ -21,7 +21,7 @@ const TRY_EVERY: Duration = Duration::from_millis(100);
 /// Coordinators that start together with the server get this long before it logs why it waits.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 /// Different reasons for waiting that are logged.
-const MAX_TOLD: usize = 16;
+const MAX_LOGGED: usize = 16;
 
 /// Returns when frames with the superblock `found` may be opened as `wanted`.
 pub(crate) async fn until_safe(
@@ -35,7 +35,7 @@ pub(crate) async fn until_safe(
     if wanted == found.geometry || !identity.join(cluster) {
         return;
     }
-    let (began, mut told) = (Instant::now(), BTreeSet::new());
+    let (began, mut logged) = (Instant::now(), BTreeSet::new());
     loop {
         let mut reasons = Vec::new();
         for address in coordinators {
@@ -45,7 +45,8 @@ pub(crate) async fn until_safe(
             }
         }
         let reason = reasons.join("; ");
-        if began.elapsed() > QUIET_FOR && told.len() < MAX_TOLD && told.insert(reason.clone()) {
+        if began.elapsed() > QUIET_FOR && logged.len() < MAX_LOGGED && logged.insert(reason.clone())
+        {
             tracing::warn!(
                 %reason,
                 "waiting for a coordinator of cluster {cluster}, to which the frames in --data \

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::machine::allow_files;
+use ramkeep_cli_support::machine::raise_file_limit;
 use ramkeep_cluster::PARENT_REPORTS;
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
 use rustix::process::{
@@ -35,7 +35,7 @@ pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
 }
 
 /// Disables core dumps of this process and its children, because dumps contain data and keys.
-pub(crate) fn leave_no_core() {
+pub(crate) fn disable_core_dumps() {
     // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.
     const NONE: u64 = 1;
     let Rlimit { maximum, .. } = getrlimit(Resource::Core);
@@ -62,9 +62,9 @@ const FILES_OF_A_LISTENER: u64 = (MAX_CONNECTIONS + RESERVED_CONNECTIONS) as u64
 const FILES_BESIDE: u64 = 512;
 
 /// Raises the limit of open files. Warns if it is too low for all connections of the listeners.
-pub(crate) fn allow_connections(listeners: u64) {
+pub(crate) fn reserve_files_for_listeners(listeners: u64) {
     let needed = listeners * FILES_OF_A_LISTENER + FILES_BESIDE;
-    match allow_files() {
+    match raise_file_limit() {
         Ok(allowed) if allowed >= needed => {}
         Ok(allowed) => tracing::warn!(
             allowed,
@@ -75,14 +75,14 @@ pub(crate) fn allow_connections(listeners: u64) {
     }
 }
 
-/// Sets the name that `ps` shows, which would be `exe` after [`begin_again`].
-pub(crate) fn take_name() {
+/// Sets the name that `ps` shows, which would be `exe` after [`exec_again`].
+pub(crate) fn set_name() {
     let _ = rustix::thread::set_name(c"ramkeep");
 }
 
 /// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
 /// pid and the parent stay. Returns only on failure.
-pub(crate) fn begin_again() -> Failure {
+pub(crate) fn exec_again() -> Failure {
     // This path names the running executable even if its file was replaced.
     let mut again = Command::new("/proc/self/exe");
     let mut arguments = std::env::args_os();

@@ -3,7 +3,7 @@
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! A drill starts a cluster and a workload (`stage`), injects faults (`faults`), and adds its
+//! A drill starts a cluster and a workload (`testbed`), injects faults (`faults`), and adds its
 //! findings to a report (`report`).
 //!
 //! # Invariants
@@ -30,7 +30,7 @@ use crate::drills::{
     rejoin, upgrade,
 };
 use crate::harness::report::Report;
-use crate::harness::stage::Round;
+use crate::harness::testbed::Round;
 use crate::harness::timeline::Timeline;
 
 /// What to break.
@@ -101,12 +101,12 @@ impl DrillArgs {
             let seed = first + u64::from(number) - 1;
             round.seed = seed;
             let what = format!("round {number} of {count}, seed {seed}");
-            round.timeline.tell(what);
+            round.timeline.print(what);
             let report = self.round(round).await.map_err(|failure| {
                 failure.within(format_args!("round {number}, which --seed {seed} repeats"))
             })?;
             if count > 1 {
-                round.timeline.tell(report.text());
+                round.timeline.print(report.text());
             }
             reports.push(report);
         }

@@ -201,7 +201,7 @@ async fn dial(
     identity: Identity,
     poll: PollMode,
 ) -> (Connect, Result<Link, String>) {
-    let mut link = Err("it has no valid address".to_owned());
+    let mut link = Err("the target has no valid address".to_owned());
     for text in &request.addresses {
         if let (Err(_), Ok(address)) = (&link, text.parse::<Address>()) {
             let dialed = Link::connect(&address, &identity, request.party(), poll).await;

@@ -25,7 +25,7 @@ use ramkeep_cli_support::cluster::plan::plan_cluster;
 use ramkeep_cli_support::connect::ConnectArgs;
 use ramkeep_cli_support::failure::{Failure, FailureKind};
 use ramkeep_cli_support::global::Global;
-use ramkeep_cli_support::machine::allow_files;
+use ramkeep_cli_support::machine::raise_file_limit;
 use ramkeep_cli_support::output::Printer;
 use ramkeep_cli_support::units::{self, Size};
 use ramkeep_cli_support::{runtime, spool};
@@ -120,7 +120,7 @@ impl BenchArgs {
             let limit = Size(MAX_VALUE as u64);
             return Err(Failure::usage(format_args!("a value has at most {limit}")));
         }
-        allow_files()?;
+        raise_file_limit()?;
         runtime::block_on_until_stopped("the run", self.measure(global))
     }
 

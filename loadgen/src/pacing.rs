@@ -8,12 +8,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// A client's share of an open loop: of every `clients` operations, the one at `place`.
+/// A client's share of an open loop: of every `clients` operations, the one at `index`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RateShare {
     /// Operations a second of all clients.
     pub(crate) rate: f64,
-    pub(crate) place: u16,
+    pub(crate) index: u16,
     pub(crate) clients: u16,
 }
 
@@ -87,7 +87,7 @@ impl StartSchedule {
     }
 
     fn intended(&self, share: RateShare) -> Duration {
-        let number = self.started * u64::from(share.clients) + u64::from(share.place);
+        let number = self.started * u64::from(share.clients) + u64::from(share.index);
         let after = Duration::try_from_secs_f64(number as f64 / share.rate);
         self.since.saturating_add(after.unwrap_or(Duration::MAX))
     }
@@ -101,7 +101,7 @@ mod tests {
     fn schedule(rate: f64) -> StartSchedule {
         let share = RateShare {
             rate,
-            place: 1,
+            index: 1,
             clients: 2,
         };
         let measured = Duration::from_secs(1)..Duration::from_secs(3);

@@ -75,7 +75,7 @@ impl BenchRun {
         let (connecting, mut connected) = mpsc::channel(1);
         let mut threads = Vec::new();
         for number in 0..shared.plan.threads {
-            let (tell, end) = oneshot::channel();
+            let (sender, end) = oneshot::channel();
             let thread = BenchThread {
                 shared: shared.clone(),
                 measured: Arc::default(),
@@ -84,7 +84,7 @@ impl BenchRun {
             let work = thread.run(number, connecting.clone());
             let work = move || runtime::current_thread()?.block_on(work);
             let builder = std::thread::Builder::new().name(format!("bench-{number}"));
-            builder.spawn(move || drop(tell.send(work())))?;
+            builder.spawn(move || drop(sender.send(work())))?;
             threads.push(end);
         }
         drop(connecting);
@@ -136,10 +136,10 @@ impl BenchThread {
             poll,
             ..
         } = self.shared.plan;
-        let places = (thread..clients).step_by(threads.into());
-        let connects: JoinSet<_> = places
+        let indexes = (thread..clients).step_by(threads.into());
+        let connects: JoinSet<_> = indexes
             .clone()
-            .map(|place| self.clone().connect(place))
+            .map(|index| self.clone().connect(index))
             .collect();
         let mut all: Vec<_> = connects
             .join_all()
@@ -149,10 +149,10 @@ impl BenchThread {
         drop(connecting);
         self.times.changed().await.map_err(Failure::new)?;
         let (since, measured) = self.times.borrow().clone();
-        for (client, place) in all.iter_mut().zip(places) {
+        for (client, index) in all.iter_mut().zip(indexes) {
             let share = rate.map(|rate| RateShare {
                 rate,
-                place,
+                index,
                 clients,
             });
             client.schedule = StartSchedule::new(since, measured.clone(), share);
@@ -172,12 +172,12 @@ impl BenchThread {
         Ok(std::mem::take(&mut *self.measured.lock()))
     }
 
-    async fn connect(self, place: u16) -> Result<BenchClient, Failure> {
+    async fn connect(self, index: u16) -> Result<BenchClient, Failure> {
         let connected_by = now().saturating_add(self.shared.plan.deadline);
         let _permit = CONNECTING.acquire().await;
         let client = BenchClient {
             driver: SessionDriver::new(&self.shared.plan)?,
-            operations: ClientOperations::new(self.shared.clone(), place),
+            operations: ClientOperations::new(self.shared.clone(), index),
             schedule: StartSchedule::unmeasured(FIRST_OPERATIONS, connected_by),
             due: Duration::ZERO,
         };

@@ -13,7 +13,7 @@ pub(crate) enum BenchOp {
     Update,
     /// Write a new key.
     Insert,
-    /// A page of objects from a key's place on.
+    /// A page of objects from a key's hash on.
     Scan,
     /// Read a key, then write it.
     ReadModifyWrite,
@@ -23,7 +23,7 @@ impl BenchOp {
     /// The names under which latencies are reported.
     pub(crate) const LABELS: [&str; 4] = ["read", "write", "scan", "read_modify_write"];
 
-    /// The place of its name among these.
+    /// The index of its name among these.
     pub(crate) fn label(self) -> usize {
         match self {
             Self::Read => 0,

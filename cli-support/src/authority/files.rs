@@ -45,12 +45,12 @@ impl StagedFiles {
             builder.tempdir_in(parent).map_err(at(directory))
         });
         let new_directory = new_directory.transpose()?;
-        let place = new_directory.as_ref().map_or(directory, TempDir::path);
+        let staging = new_directory.as_ref().map_or(directory, TempDir::path);
         let mut staged = Vec::new();
         for (name, text) in files {
-            let path = place.join(name);
+            let path = staging.join(name);
             if !fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
-                let file = stage(place, &path, text).map_err(at(&directory.join(name)))?;
+                let file = stage(staging, &path, text).map_err(at(&directory.join(name)))?;
                 staged.push((file, path));
             }
         }

@@ -63,7 +63,7 @@ pub fn plan_cluster(
     check_none_is_left_out(args)?;
     let coordinator_ports = coordinator_ports(args)?;
     let server_ports = server_ports(args)?;
-    let place = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
+    let root = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
     let mut hosts = hosts
         .iter()
         .cloned()
@@ -75,7 +75,7 @@ pub fn plan_cluster(
         .collect();
     let peers = peers(&coordinator_at);
     let makes = makes_cluster(args)?;
-    let common = |role, name: String, host| planned(args, global, role, &name, host, &place);
+    let common = |role, name: String, host| planned(args, global, role, &name, host, &root);
     let mut coordinators = Vec::new();
     for (id, host, port) in coordinator_at {
         let name = format!("coordinator-{id}");
@@ -115,12 +115,12 @@ pub fn plan_cluster(
     }
     let memory = Size(args.memory.0.saturating_mul(args.servers.into()));
     machine::check_room(memory, Size(bytes_of_frames(args)), &servers[0].directory);
-    let own = credentials(args, Role::Operator, "operator", &place)?;
+    let own = credentials(args, Role::Operator, "operator", &root)?;
     Ok(ClusterPlan {
         coordinators,
         servers,
         identity: Box::new(move || own.identity().map_err(ClusterError::new)),
-        place,
+        place: root,
     })
 }
 
@@ -153,7 +153,7 @@ fn planned(
     role: Role,
     name: &str,
     namespace: Option<Namespace>,
-    place: &ClusterDirectory,
+    root: &ClusterDirectory,
 ) -> Result<Planned, Failure> {
     let command = match role {
         Role::Coordinator => "coordinator",
@@ -162,10 +162,10 @@ fn planned(
     let mut one = Planned {
         program: None,
         arguments: vec![command.into(), "--json".into()],
-        directory: place.directory(name)?,
+        directory: root.directory(name)?,
         namespace,
     };
-    let credentials = credentials(args, role, name, place)?;
+    let credentials = credentials(args, role, name, root)?;
     one.flag("--data", one.directory.clone())
         .flag("--segment-size", segment_size(args).to_string())
         .switch("--text-errors", !global.json)
@@ -184,13 +184,13 @@ fn credentials(
     args: &UpArgs,
     role: Role,
     name: &str,
-    place: &ClusterDirectory,
+    root: &ClusterDirectory,
 ) -> Result<CredentialArgs, Failure> {
     /// Days of validity. Every start of the cluster issues new certificates.
     const LIFE: u32 = 3_650;
     let certificate = match &args.authority {
         Some(authority) => {
-            let directory = place.directory("certificates")?.join(name);
+            let directory = root.directory("certificates")?.join(name);
             if directory.exists() {
                 std::fs::remove_dir_all(&directory)
                     .map_err(|error| Failure::new(error).within(directory.display()))?;

@@ -2,13 +2,13 @@
 //!
 //! # Invariants
 //! 1. Columns have distinct names, and each row has one field for each column.
-//! 2. A flag wins over what the file shows, and leaves no doubt about its subject.
+//! 2. A flag wins over what the file shows, and leaves no ambiguity about its subject.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use clap::Args;
 
-use super::doubts::Doubts;
+use super::ambiguities::Ambiguities;
 use super::heading::{
     DELIMITERS, SKIP, check_numbers, check_title, delimiter_of, is_totals, spaces_of,
 };
@@ -56,7 +56,7 @@ pub(super) struct CsvFile {
     rows: usize,
     /// The line of the latest row, if that looks like totals.
     totals: Option<u64>,
-    doubts: Doubts,
+    ambiguities: Ambiguities,
 }
 
 impl CsvFile {
@@ -65,7 +65,7 @@ impl CsvFile {
         lines: TextLines,
         given: DialectArgs,
         is_tsv: bool,
-        doubts: Doubts,
+        ambiguities: Ambiguities,
     ) -> Result<Self, String> {
         let mut file = Self {
             lines,
@@ -80,7 +80,7 @@ impl CsvFile {
             first: VecDeque::new(),
             rows: 0,
             totals: None,
-            doubts,
+            ambiguities,
         };
         if let Some(heading) = file.heading(is_tsv)? {
             let names = heading.fields[..heading.width()].iter();
@@ -113,9 +113,11 @@ impl CsvFile {
                 continue;
             }
             let found = match self.given.delimiter {
-                None if is_tsv => {
-                    Some(tsv::delimiter(&mut self.lines, self.dialect, &self.doubts)?)
-                }
+                None if is_tsv => Some(tsv::delimiter(
+                    &mut self.lines,
+                    self.dialect,
+                    &self.ambiguities,
+                )?),
                 None => delimiter_of(line)?,
                 given => given,
             };
@@ -141,7 +143,7 @@ impl CsvFile {
         }
         let has_space = |name: &Field| !name.is_quoted && name.text.trim_matches(' ') != name.text;
         if self.given.spaces.is_none() && heading.fields[..seen.len()].iter().any(has_space) {
-            self.doubt_spaces(heading.line, "a space around the name of a column");
+            self.note_spaces(heading.line, "a space around the name of a column");
         }
         Ok(())
     }
@@ -155,7 +157,7 @@ impl CsvFile {
         }
         if self.columns.len() == 1 {
             if self.given.delimiter.is_none() && self.dialect.delimiter == ',' {
-                check_title(heading, &rows, &self.doubts)?;
+                check_title(heading, &rows, &self.ambiguities)?;
             }
             // The rows before the error may be further lines of a title.
             if let Some(why) = error.take() {
@@ -167,7 +169,7 @@ impl CsvFile {
                 });
             }
         }
-        check_numbers(heading, &rows, &self.doubts);
+        check_numbers(heading, &rows, &self.ambiguities);
         self.first = rows.into_iter().map(Ok).chain(error.map(Err)).collect();
         Ok(())
     }
@@ -183,7 +185,7 @@ impl CsvFile {
             }
             let may_be_padded = self.given.spaces.is_none() && self.dialect.delimiter != '\t';
             if may_be_padded && record.fields[1..].iter().any(Field::is_padded) {
-                self.doubt_spaces(record.line, "a space after the delimiter");
+                self.note_spaces(record.line, "a space after the delimiter");
             }
             self.rows += 1;
             self.totals = is_totals(&record).then_some(record.line);
@@ -191,7 +193,7 @@ impl CsvFile {
         }
         if let Some(line) = self.totals {
             let what = "the last row looks like totals, and is stored; if it is no data, remove it";
-            self.doubts.note("totals", line, what);
+            self.ambiguities.note("totals", line, what);
         }
         Ok(None)
     }
@@ -203,8 +205,9 @@ impl CsvFile {
             && let Some(line) = self.lines.peek(0)?
             && tsv::opens_a_quote(&line.bytes)
         {
-            let (line, doubts) = (line.number, &self.doubts);
-            self.dialect.quotes = tsv::quotes(&mut self.lines, line, self.dialect, columns, doubts);
+            let (line, ambiguities) = (line.number, &self.ambiguities);
+            self.dialect.quotes =
+                tsv::quotes(&mut self.lines, line, self.dialect, columns, ambiguities);
             self.quotes_are_open = false;
         }
         let Some(record) = self.dialect.split(&mut self.lines, 0)? else {
@@ -214,7 +217,7 @@ impl CsvFile {
         {
             let what = "quotes join lines that could each be a row; if the quotes are text, give \
                         --quotes text, else --quotes csv";
-            self.doubts.note("joined_rows", record.line, what);
+            self.ambiguities.note("joined_rows", record.line, what);
         }
         self.lines.consume(record.lines);
         Ok(Some(record))
@@ -230,9 +233,9 @@ impl CsvFile {
         record.lines > 1 && is_row(0) && (1..record.lines).any(is_row)
     }
 
-    fn doubt_spaces(&self, line: u64, which: &str) {
+    fn note_spaces(&self, line: u64, which: &str) {
         let what = format!("{which} is stored; give --spaces trim to drop it, else --spaces keep");
-        self.doubts.note("spaces", line, &what);
+        self.ambiguities.note("spaces", line, &what);
     }
 
     /// Says that a row has the wrong number of fields, and names the likely causes.

@@ -1,6 +1,6 @@
 //! What a heading shows of its file, and the signs that a row is not what it is taken for.
 
-use super::doubts::Doubts;
+use super::ambiguities::Ambiguities;
 use super::record::{Dialect, Field, Quotes, Spaces, SplitRecord};
 use super::text::{TextLine, TextLines};
 
@@ -46,11 +46,11 @@ pub(super) fn spaces_of(lines: &mut TextLines, dialect: Dialect) -> Result<Space
 /// Looks for the real heading in the first `rows` under a heading of one name.
 ///
 /// A title above `id;name` reads like the heading of one column whose values have semicolons. It is
-/// an error if more speaks for a title, and a doubt otherwise.
+/// an error if more speaks for a title, and an ambiguity otherwise.
 pub(super) fn check_title(
     heading: &SplitRecord,
     rows: &[SplitRecord],
-    doubts: &Doubts,
+    ambiguities: &Ambiguities,
 ) -> Result<(), String> {
     for delimiter in DELIMITERS {
         let is_split = |row: &&SplitRecord| {
@@ -74,18 +74,22 @@ pub(super) fn check_title(
         if is_title {
             return Err(format!("line {}: {what}", heading.line));
         }
-        doubts.note("heading", heading.line, &what);
+        ambiguities.note("heading", heading.line, &what);
     }
     Ok(())
 }
 
 /// Notes a heading that looks like a row, and a first row that looks like a heading.
-pub(super) fn check_numbers(heading: &SplitRecord, rows: &[SplitRecord], doubts: &Doubts) {
+pub(super) fn check_numbers(
+    heading: &SplitRecord,
+    rows: &[SplitRecord],
+    ambiguities: &Ambiguities,
+) {
     let is_numeric = |field: &Field| is_number(&field.text);
     if is_numeric(&heading.fields[0]) {
         let what = "the heading begins with a number, and is not stored; if it is a row, put a \
                     line with the names of the columns above it";
-        doubts.note("heading", heading.line, what);
+        ambiguities.note("heading", heading.line, what);
     }
     let [first, rest @ ..] = rows else {
         return;
@@ -102,7 +106,7 @@ pub(super) fn check_numbers(heading: &SplitRecord, rows: &[SplitRecord], doubts:
              is the heading, give --skip-lines {}; if it has units, remove it",
             first.line - 1
         );
-        doubts.note("heading", first.line, &what);
+        ambiguities.note("heading", first.line, &what);
     }
 }
 

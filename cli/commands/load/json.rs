@@ -10,7 +10,7 @@ use std::io::{BufRead, Cursor, Read};
 
 use serde_json::Value;
 
-use super::doubts::Doubts;
+use super::ambiguities::Ambiguities;
 use super::input::{InputBytes, beginning, not_utf8};
 use super::text::{MAX_LINE, TextLine, TextLines};
 
@@ -30,17 +30,17 @@ pub(super) type JsonRows = Box<dyn Iterator<Item = Result<JsonRow, String>>>;
 
 /// One value on each line that is not blank. With `tolerant`, a line that is not JSON is noted
 /// there and taken as it is: Python writes `NaN`, for instance.
-pub(super) fn of_lines(lines: TextLines, tolerant: Option<Doubts>) -> JsonRows {
+pub(super) fn of_lines(lines: TextLines, tolerant: Option<Ambiguities>) -> JsonRows {
     let is_blank = |line: &TextLine| line.bytes.trim_ascii().is_empty();
     let lines = lines.filter(move |line| !line.as_ref().is_ok_and(is_blank));
     Box::new(lines.map(move |line| {
         let line = line?;
         let json = serde_json::from_str(line.text()?).or_else(|error| {
             let why = error.to_string().replace("line 1 column", "column");
-            if let Some(doubts) = &tolerant {
+            if let Some(ambiguities) = &tolerant {
                 let what =
                     format!("not JSON ({why}), and stored as it is; --format jsonl refuses it");
-                doubts.note("format", line.number, &what);
+                ambiguities.note("format", line.number, &what);
                 return Ok(Value::Null);
             }
             let advice = "put one value on each line, give --format json for an array, leave out \
@@ -61,7 +61,7 @@ pub(super) fn of_lines(lines: TextLines, tolerant: Option<Doubts>) -> JsonRows {
 pub(super) fn of_any_layout(
     mut input: InputBytes,
     skipped: u64,
-    tolerant: Option<Doubts>,
+    tolerant: Option<Ambiguities>,
 ) -> Result<JsonRows, String> {
     let start = beginning(&mut input, MAX_LINE as u64)?;
     let text = start.trim_ascii();

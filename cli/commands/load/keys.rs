@@ -12,11 +12,11 @@ const ROUNDED: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 ///
 /// Exact names win. Otherwise case and the spaces around a name do not matter. `noun` says what the
 /// names are of.
-pub(super) fn places(key: &str, names: &[&str], noun: &str) -> Result<Vec<usize>, String> {
+pub(super) fn indexes(key: &str, names: &[&str], noun: &str) -> Result<Vec<usize>, String> {
     let exact = |wanted: &str| names.iter().position(|name| *name == wanted);
     let whole = exact(key).map(|at| vec![at]);
-    if let Some(places) = whole.or_else(|| key.split(',').map(exact).collect()) {
-        return Ok(places);
+    if let Some(indexes) = whole.or_else(|| key.split(',').map(exact).collect()) {
+        return Ok(indexes);
     }
     let similar = |wanted: &str| {
         let folded = wanted.trim().to_lowercase();
@@ -50,8 +50,8 @@ pub(super) fn of_json(json: &Value, key: &str) -> Result<Vec<u8>, String> {
         )),
         other => Ok(other.to_string()),
     };
-    let places = places(key, &names, "field")?.into_iter();
-    let parts: Result<_, _> = places.map(|at| part(names[at])).collect();
+    let indexes = indexes(key, &names, "field")?.into_iter();
+    let parts: Result<_, _> = indexes.map(|at| part(names[at])).collect();
     parts.map(joined)
 }
 

@@ -1,7 +1,7 @@
 //! `ramkeep load`: puts the rows of a file into a table.
 
+mod ambiguities;
 mod csv;
-mod doubts;
 mod heading;
 mod input;
 mod json;
@@ -27,7 +27,7 @@ use ramkeep_cli_support::failure::Failure;
 use ramkeep_cli_support::output::Printer;
 use serde_json::json;
 
-use doubts::Doubts;
+use ambiguities::Ambiguities;
 use restore::Restore;
 use rows::ReadingArgs;
 use store::Loaded;
@@ -73,8 +73,10 @@ impl LoadArgs {
             (false, false) => {}
         }
         let (input, bar) = open(&self.file)?;
-        let doubts = Doubts::default();
-        let rows = self.reading.rows(bar.wrap_read(input), format, &doubts);
+        let ambiguities = Ambiguities::default();
+        let rows = self
+            .reading
+            .rows(bar.wrap_read(input), format, &ambiguities);
         let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
@@ -82,7 +84,7 @@ impl LoadArgs {
         let mut loaded = Loaded::default();
         let ended = loaded.store(&self.connect, &table, rows, &bar).await;
         bar.finish_and_clear();
-        doubts.warn(output);
+        ambiguities.warn(output);
         ended?;
         report(output, &self.table, &loaded, start.elapsed())
     }

@@ -7,8 +7,8 @@ use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use serde_json::Value;
 
+use super::ambiguities::Ambiguities;
 use super::csv::{CsvFile, DialectArgs};
-use super::doubts::Doubts;
 use super::input::decoded;
 use super::json::{self, JsonRow, JsonRows};
 use super::keys::{self, LINE_KEY};
@@ -94,7 +94,7 @@ impl ReadingArgs {
         &self,
         file: impl Read + 'static,
         format: Option<Format>,
-        doubts: &Doubts,
+        ambiguities: &Ambiguities,
     ) -> Result<Rows, String> {
         let skipped = self.skip_lines;
         let input = TextLines::after(decoded(file, self.encoding)?, skipped)?;
@@ -106,16 +106,18 @@ impl ReadingArgs {
                     lines(input),
                     self.dialect,
                     is_tsv,
-                    doubts.clone(),
+                    ambiguities.clone(),
                 )?)?
             }
             Some(Format::Json) => {
-                let tolerant = self.key_names().is_none().then(|| doubts.clone());
-                self.json_rows(json::of_any_layout(input, skipped, tolerant)?, doubts)?
+                let tolerant = self.key_names().is_none().then(|| ambiguities.clone());
+                self.json_rows(json::of_any_layout(input, skipped, tolerant)?, ambiguities)?
             }
-            Some(Format::Jsonl) => self.json_rows(json::of_lines(lines(input), None), doubts)?,
+            Some(Format::Jsonl) => {
+                self.json_rows(json::of_lines(lines(input), None), ambiguities)?
+            }
             Some(Format::Lines) => plain_rows(lines(input)),
-            None => self.unnamed_rows(lines(input), doubts)?,
+            None => self.unnamed_rows(lines(input), ambiguities)?,
         };
         let first = rows.next().transpose()?;
         Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
@@ -140,19 +142,21 @@ impl ReadingArgs {
     fn csv_rows(&self, mut file: CsvFile) -> Result<Rows, String> {
         let columns = file.columns.clone();
         let names: Vec<&str> = columns.iter().map(String::as_str).collect();
-        let places = match self.key.as_deref() {
+        let indexes = match self.key.as_deref() {
             None => Some(vec![0]),
             Some(LINE_KEY) => None,
             Some(key) => {
-                let places = keys::places(key, &names, "column");
-                Some(places.map_err(|why| format!("{why}; {}", super::heading::SKIP))?)
+                let indexes = keys::indexes(key, &names, "column");
+                Some(indexes.map_err(|why| format!("{why}; {}", super::heading::SKIP))?)
             }
         };
         let records = std::iter::from_fn(move || file.record().transpose());
         Ok(Box::new(records.map(move |record| {
             let (line, fields) = record?;
-            let key = match &places {
-                Some(places) => keys::joined(places.iter().map(|at| fields[*at].clone()).collect()),
+            let key = match &indexes {
+                Some(indexes) => {
+                    keys::joined(indexes.iter().map(|at| fields[*at].clone()).collect())
+                }
                 None => line.to_string().into(),
             };
             let value: Value = columns.iter().zip(fields).collect();
@@ -161,22 +165,23 @@ impl ReadingArgs {
         })))
     }
 
-    fn json_rows(&self, values: JsonRows, doubts: &Doubts) -> Result<Rows, String> {
+    fn json_rows(&self, values: JsonRows, ambiguities: &Ambiguities) -> Result<Rows, String> {
         let mut values = values.peekable();
         let first = values.next().transpose()?;
         if let Some(first) = &first
             && values.peek().is_none()
         {
-            doubt_lone_value(first, doubts);
+            note_lone_value(first, ambiguities);
         } else if let Some(first) = first.as_ref().filter(|first| first.position.is_none())
             && first.json[0].is_object()
         {
             let what = "each array is stored as one row; to load the objects in them, take them \
                         out, as with `jq -c '.[]'`";
-            doubts.note("format", first.line, what);
+            ambiguities.note("format", first.line, what);
         }
         let first_json = first.as_ref().map(|one| (&one.json, one.line));
-        let is_export = first_json.is_some_and(|(json, line)| self.is_export(json, line, doubts));
+        let is_export =
+            first_json.is_some_and(|(json, line)| self.is_export(json, line, ambiguities));
         let key = self.key_names().map(str::to_owned);
         let values = first.map(Ok).into_iter().chain(values);
         Ok(Box::new(values.map(move |value| {
@@ -199,7 +204,7 @@ impl ReadingArgs {
     }
 
     /// Whether a file that begins with `first` is restored as an export. Notes a near miss.
-    fn is_export(&self, first: &Value, line: u64, doubts: &Doubts) -> bool {
+    fn is_export(&self, first: &Value, line: u64, ambiguities: &Ambiguities) -> bool {
         if self.key.is_some() {
             return false;
         }
@@ -208,26 +213,30 @@ impl ReadingArgs {
             let what = "the rows resemble an export, but are stored as they are; an export has a \
                         key, a value, a whole `version` and no unknown field; if this is none, \
                         give --key";
-            doubts.note("export", line, what);
+            ambiguities.note("export", line, what);
         }
         is_exported(first)
     }
 
     /// The rows of a file whose name shows no format.
-    fn unnamed_rows(&self, mut lines: TextLines, doubts: &Doubts) -> Result<Rows, String> {
+    fn unnamed_rows(
+        &self,
+        mut lines: TextLines,
+        ambiguities: &Ambiguities,
+    ) -> Result<Rows, String> {
         while lines.peek(0)?.is_some_and(|line| line.bytes.is_empty()) {
             lines.consume(1);
         }
         if let Some(first) = lines.peek(0)? {
             let json = serde_json::from_slice(&first.bytes);
-            if json.is_ok_and(|json| self.is_export(&json, first.number, doubts)) {
-                return self.json_rows(json::of_lines(lines, None), doubts);
+            if json.is_ok_and(|json| self.is_export(&json, first.number, ambiguities)) {
+                return self.json_rows(json::of_lines(lines, None), ambiguities);
             }
             let mut tokens = first.bytes.iter().filter(|one| !one.is_ascii_whitespace());
             if let (Some(b'['), None | Some(b'{')) = (tokens.next(), tokens.next()) {
                 let what = "the file begins like a JSON array, but is stored as plain lines; give \
                             --format json for its elements, else --format lines";
-                doubts.note("format", first.number, what);
+                ambiguities.note("format", first.number, what);
             }
         }
         Ok(plain_rows(lines))
@@ -244,7 +253,7 @@ fn plain_rows(lines: TextLines) -> Rows {
 }
 
 /// Notes that the only row of a file holds a list of objects, which may be the rows that are meant.
-fn doubt_lone_value(row: &JsonRow, doubts: &Doubts) {
+fn note_lone_value(row: &JsonRow, ambiguities: &Ambiguities) {
     let is_list = |json: &Value| json[0].is_object();
     let advice = match &row.json {
         list if is_list(list) => "give --format json",
@@ -253,5 +262,5 @@ fn doubt_lone_value(row: &JsonRow, doubts: &Doubts) {
     };
     let what =
         format!("the file is stored as one row; to load the array of objects in it, {advice}");
-    doubts.note("format", row.line, &what);
+    ambiguities.note("format", row.line, &what);
 }

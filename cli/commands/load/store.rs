@@ -69,10 +69,10 @@ impl Loaded {
         batch: &[Row],
     ) -> Result<(), Failure> {
         // The writes of a batch run in any order, so each key is sent once, with its last value.
-        let (mut places, mut items) = (HashMap::new(), Vec::new());
+        let (mut indexes, mut items) = (HashMap::new(), Vec::new());
         for row in batch {
-            let place = *places.entry(&row.key).or_insert(items.len());
-            match items.get_mut(place) {
+            let index = *indexes.entry(&row.key).or_insert(items.len());
+            match items.get_mut(index) {
                 Some((_, object)) => *object = row.object(),
                 None => items.push((&row.key, row.object())),
             }
@@ -80,7 +80,7 @@ impl Loaded {
         let results = table.multi_put(&items).await;
         let mut failed = None;
         for row in batch {
-            match &results[places[&row.key]] {
+            match &results[indexes[&row.key]] {
                 Ok(_) => self.count(row),
                 Err(error) => failed = failed.or(Some((row.line, error, self.rows))),
             }

@@ -5,7 +5,7 @@
 //!    quote, because both readings agree up to there.
 //! 2. If the rows ahead fit both readings and nothing shows a spreadsheet, there is a warning.
 
-use super::doubts::Doubts;
+use super::ambiguities::Ambiguities;
 use super::heading::delimiter_of;
 use super::record::{Dialect, Quotes};
 use super::text::TextLines;
@@ -32,7 +32,7 @@ struct QuotesTrial {
 pub(super) fn delimiter(
     lines: &mut TextLines,
     dialect: Dialect,
-    doubts: &Doubts,
+    ambiguities: &Ambiguities,
 ) -> Result<char, String> {
     if let Some(heading) = lines.peek(0)?.filter(|line| !line.bytes.contains(&b'\t'))
         && let (line, Ok(Some(delimiter))) = (heading.number, delimiter_of(heading))
@@ -51,7 +51,7 @@ pub(super) fn delimiter(
             "the heading has no tab, so {delimiter:?} separates the columns; for one column, give \
              --delimiter tab"
         );
-        doubts.note("delimiter", line, &what);
+        ambiguities.note("delimiter", line, &what);
         return Ok(delimiter);
     }
     Ok('\t')
@@ -69,7 +69,7 @@ pub(super) fn quotes(
     line: u64,
     dialect: Dialect,
     columns: Option<usize>,
-    doubts: &Doubts,
+    ambiguities: &Ambiguities,
 ) -> Quotes {
     let [text, csv] = [Quotes::Text, Quotes::Csv]
         .map(|quotes| trial(lines, Dialect { quotes, ..dialect }, columns));
@@ -81,12 +81,12 @@ pub(super) fn quotes(
     } else if csv.spans || csv.stray {
         let what = "the quotes are ambiguous, and are kept as text; if they enclose fields, give \
                     --quotes csv, else --quotes text";
-        doubts.note("quotes", line, what);
+        ambiguities.note("quotes", line, what);
         Quotes::Text
     } else {
         let what = "the quotes are ambiguous, and are taken off the fields; if they are text, give \
                     --quotes text, else --quotes csv";
-        doubts.note("quotes", line, what);
+        ambiguities.note("quotes", line, what);
         Quotes::Csv
     }
 }

@@ -1,4 +1,4 @@
-//! What `status` learns from each process itself: its version, and trouble with its surroundings.
+//! What `status` learns from each process itself: its version, and problems with its files and log.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use ramkeep_wire::ProtocolVersion;
 /// How long `status` waits for a process to report.
 pub(super) const REPORT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A line for each trouble of these processes.
+/// A line for each problem of these processes.
 pub(super) fn warnings(processes: &[Process]) -> String {
     let mut text = String::new();
     for process in processes {

@@ -134,7 +134,7 @@ fn print(
     json["certificates"] = certificates.json();
     json["processes"] = json::processes(processes);
     let insecure = if insecure { INSECURE } else { "" };
-    let (expiring, troubles) = (certificates.warnings(), health::warnings(processes));
-    let text = format!("{insecure}{expiring}{troubles}{}", text.trim_end());
+    let (expiring, health) = (certificates.warnings(), health::warnings(processes));
+    let text = format!("{insecure}{expiring}{health}{}", text.trim_end());
     Ok(output.line(text, &json)?)
 }

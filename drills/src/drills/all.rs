@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{cold, corrupt, crash};
 use crate::harness::report::{Report, facts, table};
-use crate::harness::stage::Round;
+use crate::harness::testbed::Round;
 use crate::harness::timeline::Timeline;
 
 /// Flags of `drill all`.
@@ -94,7 +94,7 @@ impl AllArgs {
                     Ok(report) => done.push(report),
                     Err(why) => round
                         .timeline
-                        .tell(format_args!("{words}, seed {seed}: {why}")),
+                        .print(format_args!("{words}, seed {seed}: {why}")),
                 }
             }
             let (report, _) = Report::of_rounds(round.seed, &done);
@@ -104,13 +104,13 @@ impl AllArgs {
             let passed = &report["rounds_passed"];
             round
                 .timeline
-                .tell(format_args!("{words}: {passed} of {times} passed"));
+                .print(format_args!("{words}: {passed} of {times} passed"));
             reports.push(report);
         }
         if reports.is_empty() {
             return Err(Failure::usage("--only: no drill has that in its name"));
         }
-        round.timeline.tell(format_args!(
+        round.timeline.print(format_args!(
             "all of them:\n{}",
             table(&reports, SHOWN).trim_end()
         ));

@@ -13,9 +13,9 @@ use ramkeep_server::shell::memory_of;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 
 use crate::harness::background::{Background, Stop};
-use crate::harness::common::Common;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Facts, Report, facts, line};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::values::{key, sizes};
 use crate::harness::workload::{Amount, ClusterAccess, DataSet, RECOVERY_DEADLINE};
 
@@ -54,7 +54,7 @@ pub struct ChurnArgs {
     #[arg(long, default_value = "100", value_name = "MIN..MAX", value_parser = sizes)]
     value_size: RangeInclusive<usize>,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl ChurnArgs {
@@ -75,10 +75,10 @@ impl ChurnArgs {
             tables: 1,
             churns: true,
         };
-        let mut stage = Stage::begin("churn", round, setup).await?;
-        let reach = stage.reach.clone();
-        let mut dropper = Background::start(move |stop| drop_tables(reach, stop));
-        let seen = self.watch(&mut stage).await?;
+        let mut testbed = Testbed::begin("churn", round, setup).await?;
+        let access = testbed.access.clone();
+        let mut dropper = Background::start(move |stop| drop_tables(access, stop));
+        let seen = self.watch(&mut testbed).await?;
         let dropped = dropper.finish().await?;
         if !self.kill && u64::from(seen.most_frames) > seen.frames_bound {
             return Err(Failure::new(format_args!(
@@ -86,34 +86,34 @@ impl ChurnArgs {
                 seen.most_frames, seen.frames_bound
             )));
         }
-        stage.report.add(facts! { tables_dropped: dropped });
-        stage.report.add(seen.facts());
-        stage.finish().await
+        testbed.report.add(facts! { tables_dropped: dropped });
+        testbed.report.add(seen.facts());
+        testbed.finish().await
     }
 
     /// Prints the cluster's figures periodically, and kills servers with `--kill`.
-    async fn watch(&self, stage: &mut Stage) -> Result<ChurnFigures, Failure> {
+    async fn watch(&self, testbed: &mut Testbed) -> Result<ChurnFigures, Failure> {
         let (began, mut seen) = (Instant::now(), ChurnFigures::default());
         let mut kill_at = KILL_EVERY;
         while began.elapsed() < self.time {
             tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
             if self.kill && began.elapsed() >= kill_at {
-                let at = (seen.killed % stage.cluster.servers.len() as u64) as usize;
-                stage.crash(at).await?;
-                stage.cluster.servers[at].restart().await?;
+                let at = (seen.killed % testbed.cluster.servers.len() as u64) as usize;
+                testbed.crash(at).await?;
+                testbed.cluster.servers[at].restart().await?;
                 seen.killed += 1;
                 kill_at = began.elapsed() + KILL_EVERY;
             }
-            let cluster = &stage.cluster;
+            let cluster = &testbed.cluster;
             seen.update(&cluster.leader().await?.status);
             let pids = cluster.servers.iter().filter_map(ChildProcess::pid);
             seen.anonymous = pids.filter_map(|pid| memory_of(pid, "RssAnon")).sum();
             if began.elapsed() >= self.time / SETTLES {
                 seen.settled.get_or_insert(seen.anonymous);
             }
-            let writes = stage.workload.shared.tally(|_| true).acknowledged_writes;
-            let told = format!("{writes} writes; {}", line(&seen.facts()));
-            stage.timeline.tell(told);
+            let writes = testbed.workload.shared.tally(|_| true).acknowledged_writes;
+            let text = format!("{writes} writes; {}", line(&seen.facts()));
+            testbed.timeline.print(text);
         }
         Ok(seen)
     }
@@ -177,8 +177,8 @@ impl ChurnFigures {
 }
 
 /// Creates, fills and drops tables until stopped. Returns their number.
-async fn drop_tables(reach: ClusterAccess, stop: Stop) -> Result<u64, Failure> {
-    let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
+async fn drop_tables(access: ClusterAccess, stop: Stop) -> Result<u64, Failure> {
+    let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
     let mut dropped = 0;
     while !stop.is_set() {
         let name = format!("dropped {dropped}");

@@ -8,11 +8,11 @@ use clap::Args;
 use ramkeep_cli_support::failure::Failure;
 use ramkeep_client::{Table, Version};
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
-use crate::harness::faults::{Aftermath, DrillFault, FaultBatch};
+use crate::harness::faults::{DrillFault, FaultBatch, FaultOutcome};
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::TABLE;
 
 /// Masters get memory for this many seconds of writes.
@@ -34,7 +34,7 @@ pub struct ColdArgs {
     #[arg(long)]
     during_recovery: bool,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl ColdArgs {
@@ -42,41 +42,41 @@ impl ColdArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         // A master may get more than its share when tablets are given out anew.
         let setup = self.common.setup(SECONDS, self.common.size.0)?;
-        let mut stage = Stage::begin("cold", round, setup).await?;
-        let table = stage.reach.connect().await?.table(TABLE).await?;
+        let mut testbed = Testbed::begin("cold", round, setup).await?;
+        let table = testbed.access.connect().await?.table(TABLE).await?;
         let removed = Removed::make(&table).await?;
 
         let (times, more) = match self.during_recovery {
             true => (1, self.kills - 1),
             false => (self.kills, 0),
         };
-        let mut all = Aftermath::default();
+        let mut all = FaultOutcome::default();
         for _ in 0..times {
-            let wait = stage.random.draw() % LONGEST_BEFORE;
+            let wait = testbed.random.draw() % LONGEST_BEFORE;
             tokio::time::sleep(Duration::from_millis(wait)).await;
             let faults = FaultBatch {
                 at_once: vec![DrillFault::Everything],
                 while_recovering: vec![DrillFault::Everything; more as usize],
                 ..FaultBatch::default()
             };
-            let recovery = stage.inject(faults).await?;
-            all.deaths.extend(recovery.deaths);
+            let recovery = testbed.inject(faults).await?;
+            all.crashes.extend(recovery.crashes);
             all.restart = all.restart.max(recovery.restart);
         }
-        let tally = stage.read_back().await?;
+        let tally = testbed.read_back().await?;
         let (revived, backwards) = removed.check(&table).await?;
-        stage.report.add(all.facts());
-        stage.report.add(facts! {
+        testbed.report.add(all.facts());
+        testbed.report.add(facts! {
             kills: self.kills,
             restart_ms: ms(all.restart),
             bytes_recovered: self.common.size.0,
             removed_objects: REMOVED,
         });
-        stage.report.check(facts! {
+        testbed.report.check(facts! {
             revived_objects: revived,
             versions_back: backwards,
         });
-        stage.end(tally)
+        testbed.end(tally)
     }
 }
 

@@ -7,13 +7,13 @@ use ramkeep_cli_support::failure::Failure;
 use ramkeep_cluster::watch::PATIENCE;
 use serde_json::json;
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::metadata::Metadata;
 use crate::harness::picture::Part;
 use crate::harness::report::{Report, facts};
 use crate::harness::samples::percentile;
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 
 /// Masters get memory for this many seconds of writes per kill.
 const SECONDS_PER_KILL: u64 = 4;
@@ -28,7 +28,7 @@ pub struct CoordinatorDrillArgs {
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     seconds: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl CoordinatorDrillArgs {
@@ -36,21 +36,21 @@ impl CoordinatorDrillArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.seconds.max(self.kills * SECONDS_PER_KILL);
         let setup = self.common.setup(seconds, 0)?;
-        let mut stage = Stage::begin("coordinator", round, setup).await?;
-        let metadata = Metadata::start(&stage.reach).await?;
+        let mut testbed = Testbed::begin("coordinator", round, setup).await?;
+        let metadata = Metadata::start(&testbed.access).await?;
         let began = Instant::now();
         let mut elected = Vec::new();
         for _ in 0..self.kills {
             metadata.progress().await?;
-            stage.timeline.begin_picture();
-            elected.push(replace_leader(&mut stage).await?);
+            testbed.timeline.begin_picture();
+            elected.push(replace_leader(&mut testbed).await?);
         }
         metadata.progress().await?;
         let rest = Duration::from_secs(self.seconds).saturating_sub(began.elapsed());
         tokio::time::sleep(rest).await;
-        let ledger = metadata.finish().await?;
+        let expected = metadata.finish().await?;
         elected.sort_unstable();
-        stage.report.add(facts! {
+        testbed.report.add(facts! {
             kills: self.kills,
             elected_ms: json!({
                 "p50": ms(percentile(&elected, 50)),
@@ -58,15 +58,15 @@ impl CoordinatorDrillArgs {
                 "max": ms(percentile(&elected, 100)),
             }),
         });
-        ledger.report(&mut stage.report);
-        stage.finish().await
+        expected.report(&mut testbed.report);
+        testbed.finish().await
     }
 }
 
 /// Kills the leader, restarts it after the election, and waits until it has caught up. Returns the
 /// time without a leader.
-async fn replace_leader(stage: &mut Stage) -> Result<Duration, Failure> {
-    let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
+async fn replace_leader(testbed: &mut Testbed) -> Result<Duration, Failure> {
+    let (cluster, timeline) = (&mut testbed.cluster, testbed.timeline);
     let leader = cluster.leader().await?.status.leader.0;
     let killed = Instant::now();
     cluster.coordinator(leader)?.kill().await?;

@@ -9,15 +9,15 @@ use ramkeep_cli_support::units::Size;
 use ramkeep_client::{Client, PollMode};
 use ramkeep_wire::limits::MAX_TABLES;
 
-use crate::harness::background::{Background, Times, repeat};
-use crate::harness::common::{Common, Rounds};
+use crate::harness::background::{Background, RepeatCounts, repeat};
 use crate::harness::down::Down;
-use crate::harness::faults::{Aftermath, DrillFault, FaultBatch};
+use crate::harness::faults::{DrillFault, FaultBatch, FaultOutcome};
 use crate::harness::fill::ClusterMemory;
+use crate::harness::flags::{CommonFlags, Rounds};
 use crate::harness::healing::latency_impact;
 use crate::harness::puts::Puts;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{DrillSetup, LEAST_MEMORY, Round, Stage};
+use crate::harness::testbed::{DrillSetup, LEAST_MEMORY, Round, Testbed};
 use crate::harness::values::sizes;
 use crate::harness::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
 
@@ -97,50 +97,52 @@ pub struct CrashArgs {
     #[arg(long)]
     heal: bool,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl CrashArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
-        let mut stage = Stage::begin("crash", round, self.setup()?).await?;
-        let churn = self.churn(&stage);
+        let mut testbed = Testbed::begin("crash", round, self.setup()?).await?;
+        let churn = self.churn(&testbed);
         let calm = Instant::now();
         tokio::time::sleep(self.steady).await;
-        let victims = self.victims(&mut stage);
-        let before = ClusterMemory::of(&stage.cluster.leader().await?.status);
+        let victims = self.victims(&mut testbed);
+        let before = ClusterMemory::of(&testbed.cluster.leader().await?.status);
         let fits = before.holds(&victims.iter().map(|(_, id)| *id).collect::<Vec<_>>());
 
-        let recovery = self.kill(&mut stage, victims, fits).await?;
+        let recovery = self.kill(&mut testbed, victims, fits).await?;
         let mut facts = recovery.facts();
         let owned = match self.role {
-            Victims::Server => stage.workload.shared.bytes / u64::from(self.common.servers),
+            Victims::Server => testbed.workload.shared.bytes / u64::from(self.common.servers),
             Victims::Backup => 0,
         };
         facts.extend(facts! {
-            kills: recovery.deaths.len(),
+            kills: recovery.crashes.len(),
             bytes_recovered: owned * u64::from(self.kills),
         });
-        stage.report.add(facts);
-        if let (Some(healing), Some(first)) = (recovery.healing, recovery.deaths.first()) {
-            let samples = &stage.workload.shared.samples;
+        testbed.report.add(facts);
+        if let (Some(healing), Some(first)) = (recovery.healing, recovery.crashes.first()) {
+            let samples = &testbed.workload.shared.samples;
             let felt = latency_impact(samples, (calm, first.killed), healing);
-            stage.report.add(facts! { healing: felt });
+            testbed.report.add(facts! { healing: felt });
         }
-        self.check_tablets(&mut stage, &before, fits).await?;
+        self.check_tablets(&mut testbed, &before, fits).await?;
         if let Some(mut churn) = churn {
             let clients = churn.finish().await?;
-            stage.report.add(facts! { churn_clients: clients.done });
-            stage.report.check(facts! { churn_failed: clients.failed });
+            testbed.report.add(facts! { churn_clients: clients.done });
+            testbed
+                .report
+                .check(facts! { churn_failed: clients.failed });
         }
-        let tally = stage.read_back().await?;
+        let tally = testbed.read_back().await?;
         // Failures are expected on tablets that stay down for lack of memory.
         let is_excused = |group: &KeyGroup| {
-            !fits && !stage.down.is_empty() && stage.cluster.gone.contains(&group.owner.0)
+            !fits && !testbed.down.is_empty() && testbed.cluster.gone.contains(&group.owner.0)
         };
-        let excused = stage.workload.shared.tally(is_excused);
-        stage.end(tally.excuse(excused.failed, excused.uncertain))
+        let excused = testbed.workload.shared.tally(is_excused);
+        testbed.end(tally.excuse(excused.failed, excused.uncertain))
     }
 
     fn setup(&self) -> Result<DrillSetup, Failure> {
@@ -168,8 +170,8 @@ impl CrashArgs {
     }
 
     /// Clients that come and go, each with a lease of its own.
-    fn churn(&self, stage: &Stage) -> Option<Background<Times>> {
-        let addresses = stage.cluster.addresses.clone();
+    fn churn(&self, testbed: &Testbed) -> Option<Background<RepeatCounts>> {
+        let addresses = testbed.cluster.addresses.clone();
         let come_and_go = move |number| {
             let builder = Client::builder().coordinators(addresses.clone());
             let builder = builder.poll_mode(PollMode::Never);
@@ -184,16 +186,16 @@ impl CrashArgs {
     }
 
     /// Chooses the victims. Returns their indexes and ids, in the order of the kills.
-    fn victims(&self, stage: &mut Stage) -> Vec<(usize, u64)> {
+    fn victims(&self, testbed: &mut Testbed) -> Vec<(usize, u64)> {
         let wanted = self.role == Victims::Backup;
-        let all = stage.cluster.servers.iter().enumerate();
+        let all = testbed.cluster.servers.iter().enumerate();
         let mut all: Vec<(usize, u64)> = all
             .filter(|(_, one)| one.is_backup() == wanted)
             .map(|(at, one)| (at, one.announcement.id))
             .collect();
         let mut victims = Vec::new();
         while victims.len() < self.kills as usize && !all.is_empty() {
-            let at = stage.random.below(all.len() as u64) as usize;
+            let at = testbed.random.below(all.len() as u64) as usize;
             victims.push(all.swap_remove(at));
         }
         victims
@@ -202,18 +204,18 @@ impl CrashArgs {
     /// Kills the victims as the flags say. Stops early if tablets stay down.
     async fn kill(
         &self,
-        stage: &mut Stage,
+        testbed: &mut Testbed,
         victims: Vec<(usize, u64)>,
         fits: bool,
-    ) -> Result<Aftermath, Failure> {
+    ) -> Result<FaultOutcome, Failure> {
         let mut victims: Vec<DrillFault> = victims
             .iter()
             .map(|(at, _)| DrillFault::Server(*at))
             .collect();
         let together = if self.at_once { victims.len() } else { 1 };
-        let mut all = Aftermath::default();
+        let mut all = FaultOutcome::default();
         while !victims.is_empty() {
-            let wait = stage.random.draw() % MOMENTS;
+            let wait = testbed.random.draw() % MOMENTS;
             tokio::time::sleep(Duration::from_millis(wait)).await;
             let mut faults = FaultBatch {
                 at_once: victims.drain(..together).collect(),
@@ -224,13 +226,13 @@ impl CrashArgs {
             if self.during_recovery {
                 faults.while_recovering = std::mem::take(&mut victims);
             }
-            if self.coordinator && all.deaths.is_empty() {
+            if self.coordinator && all.crashes.is_empty() {
                 faults.while_recovering.push(DrillFault::Leader);
             }
-            let recovery = stage.inject(faults).await?;
-            all.deaths.extend(recovery.deaths);
+            let recovery = testbed.inject(faults).await?;
+            all.crashes.extend(recovery.crashes);
             all.healing = all.healing.or(recovery.healing);
-            if !stage.down.is_empty() {
+            if !testbed.down.is_empty() {
                 break;
             }
         }
@@ -240,26 +242,26 @@ impl CrashArgs {
     /// Writes to every tablet that is served, and reports which are not, and how full memory is.
     async fn check_tablets(
         &self,
-        stage: &mut Stage,
+        testbed: &mut Testbed,
         before: &ClusterMemory,
         fits: bool,
     ) -> Result<(), Failure> {
-        let puts = Puts::everywhere(&stage.reach).await?;
-        let status = stage.cluster.leader().await?.status;
-        let down = Down::of(&status, &stage.cluster.gone);
+        let puts = Puts::everywhere(&testbed.access).await?;
+        let status = testbed.cluster.leader().await?.status;
+        let down = Down::of(&status, &testbed.cluster.gone);
         let excused = if fits { 0 } else { down.count() };
-        stage
+        testbed
             .report
             .add(facts! { puts: puts.wanted, tablets_down: excused });
-        stage.report.check(facts! {
+        testbed.report.check(facts! {
             puts_failed: puts.failed,
             tablets_unserved: down.count() - excused,
             tablets_unexplained: if fits { 0 } else { down.unexplained() },
         });
-        stage.down = down;
+        testbed.down = down;
         if self.fill.is_some() {
             let after = ClusterMemory::of(&status);
-            stage.report.add(facts! {
+            testbed.report.add(facts! {
                 fits: fits,
                 fullest_before: before.fullest(),
                 fullest_after: after.fullest(),

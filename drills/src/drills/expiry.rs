@@ -14,9 +14,9 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::WallTime;
 
 use crate::harness::background::{Background, Stop};
-use crate::harness::common::Common;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
 /// Keys that expire.
@@ -37,35 +37,35 @@ pub struct ExpiryDrillArgs {
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = units::duration)]
     time: Duration,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl ExpiryDrillArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(0, self.common.size.0.max(1))?;
-        let mut stage = Stage::begin("expiry", round, setup).await?;
-        let (reach, seed) = (stage.reach.clone(), stage.random.draw());
-        let mut watcher = Background::start(move |stop| watch(reach, seed, stop));
+        let mut testbed = Testbed::begin("expiry", round, setup).await?;
+        let (access, seed) = (testbed.access.clone(), testbed.random.draw());
+        let mut watcher = Background::start(move |stop| watch(access, seed, stop));
         let (began, mut killed) = (Instant::now(), 0);
         while killed == 0 || began.elapsed() < self.time {
             tokio::time::sleep(KILL_EVERY.min(self.time)).await;
-            let at = killed % stage.cluster.servers.len();
-            stage.crash(at).await?;
-            stage.cluster.servers[at].restart().await?;
+            let at = killed % testbed.cluster.servers.len();
+            testbed.crash(at).await?;
+            testbed.cluster.servers[at].restart().await?;
             killed += 1;
         }
         let counts = watcher.finish().await?;
-        stage.report.add(facts! {
+        testbed.report.add(facts! {
             servers_killed: killed,
             living_reads: counts.living_reads,
             objects_expired: counts.expired,
         });
-        stage.report.check(facts! {
+        testbed.report.check(facts! {
             expired_seen: counts.expired_seen,
             living_lost: counts.living_lost,
         });
-        stage.finish().await
+        testbed.finish().await
     }
 }
 
@@ -94,8 +94,8 @@ struct ExpiringKeys {
 }
 
 /// Changes and checks the keys until stopped. The last pass begins after the last recovery.
-async fn watch(reach: ClusterAccess, seed: u64, stop: Stop) -> Result<ExpiryCounts, Failure> {
-    let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
+async fn watch(access: ClusterAccess, seed: u64, stop: Stop) -> Result<ExpiryCounts, Failure> {
+    let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
     let mut all = ExpiringKeys {
         table: client.create_table("expiring").await?,
         random: SplitMix(seed),

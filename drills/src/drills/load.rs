@@ -11,9 +11,9 @@ use ramkeep_rpc::PollMode;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
 
-use crate::harness::common::Common;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
 /// The table of the unverified load.
@@ -53,7 +53,7 @@ pub struct LoadDrillArgs {
     #[arg(long, conflicts_with = "kill")]
     hang: bool,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl LoadDrillArgs {
@@ -64,46 +64,46 @@ impl LoadDrillArgs {
         let written = seconds * WRITES_PER_SECOND * WRITE_TAKES / servers;
         // Others take over what a killed server had.
         let setup = self.common.setup(seconds, written + self.common.size.0)?;
-        let mut stage = Stage::begin("load", round, setup).await?;
-        let clients = self.start_clients(&stage.reach).await?;
+        let mut testbed = Testbed::begin("load", round, setup).await?;
+        let clients = self.start_clients(&testbed.access).await?;
         let began = Instant::now();
         let busy = Busy::now();
-        let seen = self.watch(&stage).await?;
+        let seen = self.watch(&testbed).await?;
         let busy = busy.zip(Busy::now()).map(|(from, to)| to.cores_since(from));
-        stage.workload.progress(|_| true).await?;
+        testbed.workload.progress(|_| true).await?;
         if self.kill || self.hang {
-            let last = stage.cluster.servers.len() - 1;
+            let last = testbed.cluster.servers.len() - 1;
             let recovery = match self.hang {
-                true => stage.hang(last).await?,
-                false => stage.crash(last).await?,
+                true => testbed.hang(last).await?,
+                false => testbed.crash(last).await?,
             };
-            stage.report.add(recovery.facts());
+            testbed.report.add(recovery.facts());
         }
         let mut load = Measured::default();
         for client in clients {
             load.merge(client.finish().await?);
         }
         let per_second = load.operations as f64 / began.elapsed().as_secs_f64();
-        stage.report.add(facts! {
+        testbed.report.add(facts! {
             seconds: self.time.as_secs_f64(),
             load_operations: load.operations,
             load_per_s: per_second.round(),
             busy_cores: busy,
         });
-        seen.report(&mut stage.report);
-        let mut tally = stage.read_back().await?;
+        seen.report(&mut testbed.report);
+        let mut tally = testbed.read_back().await?;
         tally.failed += load.error_count();
-        stage.end(tally)
+        testbed.end(tally)
     }
 
     /// Clients that read as fast as they can, and write a little.
-    async fn start_clients(&self, reach: &ClusterAccess) -> Result<[BenchRun; 2], Failure> {
+    async fn start_clients(&self, access: &ClusterAccess) -> Result<[BenchRun; 2], Failure> {
         let [read, write] = ["read", "write"].map(str::parse::<OperationMix>);
         let (read, write) = (read.map_err(Failure::new)?, write.map_err(Failure::new)?);
-        let table = reach.connect().await?.create_table(TABLE).await?;
+        let table = access.connect().await?.create_table(TABLE).await?;
         let reads = BenchPlan {
-            coordinators: reach.addresses.clone(),
-            identity: reach.credentials.identity()?,
+            coordinators: access.addresses.clone(),
+            identity: access.credentials.identity()?,
             table: table.id(),
             deadline: RECOVERY_DEADLINE,
             workload: read,
@@ -130,18 +130,19 @@ impl LoadDrillArgs {
     }
 
     /// Polls the leader's status while the load runs.
-    async fn watch(&self, stage: &Stage) -> Result<DetectorFigures, Failure> {
-        let (began, mut told) = (Instant::now(), 0);
+    async fn watch(&self, testbed: &Testbed) -> Result<DetectorFigures, Failure> {
+        let (began, mut printed) = (Instant::now(), 0);
         let mut seen = DetectorFigures::default();
         while began.elapsed() < self.time {
             tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
-            let led = stage.cluster.leader().await?;
+            let led = testbed.cluster.leader().await?;
             seen.update(led.ballot, &led.status);
-            if began.elapsed() >= self.time * (told + 1) / REPORTS {
-                told += 1;
+            if began.elapsed() >= self.time * (printed + 1) / REPORTS {
+                printed += 1;
                 let (dead, changes) = (seen.declared_dead, seen.leader_changes);
-                let told = format!("{dead} servers declared dead, {changes} changes of the leader");
-                stage.timeline.tell(told);
+                let line =
+                    format!("{dead} servers declared crashed, {changes} changes of the leader");
+                testbed.timeline.print(line);
             }
         }
         Ok(seen)

@@ -9,10 +9,10 @@ use ramkeep_client::Client;
 use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState};
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Facts, Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::TABLE;
 
 /// Backups beside the servers: two are killed in the end, one is started then.
@@ -29,7 +29,7 @@ pub struct OutageArgs {
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl OutageArgs {
@@ -38,31 +38,31 @@ impl OutageArgs {
         let mut setup = self.common.setup(self.seconds + SECONDS_AROUND, 0)?;
         setup.cluster.backups = BACKUPS;
         setup.sets_one_aside = true;
-        let mut stage = Stage::begin("outage", round, setup).await?;
-        let client = stage.reach.connect().await?;
+        let mut testbed = Testbed::begin("outage", round, setup).await?;
+        let client = testbed.access.connect().await?;
 
-        let timeline = stage.timeline;
+        let timeline = testbed.timeline;
         timeline.note(Instant::now(), "no coordinator: all are killed");
-        for coordinator in &mut stage.cluster.coordinators {
+        for coordinator in &mut testbed.cluster.coordinators {
             coordinator.kill().await?;
         }
         for _ in 0..REPORTS {
             tokio::time::sleep(Duration::from_secs(self.seconds) / REPORTS).await;
-            let tally = stage.workload.shared.tally(|_| true);
+            let tally = testbed.workload.shared.tally(|_| true);
             let (done, failed) = (tally.operations, tally.failed);
-            timeline.tell(format_args!("{done} operations, {failed} failed"));
+            timeline.print(format_args!("{done} operations, {failed} failed"));
         }
-        stage.workload.progress(|_| true).await?;
-        let resumed = resume(&mut stage, &client).await?;
-        stage.report.add(facts! { seconds: self.seconds });
-        stage.report.add(resumed);
-        stage.finish().await
+        testbed.workload.progress(|_| true).await?;
+        let resumed = resume(&mut testbed, &client).await?;
+        testbed.report.add(facts! { seconds: self.seconds });
+        testbed.report.add(resumed);
+        testbed.finish().await
     }
 }
 
 /// Starts the coordinators, and measures how long things take to work again.
-async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
-    let (cluster, began) = (&mut stage.cluster, Instant::now());
+async fn resume(testbed: &mut Testbed, client: &Client) -> Result<Facts, Failure> {
+    let (cluster, began) = (&mut testbed.cluster, Instant::now());
     let Some(mut spare) = cluster.servers.pop() else {
         return Err(Failure::new("no backup was set aside"));
     };
@@ -77,17 +77,19 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
     });
     cluster.restart_dead_coordinators().await?;
     let leader = cluster.leader().await?.at.duration_since(began);
-    stage.timeline.note(Instant::now(), "coordinators started");
+    testbed
+        .timeline
+        .note(Instant::now(), "coordinators started");
     let (spare, enlisted) = enlisting.await??;
     let created = creating.await??;
-    let changed = lose_backups(stage, client).await?;
-    stage.cluster.servers.push(spare);
-    let gone = &stage.cluster.gone;
+    let changed = lose_backups(testbed, client).await?;
+    testbed.cluster.servers.push(spare);
+    let gone = &testbed.cluster.gone;
     let is_up = |one: &ServerReport| {
         one.entry.state == ServerState::Up || gone.contains(&one.entry.server.0)
     };
     let all_up = |status: &ClusterStatus| status.servers.iter().all(is_up);
-    stage
+    testbed
         .cluster
         .until("every other server is up", all_up)
         .await?;
@@ -101,19 +103,19 @@ async fn resume(stage: &mut Stage, client: &Client) -> Result<Facts, Failure> {
 
 /// Kills the backups one after the other. Returns the longest time from a kill until every server
 /// had acknowledged a new write.
-async fn lose_backups(stage: &mut Stage, client: &Client) -> Result<Duration, Failure> {
+async fn lose_backups(testbed: &mut Testbed, client: &Client) -> Result<Duration, Failure> {
     let table = client.table(TABLE).await?;
     let mut longest = Duration::ZERO;
-    for at in 0..stage.cluster.servers.len() {
-        if !stage.cluster.servers[at].is_backup() {
+    for at in 0..testbed.cluster.servers.len() {
+        if !testbed.cluster.servers[at].is_backup() {
             continue;
         }
         let killed = Instant::now();
-        let id = stage.cluster.kill_server(at).await?;
-        stage
+        let id = testbed.cluster.kill_server(at).await?;
+        testbed
             .timeline
             .note(killed, format_args!("backup {id} killed"));
-        for probe in stage
+        for probe in testbed
             .workload
             .shared
             .groups
@@ -123,8 +125,8 @@ async fn lose_backups(stage: &mut Stage, client: &Client) -> Result<Duration, Fa
             table.write(probe, b"after the outage").await?;
         }
         longest = longest.max(killed.elapsed());
-        stage.timeline.tell("every server writes on");
-        stage.cluster.until_crashed(id).await?;
+        testbed.timeline.print("every server accepts writes again");
+        testbed.cluster.until_crashed(id).await?;
     }
     Ok(longest)
 }

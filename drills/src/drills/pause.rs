@@ -1,4 +1,4 @@
-//! `drill pause`: pauses a server until it is decided crashed, then resumes it. The server must no
+//! `drill pause`: pauses a server until it is declared crashed, then resumes it. The server must no
 //! longer answer as the owner of its tablets.
 
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use rustix::process::Signal;
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
 use crate::harness::down::Down;
+use crate::harness::flags::CommonFlags;
 use crate::harness::healing::newest_list;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::stale_client::StaleClient;
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::KeyGroup;
-use crate::harness::zombie::OldMap;
 
 /// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
@@ -35,7 +35,7 @@ pub struct PauseArgs {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(..=86_400))]
     seconds: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl PauseArgs {
@@ -44,47 +44,47 @@ impl PauseArgs {
         let setup = self
             .common
             .setup(SECONDS + self.seconds, self.common.size.0)?;
-        let mut stage = Stage::begin("pause", round, setup).await?;
-        let timeline = stage.timeline;
-        let victim = ServerId(stage.cluster.servers[0].announcement.id);
+        let mut testbed = Testbed::begin("pause", round, setup).await?;
+        let timeline = testbed.timeline;
+        let victim = ServerId(testbed.cluster.servers[0].announcement.id);
         let elsewhere = |group: &KeyGroup| group.owner != victim;
-        let mut old = old_map(&stage, victim).await?;
+        let mut old = old_map(&testbed, victim).await?;
 
-        let known = newest_list(&stage.cluster.leader().await?.status);
+        let known = newest_list(&testbed.cluster.leader().await?.status);
         let stopped = Instant::now();
-        stage.cluster.servers[0].signal(Signal::STOP)?;
+        testbed.cluster.servers[0].signal(Signal::STOP)?;
         timeline.note(stopped, format_args!("server {victim} stopped"));
-        stage.cluster.until_crashed(victim.0).await?;
+        testbed.cluster.until_crashed(victim.0).await?;
         let detected = stopped.elapsed();
-        timeline.note(Instant::now(), "decided crashed");
-        until_fenced(&stage.cluster, known).await?;
+        timeline.note(Instant::now(), "declared crashed");
+        until_fenced(&testbed.cluster, known).await?;
         let what = "fenced: every backup refuses it, and its leases have run out";
         timeline.note(Instant::now(), what);
         (0..QUESTIONS).for_each(|_| old.ask());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
-        stage.workload.progress(elsewhere).await?;
+        testbed.workload.progress(elsewhere).await?;
 
-        stage.cluster.servers[0].signal(Signal::CONT)?;
+        testbed.cluster.servers[0].signal(Signal::CONT)?;
         let waiting = 2 * QUESTIONS;
         let what = format!("woken: {waiting} questions of an old map wait for it");
         timeline.note(Instant::now(), what);
         let answers = keep_asking(&mut old).await;
-        let back = come_back(&stage.cluster, victim).await?;
+        let back = come_back(&testbed.cluster, victim).await?;
         timeline.note(Instant::now(), format_args!("back as server {back}"));
-        stage.cluster.gone.insert(victim.0);
-        let gone = &stage.cluster.gone;
+        testbed.cluster.gone.insert(victim.0);
+        let gone = &testbed.cluster.gone;
         let is_served = |status: &_| Down::of(status, gone).is_empty();
-        let status = stage
+        let status = testbed
             .cluster
             .until("others have its tablets", is_served)
             .await?;
         let down = Down::of(&status, gone).count();
-        stage.workload.progress(|_| true).await?;
+        testbed.workload.progress(|_| true).await?;
 
-        let tally = stage.read_back().await?;
-        let others = stage.workload.shared.tally(elsewhere);
-        let own = stage.workload.shared.tally(|group| !elsewhere(group));
-        stage.report.add(facts! {
+        let tally = testbed.read_back().await?;
+        let others = testbed.workload.shared.tally(elsewhere);
+        let own = testbed.workload.shared.tally(|group| !elsewhere(group));
+        testbed.report.add(facts! {
             server: victim.0,
             came_back_as: back.0,
             detect_ms: ms(detected),
@@ -92,19 +92,21 @@ impl PauseArgs {
             failed_on_its_tablets: own.failed,
             tablets_down: down,
         });
-        stage.report.check(facts! { answers_after_fence: answers });
+        testbed
+            .report
+            .check(facts! { answers_after_fence: answers });
         // A write that the stopped server held may or may not have been applied.
-        stage.end(tally.excuse(own.uncertain, own.uncertain))
+        testbed.end(tally.excuse(own.uncertain, own.uncertain))
     }
 }
 
-async fn old_map(stage: &Stage, victim: ServerId) -> Result<OldMap, Failure> {
-    let shared = &stage.workload.shared;
+async fn old_map(testbed: &Testbed, victim: ServerId) -> Result<StaleClient, Failure> {
+    let shared = &testbed.workload.shared;
     let own = shared.of(victim.0);
     let own = own.ok_or_else(|| Failure::new("the server owns no key; load more with --size"))?;
-    let address = stage.cluster.servers[0].address();
+    let address = testbed.cluster.servers[0].address();
     let probe = own.probes.first().map_or("", String::as_str);
-    OldMap::connect(&address, victim, (shared.table(), probe)).await
+    StaleClient::connect(&address, victim, (shared.table(), probe)).await
 }
 
 /// Waits until every live server has a list newer than `known`, then for one master lease.
@@ -122,7 +124,7 @@ async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
 }
 
 /// Keeps sending requests to the resumed server. Counts all that it answered as an owner.
-async fn keep_asking(old: &mut OldMap) -> u64 {
+async fn keep_asking(old: &mut StaleClient) -> u64 {
     let until = Instant::now() + ASKED_FOR;
     while Instant::now() < until {
         old.ask();

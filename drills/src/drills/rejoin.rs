@@ -7,11 +7,11 @@ use clap::Args;
 use ramkeep_cli_support::failure::Failure;
 use ramkeep_cluster::Cluster;
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::metadata::Metadata;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crate::harness::workload::ClusterAccess;
 
 /// Tables made before the disk is lost.
@@ -25,48 +25,51 @@ const SECONDS: u64 = 120;
 #[derive(Clone, Debug, Args)]
 pub struct RejoinArgs {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl RejoinArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(SECONDS, 0)?;
-        let mut stage = Stage::begin("rejoin", round, setup).await?;
+        let mut testbed = Testbed::begin("rejoin", round, setup).await?;
         let names: Vec<String> = (0..TABLES).map(|number| format!("kept {number}")).collect();
-        let client = stage.reach.connect().await?;
+        let client = testbed.access.connect().await?;
         for name in &names {
             client.create_table(name).await?;
         }
-        let metadata = Metadata::start(&stage.reach).await?;
+        let metadata = Metadata::start(&testbed.access).await?;
 
-        let (wiped, others) = roles(&stage.cluster).await?;
-        let voted = lose_disk(&mut stage, wiped, &others).await?;
+        let (wiped, others) = roles(&testbed.cluster).await?;
+        let voted = lose_disk(&mut testbed, wiped, &others).await?;
         let began = Instant::now();
-        stage.cluster.restart_dead_coordinators().await?;
-        stage.cluster.all_caught_up().await?;
+        testbed.cluster.restart_dead_coordinators().await?;
+        testbed.cluster.all_caught_up().await?;
         let rejoined = began.elapsed();
-        let timeline = stage.timeline;
+        let timeline = testbed.timeline;
         timeline.note(Instant::now(), "a member again: the others are back");
         let mut missing = 0;
         for other in &others {
             metadata.progress().await?;
-            let lost = missing_without(&mut stage.cluster, &stage.reach, *other, &names).await?;
-            timeline.tell(format_args!(
+            let lost =
+                missing_without(&mut testbed.cluster, &testbed.access, *other, &names).await?;
+            timeline.print(format_args!(
                 "without coordinator {other} {lost} of {TABLES} tables are missing"
             ));
             missing += lost;
         }
-        let mut ledger = metadata.finish().await?;
-        ledger.lost += missing;
-        stage.report.add(facts! {
+        let mut expected = metadata.finish().await?;
+        expected.lost += missing;
+        testbed.report.add(facts! {
             member: wiped,
             rejoined_ms: ms(rejoined),
             tables: TABLES,
         });
-        stage.report.check(facts! { leaders_elected_by_it: voted });
-        ledger.report(&mut stage.report);
-        stage.finish().await
+        testbed
+            .report
+            .check(facts! { leaders_elected_by_it: voted });
+        expected.report(&mut testbed.report);
+        testbed.finish().await
     }
 }
 
@@ -85,8 +88,8 @@ async fn roles(cluster: &Cluster) -> Result<(u32, Vec<u32>), Failure> {
 
 /// Erases a member, and restarts it with so few others that a majority would need its vote. Returns
 /// 1 if a leader was elected, or else 0.
-async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64, Failure> {
-    let (cluster, timeline) = (&mut stage.cluster, stage.timeline);
+async fn lose_disk(testbed: &mut Testbed, wiped: u32, others: &[u32]) -> Result<u64, Failure> {
+    let (cluster, timeline) = (&mut testbed.cluster, testbed.timeline);
     let quorum = cluster.coordinators.len() / 2 + 1;
     // The leader is killed too, so that an election is needed.
     for dead in [wiped].iter().chain(&others[quorum - 1..]) {
@@ -105,12 +108,12 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
         ),
     );
     let led = cluster.leader_within(ALONE, None).await?;
-    timeline.tell(match &led {
+    timeline.print(match &led {
         Some(led) => format!(
             "coordinator {} leads with the vote of the erased coordinator",
             led.status.leader
         ),
-        None => format!("nobody leads for {ALONE:?}"),
+        None => format!("no leader for {ALONE:?}"),
     });
     Ok(u64::from(led.is_some()))
 }
@@ -118,14 +121,14 @@ async fn lose_disk(stage: &mut Stage, wiped: u32, others: &[u32]) -> Result<u64,
 /// Kills a member, counts the missing tables, and restarts the member.
 async fn missing_without(
     cluster: &mut Cluster,
-    reach: &ClusterAccess,
+    access: &ClusterAccess,
     member: u32,
     names: &[String],
 ) -> Result<u64, Failure> {
     cluster.coordinator(member)?.kill().await?;
     cluster.leader().await?;
     // A new client has no cached map, so it shows only what this leader has.
-    let tables = reach.connect().await?.tables().await?;
+    let tables = access.connect().await?.tables().await?;
     let is_there = |name: &&String| tables.iter().any(|table| table.name == **name);
     let there = names.iter().filter(is_there).count();
     cluster.restart_dead_coordinators().await?;

@@ -45,11 +45,11 @@ impl<T: Send + 'static> Background<T> {
         F: Future<Output = Result<T, Failure>>,
     {
         let stop = Stop::default();
-        let (tell, end) = oneshot::channel();
+        let (sender, end) = oneshot::channel();
         let until = stop.clone();
         std::thread::spawn(move || {
             // The receiver is gone if the drill has failed.
-            let _ = tell.send(runtime::block_on(load(until)));
+            let _ = sender.send(runtime::block_on(load(until)));
         });
         Self { stop, end }
     }
@@ -70,7 +70,7 @@ impl<T> Drop for Background<T> {
 
 /// Counts of a repeated action.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Times {
+pub(crate) struct RepeatCounts {
     pub(crate) done: u64,
     /// The part of `done` that failed.
     pub(crate) failed: u64,
@@ -83,7 +83,7 @@ pub(crate) fn repeat<F>(
     loops: u32,
     pace: Duration,
     once: impl Fn(u32) -> F + Clone + Send + 'static,
-) -> Background<Times>
+) -> Background<RepeatCounts>
 where
     F: Future<Output = Result<(), Failure>> + Send,
 {
@@ -92,7 +92,7 @@ where
         for number in 0..loops {
             let (once, stop) = (once.clone(), stop.clone());
             running.spawn(async move {
-                let mut times = Times::default();
+                let mut times = RepeatCounts::default();
                 while !stop.is_set() {
                     let began = Instant::now();
                     if let Err(failure) = once(number).await {
@@ -107,11 +107,13 @@ where
             });
         }
         let all = running.join_all().await;
-        Ok(all.into_iter().fold(Times::default(), |sum, one| Times {
-            done: sum.done + one.done,
-            failed: sum.failed + one.failed,
-            slowest: sum.slowest.max(one.slowest),
-        }))
+        Ok(all
+            .into_iter()
+            .fold(RepeatCounts::default(), |sum, one| RepeatCounts {
+                done: sum.done + one.done,
+                failed: sum.failed + one.failed,
+                slowest: sum.slowest.max(one.slowest),
+            }))
     })
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::report::{Report, facts};
 
 /// Findings of each kind that are logged. Further findings are only counted.
-const TOLD: u64 = 20;
+const MAX_LOGGED: u64 = 20;
 
 /// Counters that the running tasks share.
 #[derive(Debug, Default)]
@@ -89,7 +89,7 @@ impl Counts {
 /// Counts a finding, and logs the first few of its kind.
 pub(crate) fn count_finding(count: &mut u64, finding: impl Debug, what: impl Display) {
     *count += 1;
-    if *count <= TOLD {
+    if *count <= MAX_LOGGED {
         tracing::warn!(?finding, "{what}");
     }
 }

@@ -15,8 +15,8 @@ use super::down::Down;
 use super::healing::{lacking, newest_list};
 use super::picture::Part;
 use super::report::{Facts, facts};
-use super::stage::Stage;
 use super::steps::RecoverySteps;
+use super::testbed::Testbed;
 use super::workload::{ClusterAccess, KeyGroup, TABLE};
 
 /// How long a recovery must be reported as stuck before the drill stops waiting.
@@ -33,7 +33,7 @@ pub(crate) enum DrillFault {
     Server(usize),
     /// Stops the server with this index, so that it falls silent and closes no connection.
     Hang(usize),
-    /// Kills the coordinator that leads; it is started again when all is recovered.
+    /// Kills the leader; it is started again when all is recovered.
     Leader,
     /// Kills every process, and starts all of them again at once.
     Everything,
@@ -47,7 +47,7 @@ pub(crate) struct FaultBatch {
     /// Faults to inject during the recovery, from the last to the first.
     pub(crate) while_recovering: Vec<DrillFault>,
     /// A victim that restarts at once with older frames.
-    pub(crate) revival: Option<Revival>,
+    pub(crate) stale_restart: Option<StaleRestart>,
     /// Wait until every segment has all its copies again.
     pub(crate) heal: bool,
     /// Stop waiting if the status reports the recovery as stuck, with a reason.
@@ -55,12 +55,12 @@ pub(crate) struct FaultBatch {
 }
 
 /// A victim's index, and a function that changes its directory before the restart.
-pub(crate) type Revival = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>);
+pub(crate) type StaleRestart = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>);
 
 /// The measurements of a batch of faults.
 #[derive(Debug, Default)]
-pub(crate) struct Aftermath {
-    pub(crate) deaths: Vec<RecoveredDeath>,
+pub(crate) struct FaultOutcome {
+    pub(crate) crashes: Vec<RecoveredCrash>,
     /// Time from killing everything until all processes ran again.
     pub(crate) restart: Duration,
     /// From the end of the outage until every segment had all its copies. Only set with `heal`.
@@ -69,10 +69,10 @@ pub(crate) struct Aftermath {
 
 /// The measurements of one crash. Durations start at the kill.
 #[derive(Debug)]
-pub(crate) struct RecoveredDeath {
+pub(crate) struct RecoveredCrash {
     pub(crate) id: u64,
     pub(crate) killed: Instant,
-    /// Until the crash was decided.
+    /// Until the crash was declared.
     detect: Duration,
     /// Until the first read of the server's keys succeeded.
     first_read: Duration,
@@ -85,14 +85,14 @@ pub(crate) struct RecoveredDeath {
     parts: Vec<Part>,
 }
 
-impl Aftermath {
+impl FaultOutcome {
     /// The maximum of each duration, and the parts of the longest outage.
     pub(crate) fn facts(&self) -> Facts {
-        let longest = |of: fn(&RecoveredDeath) -> Duration| {
-            let longest = self.deaths.iter().map(of).max();
+        let longest = |of: fn(&RecoveredCrash) -> Duration| {
+            let longest = self.crashes.iter().map(of).max();
             ms(longest.unwrap_or_default())
         };
-        let victims: Vec<u64> = self.deaths.iter().map(|one| one.id).collect();
+        let victims: Vec<u64> = self.crashes.iter().map(|one| one.id).collect();
         let mut facts = facts! {
             victims: victims,
             detect_ms: longest(|one| one.detect),
@@ -100,7 +100,7 @@ impl Aftermath {
             recover_ms: longest(|one| one.recover),
             served_ms: longest(|one| one.served),
         };
-        let worst = self.deaths.iter().max_by_key(|one| one.unavailable);
+        let worst = self.crashes.iter().max_by_key(|one| one.unavailable);
         if let Some(worst) = worst {
             let parts = worst.parts.iter();
             let parts = parts.map(|part| (part.name.to_owned(), ms(part.to - part.from).into()));
@@ -113,7 +113,7 @@ impl Aftermath {
     }
 }
 
-struct WatchedDeath {
+struct WatchedCrash {
     id: u64,
     is_backup: bool,
     killed: Instant,
@@ -123,8 +123,8 @@ struct WatchedDeath {
 }
 
 struct RecoveryWatch<'a> {
-    stage: &'a mut Stage,
-    deaths: Vec<WatchedDeath>,
+    testbed: &'a mut Testbed,
+    crashes: Vec<WatchedCrash>,
     /// The time of the latest fault.
     since: Instant,
     /// Since when the recoveries of all unserved tablets are reported as stuck.
@@ -132,33 +132,33 @@ struct RecoveryWatch<'a> {
     restart: Duration,
 }
 
-impl Stage {
+impl Testbed {
     /// Kills the server with this index, and waits for its recovery.
-    pub(crate) async fn crash(&mut self, at: usize) -> Result<Aftermath, Failure> {
+    pub(crate) async fn crash(&mut self, at: usize) -> Result<FaultOutcome, Failure> {
         let mut faults = FaultBatch::default();
         faults.at_once.push(DrillFault::Server(at));
         self.inject(faults).await
     }
 
     /// Stops the server with this index, waits for its recovery, and then kills it.
-    pub(crate) async fn hang(&mut self, at: usize) -> Result<Aftermath, Failure> {
+    pub(crate) async fn hang(&mut self, at: usize) -> Result<FaultOutcome, Failure> {
         let mut faults = FaultBatch::default();
         faults.at_once.push(DrillFault::Hang(at));
-        let aftermath = self.inject(faults).await;
+        let outcome = self.inject(faults).await;
         self.cluster.kill_server(at).await?;
-        aftermath
+        outcome
     }
 
     /// Injects the faults, and waits until all tablets are served and the workload makes progress.
-    pub(crate) async fn inject(&mut self, faults: FaultBatch) -> Result<Aftermath, Failure> {
+    pub(crate) async fn inject(&mut self, faults: FaultBatch) -> Result<FaultOutcome, Failure> {
         if !self.down.is_empty() {
             return Err(Failure::new("tablets are down since an earlier fault"));
         }
         let known = newest_list(&self.cluster.leader().await?.status);
         self.timeline.begin_picture();
         let mut watch = RecoveryWatch {
-            stage: self,
-            deaths: Vec::new(),
+            testbed: self,
+            crashes: Vec::new(),
             since: Instant::now(),
             stuck: None,
             restart: Duration::ZERO,
@@ -166,8 +166,8 @@ impl Stage {
         for fault in faults.at_once {
             watch.inject(fault).await?;
         }
-        if let Some(revival) = faults.revival {
-            watch.revive(revival).await?;
+        if let Some(stale_restart) = faults.stale_restart {
+            watch.restart_stale(stale_restart).await?;
         }
         let (served, down) = watch
             .until_served(faults.while_recovering, faults.may_stay_down)
@@ -176,26 +176,26 @@ impl Stage {
         if faults.heal {
             healed = Some(watch.until_healed(known).await?);
         }
-        let mut deaths = Vec::new();
-        for death in watch.deaths {
-            deaths.push(match healed {
-                Some(healed) if death.is_backup => death.end_of_backup(served, healed),
-                _ => death.end(served, down.is_empty()).await?,
+        let mut crashes = Vec::new();
+        for crash in watch.crashes {
+            crashes.push(match healed {
+                Some(healed) if crash.is_backup => crash.end_of_backup(served, healed),
+                _ => crash.end(served, down.is_empty()).await?,
             });
         }
         let restart = watch.restart;
         self.cluster.restart_dead_coordinators().await?;
-        let worst = deaths.iter().max_by_key(|one| one.unavailable);
+        let worst = crashes.iter().max_by_key(|one| one.unavailable);
         let parts = worst.into_iter().flat_map(|one| &one.parts);
         parts.for_each(|part| self.timeline.part(part.clone()));
-        let over = deaths.iter().map(|one| one.killed + one.unavailable);
+        let over = crashes.iter().map(|one| one.killed + one.unavailable);
         let over = over.max().unwrap_or(served).max(served);
         let gone = &self.cluster.gone;
         let is_whole = |group: &KeyGroup| down.is_empty() || !gone.contains(&group.owner.0);
         self.workload.progress(is_whole).await?;
         self.down = down;
-        Ok(Aftermath {
-            deaths,
+        Ok(FaultOutcome {
+            crashes,
             restart,
             healing: healed.map(|healed| (over, healed.max(over))),
         })
@@ -204,32 +204,32 @@ impl Stage {
 
 impl RecoveryWatch<'_> {
     async fn inject(&mut self, fault: DrillFault) -> Result<(), Failure> {
-        let timeline = self.stage.timeline;
-        let shared = self.stage.workload.shared.clone();
+        let timeline = self.testbed.timeline;
+        let shared = self.testbed.workload.shared.clone();
         self.since = Instant::now();
         match fault {
             DrillFault::Server(at) => {
-                let is_backup = self.stage.cluster.servers[at].is_backup();
-                let id = self.stage.cluster.kill_server(at).await?;
+                let is_backup = self.testbed.cluster.servers[at].is_backup();
+                let id = self.testbed.cluster.kill_server(at).await?;
                 timeline.note(self.since, format_args!("server {id} killed"));
-                self.watch_death(id, is_backup, shared.of(id));
+                self.watch_crash(id, is_backup, shared.of(id));
             }
             DrillFault::Hang(at) => {
-                let server = &self.stage.cluster.servers[at];
+                let server = &self.testbed.cluster.servers[at];
                 let (id, is_backup) = (server.announcement.id, server.is_backup());
                 server.signal(Signal::STOP)?;
-                self.stage.cluster.gone.insert(id);
+                self.testbed.cluster.gone.insert(id);
                 timeline.note(self.since, format_args!("server {id} stopped"));
-                self.watch_death(id, is_backup, shared.of(id));
+                self.watch_crash(id, is_backup, shared.of(id));
             }
             DrillFault::Leader => {
-                let leader = self.stage.cluster.leader().await?.status.leader;
+                let leader = self.testbed.cluster.leader().await?.status.leader;
                 self.since = Instant::now();
-                self.stage.cluster.coordinator(leader.0)?.kill().await?;
+                self.testbed.cluster.coordinator(leader.0)?.kill().await?;
                 timeline.note(self.since, format_args!("leader {leader} killed"));
             }
             DrillFault::Everything => {
-                let cluster = &mut self.stage.cluster;
+                let cluster = &mut self.testbed.cluster;
                 let old = cluster.servers.iter().map(|one| one.announcement.id);
                 let old: Vec<u64> = old.collect();
                 cluster.kill_everything().await?;
@@ -238,7 +238,7 @@ impl RecoveryWatch<'_> {
                 self.restart = self.restart.max(self.since.elapsed());
                 timeline.note(Instant::now(), "started again");
                 for (at, id) in old.into_iter().enumerate() {
-                    self.watch_death(id, false, shared.groups.get(at));
+                    self.watch_crash(id, false, shared.groups.get(at));
                 }
             }
         }
@@ -246,12 +246,15 @@ impl RecoveryWatch<'_> {
     }
 
     /// Starts to measure when a killed server's keys are served again.
-    fn watch_death(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
+    fn watch_crash(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
         let mut reads = JoinSet::new();
         if let Some(group) = keys {
-            reads.spawn(read_again(self.stage.reach.clone(), group.probes.clone()));
+            reads.spawn(read_again(
+                self.testbed.access.clone(),
+                group.probes.clone(),
+            ));
         }
-        self.deaths.push(WatchedDeath {
+        self.crashes.push(WatchedCrash {
             id,
             is_backup,
             killed: self.since,
@@ -260,13 +263,13 @@ impl RecoveryWatch<'_> {
         });
     }
 
-    async fn revive(&mut self, (at, prepare): Revival) -> Result<(), Failure> {
-        let member = &mut self.stage.cluster.servers[at];
+    async fn restart_stale(&mut self, (at, prepare): StaleRestart) -> Result<(), Failure> {
+        let member = &mut self.testbed.cluster.servers[at];
         let old = member.announcement.id;
         prepare(member.directory())?;
         member.restart().await?;
         let (now, new) = (Instant::now(), member.announcement.id);
-        let timeline = self.stage.timeline;
+        let timeline = self.testbed.timeline;
         timeline.note(now, format_args!("server {old} back as server {new}"));
         Ok(())
     }
@@ -279,16 +282,19 @@ impl RecoveryWatch<'_> {
     ) -> Result<(Instant, Down), Failure> {
         loop {
             let asked = Instant::now();
-            let led = self.stage.cluster.leader().await?;
+            let led = self.testbed.cluster.leader().await?;
             self.note_steps(&led);
             if let Some(fault) = next.pop_if(|fault| is_disturbed_by(&led.status, *fault)) {
                 self.inject(fault).await?;
                 continue;
             }
-            let down = Down::of(&led.status, &self.stage.cluster.gone);
-            let all_detected = self.deaths.iter().all(|one| one.steps.detected().is_some());
+            let down = Down::of(&led.status, &self.testbed.cluster.gone);
+            let all_detected = self
+                .crashes
+                .iter()
+                .all(|one| one.steps.detected().is_some());
             if all_detected && (down.is_empty() || self.gives_up(&down, may_stay_down)) {
-                self.tell_served(&led, &down);
+                self.note_served(&led, &down);
                 if next.is_empty() {
                     return Ok((led.at, down));
                 }
@@ -297,7 +303,7 @@ impl RecoveryWatch<'_> {
                 ));
             }
             if !all_detected && self.since.elapsed() > PATIENCE {
-                let what = format_args!("the crash was not decided within {PATIENCE:?}");
+                let what = format_args!("the crash was not declared within {PATIENCE:?}");
                 return Err(Failure::new(what));
             }
             // A fault that is still to come must not miss the recovery.
@@ -313,16 +319,16 @@ impl RecoveryWatch<'_> {
 
     /// Adds new recovery steps to the timeline.
     fn note_steps(&mut self, led: &LeaderStatus) {
-        let timeline = self.stage.timeline;
+        let timeline = self.testbed.timeline;
         let reports = || led.status.recovered.iter().chain(&led.status.recoveries);
-        for death in &mut self.deaths {
-            let id = death.id;
+        for crash in &mut self.crashes {
+            let id = crash.id;
             let mut news = Vec::new();
             for report in reports().filter(|report| report.master.0 == id) {
-                news.extend(death.steps.record(led.at, report));
+                news.extend(crash.steps.record(led.at, report));
             }
             if state(&led.status, id) == Some(ServerState::Crashed) {
-                news.extend(death.steps.detect(led.at));
+                news.extend(crash.steps.detect(led.at));
             }
             for (at, what) in news {
                 timeline.note(at, format_args!("server {id} {what}"));
@@ -340,24 +346,24 @@ impl RecoveryWatch<'_> {
         may_stay_down && is_settled || self.since.elapsed() > PATIENCE
     }
 
-    fn tell_served(&self, led: &LeaderStatus, down: &Down) {
+    fn note_served(&self, led: &LeaderStatus, down: &Down) {
         let tablets = led.status.count_tablets(|_| true);
         let what = match (down.count(), down.reasons()) {
             (0, _) => format!("all served: {tablets} tablets"),
             (count, why) => format!("{count} of {tablets} tablets are not served: {why}"),
         };
-        self.stage.timeline.note(led.at, what);
+        self.testbed.timeline.note(led.at, what);
     }
 
     /// Waits until all masters have a server list newer than `known` and report no missing copies.
     async fn until_healed(&self, known: u64) -> Result<Instant, Failure> {
         let mut progress = (u32::MAX, Instant::now());
         loop {
-            let led = self.stage.cluster.leader().await?;
+            let led = self.testbed.cluster.leader().await?;
             let lacking = lacking(&led.status, known).unwrap_or(u32::MAX);
             if lacking == 0 {
                 let what = "replicated anew: every segment has all its copies again";
-                self.stage.timeline.note(led.at, what);
+                self.testbed.timeline.note(led.at, what);
                 return Ok(led.at);
             }
             if lacking < progress.0 {
@@ -383,9 +389,9 @@ fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
     }
 }
 
-impl WatchedDeath {
+impl WatchedCrash {
     /// Completes the measurements. `served` is when all tablets were served or the drill gave up.
-    async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredDeath, Failure> {
+    async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredCrash, Failure> {
         self.steps.close(served);
         let committed = self.steps.committed().unwrap_or(served);
         let (first, last) = match is_whole {
@@ -397,7 +403,7 @@ impl WatchedDeath {
         };
         let last = last.max(served);
         let after = |at: Instant| at.duration_since(self.killed);
-        Ok(RecoveredDeath {
+        Ok(RecoveredCrash {
             id: self.id,
             killed: self.killed,
             detect: self.steps.detected().map_or(Duration::ZERO, after),
@@ -410,9 +416,9 @@ impl WatchedDeath {
     }
 
     /// Completes the measurements for a backup, which had replicas but no tablets.
-    fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredDeath {
+    fn end_of_backup(self, detected: Instant, healed: Instant) -> RecoveredCrash {
         let part = |name, from, to| Part { name, from, to };
-        RecoveredDeath {
+        RecoveredCrash {
             id: self.id,
             killed: self.killed,
             detect: detected.duration_since(self.killed),
@@ -430,10 +436,10 @@ impl WatchedDeath {
 
 /// Reads the probe keys of a killed server. Returns when the first and the last read succeeded.
 async fn read_again(
-    reach: ClusterAccess,
+    access: ClusterAccess,
     probes: Vec<String>,
 ) -> Result<(Instant, Instant), Failure> {
-    let client = reach.connect().await?.with_deadline(PATIENCE);
+    let client = access.connect().await?.with_deadline(PATIENCE);
     let table = client.table(TABLE).await?;
     let mut reads = JoinSet::new();
     for probe in probes {

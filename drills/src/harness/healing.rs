@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_felt_is_what_ended_in_each_span() {
+    fn an_operation_counts_in_the_span_in_which_it_ended() {
         let samples = Samples::default();
         let calm = Instant::now();
         (0..100).for_each(|_| samples.note(0, Duration::from_millis(2)));
@@ -71,10 +71,10 @@ mod tests {
         let from = Instant::now();
         (0..100).for_each(|_| samples.note(0, Duration::from_millis(3)));
         let to = Instant::now();
-        let felt_then = latency_impact(&samples, (calm, killed), (from, to));
-        assert_eq!(felt_then["healthy"]["p99_ms"], 2.0);
-        assert_eq!(felt_then["healing"]["p99_ms"], 3.0);
-        assert_eq!(felt_then["p99_ratio"], 1.5);
+        let impact = latency_impact(&samples, (calm, killed), (from, to));
+        assert_eq!(impact["healthy"]["p99_ms"], 2.0);
+        assert_eq!(impact["healing"]["p99_ms"], 3.0);
+        assert_eq!(impact["p99_ratio"], 1.5);
         let nothing = latency_impact(&samples, (to, to), (to, to));
         assert_eq!(nothing["healing"]["operations"], 0);
     }

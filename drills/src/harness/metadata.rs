@@ -17,11 +17,11 @@ use ramkeep_wire::coordinator::{Answer, Once, Refused, Request};
 use tokio::task::JoinSet;
 
 use super::background::{Background, Stop, until};
-use super::ledger::{Ledger, PREFIX};
+use super::expected_tables::{ExpectedTables, PREFIX};
 use super::workload::ClusterAccess;
 
 /// This many answered commands count as progress.
-const SOME: u64 = 20;
+const PROGRESS_STEP: u64 = 20;
 /// Tasks, each on names of its own.
 const TASKS: usize = 4;
 /// Tables that a task keeps at a time.
@@ -41,23 +41,23 @@ pub(crate) struct Metadata {
     client: Client,
     first: TableId,
     answered: Arc<AtomicU64>,
-    background: Background<Ledger>,
+    background: Background<ExpectedTables>,
 }
 
 impl Metadata {
     /// Starts the load.
-    pub(crate) async fn start(reach: &ClusterAccess) -> Result<Self, Failure> {
-        let client = reach.connect().await?;
+    pub(crate) async fn start(access: &ClusterAccess) -> Result<Self, Failure> {
+        let client = access.connect().await?;
         let first = client.create_table("before metadata").await?.id();
         let answered = Arc::new(AtomicU64::new(0));
-        let (reach, count) = (reach.clone(), answered.clone());
+        let (access, count) = (access.clone(), answered.clone());
         let background = Background::start(move |stop| async move {
             let mut tasks = JoinSet::new();
             for number in 0..TASKS {
-                let task = MetadataTask::new(&reach, count.clone()).await?;
+                let task = MetadataTask::new(&access, count.clone()).await?;
                 tasks.spawn(task.run(format!("{PREFIX}{number}"), stop.clone()));
             }
-            let mut all = Ledger::default();
+            let mut all = ExpectedTables::default();
             while let Some(ended) = tasks.join_next().await {
                 all.add(ended?);
             }
@@ -73,18 +73,18 @@ impl Metadata {
 
     /// Waits until some more commands were answered.
     pub(crate) async fn progress(&self) -> Result<(), Failure> {
-        let enough = self.answered.load(Relaxed) + SOME;
+        let enough = self.answered.load(Relaxed) + PROGRESS_STEP;
         let is_done = || self.answered.load(Relaxed) >= enough;
         until("answers to metadata commands", PACE, is_done).await
     }
 
-    /// Stops the load, and compares the ledger with the cluster's tables.
-    pub(crate) async fn finish(mut self) -> Result<Ledger, Failure> {
-        let mut ledger = self.background.finish().await?;
+    /// Stops the load, and compares the expected tables with the cluster's tables.
+    pub(crate) async fn finish(mut self) -> Result<ExpectedTables, Failure> {
+        let mut expected = self.background.finish().await?;
         let last = self.client.create_table("after metadata").await?.id();
         let tables = self.client.tablet_map().await?;
-        ledger.close(&tables, self.first, last);
-        Ok(ledger)
+        expected.close(&tables, self.first, last);
+        Ok(expected)
     }
 }
 
@@ -93,22 +93,22 @@ struct MetadataTask {
     addresses: Vec<String>,
     client: Client,
     own: RawCommands,
-    ledger: Ledger,
+    expected: ExpectedTables,
     answered: Arc<AtomicU64>,
 }
 
 impl MetadataTask {
-    async fn new(reach: &ClusterAccess, answered: Arc<AtomicU64>) -> Result<Self, Failure> {
+    async fn new(access: &ClusterAccess, answered: Arc<AtomicU64>) -> Result<Self, Failure> {
         Ok(Self {
-            addresses: reach.addresses.clone(),
-            client: reach.connect().await?.with_deadline(DEADLINE),
-            own: RawCommands::new(reach).await?,
-            ledger: Ledger::default(),
+            addresses: access.addresses.clone(),
+            client: access.connect().await?.with_deadline(DEADLINE),
+            own: RawCommands::new(access).await?,
+            expected: ExpectedTables::default(),
             answered,
         })
     }
 
-    async fn run(mut self, prefix: String, stop: Stop) -> Ledger {
+    async fn run(mut self, prefix: String, stop: Stop) -> ExpectedTables {
         let mut standing = VecDeque::new();
         let mut number = 0u64;
         while !stop.is_set() {
@@ -124,7 +124,7 @@ impl MetadataTask {
             }
             if number.is_multiple_of(5) {
                 self.check_list().await;
-                self.own.check_lease(&mut self.ledger).await;
+                self.own.check_lease(&mut self.expected).await;
             }
             standing.push_back(name);
             if standing.len() > STANDING
@@ -133,17 +133,17 @@ impl MetadataTask {
                 self.drop_table(&oldest).await;
             }
         }
-        self.ledger
+        self.expected
     }
 
     /// Whether the next command goes through the client library.
     fn by_library(&self) -> bool {
-        self.ledger.commands.is_multiple_of(2)
+        self.expected.commands.is_multiple_of(2)
     }
 
     /// Makes a table or finds it.
     async fn create(&mut self, name: &str) {
-        if self.ledger.is_unknown(name) {
+        if self.expected.is_unknown(name) {
             return;
         }
         let created = if self.by_library() {
@@ -153,14 +153,14 @@ impl MetadataTask {
             self.own.create(name).await
         };
         match created {
-            Ok(id) => self.ledger.created(name, id),
-            Err(why) => self.ledger.unanswered(name, why),
+            Ok(id) => self.expected.created(name, id),
+            Err(why) => self.expected.unanswered(name, why),
         }
         self.pause().await;
     }
 
     async fn drop_table(&mut self, name: &str) {
-        if self.ledger.is_unknown(name) {
+        if self.expected.is_unknown(name) {
             return;
         }
         let dropped = if self.by_library() {
@@ -172,9 +172,9 @@ impl MetadataTask {
             self.own.drop_table(name).await
         };
         match dropped {
-            Ok(true) => self.ledger.dropped(name),
-            Ok(false) => self.ledger.missed(name),
-            Err(why) => self.ledger.unanswered(name, why),
+            Ok(true) => self.expected.dropped(name),
+            Ok(false) => self.expected.missed(name),
+            Err(why) => self.expected.unanswered(name, why),
         }
         self.pause().await;
     }
@@ -193,16 +193,16 @@ impl MetadataTask {
         };
         let tables = match listed {
             Ok(tables) => tables,
-            Err(error) => return self.ledger.failed(format_args!("a new client: {error}")),
+            Err(error) => return self.expected.failed(format_args!("a new client: {error}")),
         };
         let is_there = |name: &str, id| tables.iter().any(|one| one.name == name && one.id == id);
         let missed = self
-            .ledger
+            .expected
             .live()
             .filter(|(name, id)| !is_there(name, **id));
         let missed: Vec<String> = missed.map(|(name, _)| name.clone()).collect();
-        self.ledger.answered();
-        missed.iter().for_each(|name| self.ledger.missed(name));
+        self.expected.answered();
+        missed.iter().for_each(|name| self.expected.missed(name));
     }
 }
 
@@ -217,9 +217,9 @@ struct RawCommands {
 }
 
 impl RawCommands {
-    async fn new(reach: &ClusterAccess) -> Result<Self, Failure> {
+    async fn new(access: &ClusterAccess) -> Result<Self, Failure> {
         let mut own = Self {
-            coordinators: Coordinators::new(&parse(&reach.addresses)?, Identity::new(None)),
+            coordinators: Coordinators::new(&parse(&access.addresses)?, Identity::new(None)),
             lease: ClientLease::NONE,
             renewed: Instant::now(),
             sequence: 0,
@@ -293,17 +293,17 @@ impl RawCommands {
     }
 
     /// Checks that two requests with one nonce open the same client lease, then closes the lease.
-    async fn check_lease(&mut self, ledger: &mut Ledger) {
+    async fn check_lease(&mut self, expected: &mut ExpectedTables) {
         let Ok(nonce) = nonce() else { return };
         match (self.open(nonce).await, self.open(nonce).await) {
             (Ok(first), Ok(again)) => {
-                ledger.answered();
+                expected.answered();
                 if first != again {
-                    ledger.find_twice(format_args!("one lease is {first:?} and {again:?}"));
+                    expected.find_twice(format_args!("one lease is {first:?} and {again:?}"));
                 }
                 let _ = self.ask(&Request::CloseClientLease { lease: first }).await;
             }
-            (Err(why), _) | (_, Err(why)) => ledger.failed(format_args!("a client lease: {why}")),
+            (Err(why), _) | (_, Err(why)) => expected.failed(format_args!("a client lease: {why}")),
         }
     }
 }

@@ -34,8 +34,8 @@ type Put = Result<Result<Version, Error>, JoinError>;
 
 impl Puts {
     /// Writes to each tablet of every table.
-    pub(crate) async fn everywhere(reach: &ClusterAccess) -> Result<Self, Failure> {
-        let client = reach.connect().await?.with_deadline(DEADLINE);
+    pub(crate) async fn everywhere(access: &ClusterAccess) -> Result<Self, Failure> {
+        let client = access.connect().await?.with_deadline(DEADLINE);
         let tables = client.tablet_map().await?;
         let hasher = client.key_hasher();
         let tablets: usize = tables.iter().map(|table| table.tablets.len()).sum();

@@ -173,12 +173,12 @@ impl Report {
 
 /// Facts on one line, for people.
 pub(crate) fn line(facts: &Facts) -> String {
-    let told = facts.iter().filter_map(|(name, value)| told(name, value));
-    told.collect::<Vec<_>>().join(", ")
+    let phrase = facts.iter().filter_map(|(name, value)| phrase(name, value));
+    phrase.collect::<Vec<_>>().join(", ")
 }
 
 /// `first_read_ms` with 809.0 is "first read 809 ms". Lists of objects are for programs alone.
-fn told(name: &str, value: &Value) -> Option<String> {
+fn phrase(name: &str, value: &Value) -> Option<String> {
     let (name, unit) = match name.strip_suffix("_ms") {
         Some(name) => (name, " ms"),
         None => (name, ""),
@@ -187,7 +187,7 @@ fn told(name: &str, value: &Value) -> Option<String> {
         Value::Null => return None,
         Value::Array(all) if all.iter().any(Value::is_object) => return None,
         Value::Object(inner) => {
-            let inner = inner.iter().filter_map(|(name, value)| told(name, value));
+            let inner = inner.iter().filter_map(|(name, value)| phrase(name, value));
             format!("({})", inner.collect::<Vec<_>>().join(", "))
         }
         value => shown(name, value),

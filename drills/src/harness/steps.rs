@@ -24,11 +24,11 @@ const PARTS: [&str; STEPS + 1] = [
 ];
 /// The timeline's text for each step.
 const TEXTS: [&str; STEPS] = [
-    "detected: it is decided crashed",
-    "fenced: every backup refuses it and shows what it holds",
+    "detected: declared crashed",
+    "fenced: every backup refuses its writes and lists its replicas",
     "digest: the end of its log is found, nothing is missing",
     "planned: partitions are decided",
-    "replayed: it is durable",
+    "replayed: the recovered data is durable",
     "committed: new owners are decided",
 ];
 
@@ -47,14 +47,14 @@ impl RecoverySteps {
         let began = at.checked_sub(back).unwrap_or(at);
         let moments = &report.moments;
         let mut news: Vec<_> = self.detect(began).into_iter().collect();
-        let told = [
+        let reported = [
             moments.fenced_us,
             moments.end_us,
             moments.planned_us,
             moments.replayed_us,
             moments.committed_us,
         ];
-        for (step, after) in (1..).zip(told) {
+        for (step, after) in (1..).zip(reported) {
             let Some(after) = after else { continue };
             let moment = began + Duration::from_micros(after);
             if self.0[step].replace(moment).is_none() {
@@ -64,7 +64,7 @@ impl RecoverySteps {
         news
     }
 
-    /// Records when the crash was decided. Keeps the first time, as a new leader reports a later
+    /// Records when the crash was declared. Keeps the first time, as a new leader reports a later
     /// one.
     pub(crate) fn detect(&mut self, at: Instant) -> Option<(Instant, &'static str)> {
         let is_new = self.0[0].is_none();
@@ -77,7 +77,7 @@ impl RecoverySteps {
         self.0[STEPS - 1].get_or_insert(at);
     }
 
-    /// When the crash was decided.
+    /// When the crash was declared.
     pub(crate) fn detected(&self) -> Option<Instant> {
         self.0[0]
     }

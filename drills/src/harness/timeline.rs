@@ -19,12 +19,12 @@ pub(crate) struct Timeline {
     start: Instant,
     output: Printer,
     /// Lives as long as the process.
-    story: &'static Mutex<Story>,
+    recording: &'static Mutex<Recording>,
 }
 
 /// What a picture is to show.
 #[derive(Debug, Default)]
-struct Story {
+struct Recording {
     marks: Vec<Mark>,
     parts: Vec<Part>,
     /// The longest outage that was drawn.
@@ -37,12 +37,12 @@ impl Timeline {
         Self {
             start: Instant::now(),
             output,
-            story: Box::leak(Box::default()),
+            recording: Box::leak(Box::default()),
         }
     }
 
     /// Prints a line with the time since the start.
-    pub(crate) fn tell(self, what: impl Display) {
+    pub(crate) fn print(self, what: impl Display) {
         if !self.output.is_json() {
             let at = self.start.elapsed().as_secs_f64();
             // The drill continues when standard output is closed.
@@ -57,53 +57,53 @@ impl Timeline {
     pub(crate) fn note(self, at: Instant, what: impl Display) {
         let what = what.to_string();
         let name = what.split(':').next().unwrap_or_default().to_owned();
-        let mut story = self.story.lock();
-        story.marks.push(Mark { at, name });
-        let after = at.duration_since(story.marks[0].at);
-        drop(story);
-        self.tell(format_args!("{:8.1} ms  {what}", ms(after)));
+        let mut recording = self.recording.lock();
+        recording.marks.push(Mark { at, name });
+        let after = at.duration_since(recording.marks[0].at);
+        drop(recording);
+        self.print(format_args!("{:8.1} ms  {what}", ms(after)));
     }
 
     /// Adds an interval to the picture.
     pub(crate) fn part(self, part: Part) {
-        self.story.lock().parts.push(part);
+        self.recording.lock().parts.push(part);
     }
 
     /// Removes all earlier events and intervals from the picture.
     pub(crate) fn begin_picture(self) {
-        let mut story = self.story.lock();
-        story.marks.clear();
-        story.parts.clear();
+        let mut recording = self.recording.lock();
+        recording.marks.clear();
+        recording.parts.clear();
     }
 
-    /// Draws the picture, unless an earlier round drew a longer outage. `hurt` selects the key
+    /// Draws the picture, unless an earlier round drew a longer outage. `affected` selects the key
     /// groups of killed servers.
     pub(crate) fn draw(
         self,
         path: &Path,
         (drill, outage_ms): (&str, f64),
         shared: &WorkloadState,
-        hurt: impl Fn(&KeyGroup) -> bool,
+        affected: impl Fn(&KeyGroup) -> bool,
     ) -> Result<(), Failure> {
-        let mut story = self.story.lock();
-        if story.drawn_ms.is_some_and(|drawn| drawn >= outage_ms) {
+        let mut recording = self.recording.lock();
+        if recording.drawn_ms.is_some_and(|drawn| drawn >= outage_ms) {
             return Ok(());
         }
-        story.drawn_ms = Some(outage_ms);
-        let first = story.marks.first().map_or("", |mark| &mark.name);
-        let span = picture::span(&story.marks);
+        recording.drawn_ms = Some(outage_ms);
+        let first = recording.marks.first().map_or("", |mark| &mark.name);
+        let span = picture::span(&recording.marks);
         let samples = span.map(|(from, to)| shared.samples.between(from, to));
-        let hurt: Vec<bool> = shared.groups.iter().map(hurt).collect();
+        let affected: Vec<bool> = shared.groups.iter().map(affected).collect();
         let scene = Scene {
             title: &format!("{drill}: {first}"),
-            marks: &story.marks,
-            parts: &story.parts,
+            marks: &recording.marks,
+            parts: &recording.parts,
             samples: &samples.unwrap_or_default(),
-            hurt: &hurt,
+            affected: &affected,
         };
         picture::save(&scene, path)?;
-        drop(story);
-        self.tell(format_args!("picture: {}", path.display()));
+        drop(recording);
+        self.print(format_args!("picture: {}", path.display()));
         Ok(())
     }
 }

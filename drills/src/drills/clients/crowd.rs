@@ -10,7 +10,7 @@ use ramkeep_client::{Client, PollMode, Table};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::harness::background::{Background, Times};
+use crate::harness::background::{Background, RepeatCounts};
 use crate::harness::workload::TABLE;
 
 /// Clients that connect, or write, at the same time.
@@ -30,7 +30,7 @@ const FILES_BESIDE: u64 = 512;
 #[derive(Debug)]
 pub(super) struct Crowd {
     clients: u64,
-    background: Background<Times>,
+    background: Background<RepeatCounts>,
     seen: Arc<CrowdFigures>,
 }
 
@@ -61,7 +61,7 @@ impl Crowd {
             }
             stop.wait().await;
             going.add_permits(AT_ONCE);
-            let mut written = Times::default();
+            let mut written = RepeatCounts::default();
             for took in all.join_all().await.into_iter().flatten() {
                 written.done += 1;
                 match took {
@@ -91,7 +91,7 @@ impl Crowd {
     }
 
     /// Tells each client to write once more and disconnect. Returns the counts of these writes.
-    pub(super) async fn finish(&mut self) -> Result<Times, Failure> {
+    pub(super) async fn finish(&mut self) -> Result<RepeatCounts, Failure> {
         self.background.finish().await
     }
 }
@@ -139,6 +139,6 @@ async fn connect(addresses: Vec<String>, number: u64) -> Result<Table, Failure> 
 
 /// Raises the limit of open files, and returns how many of `clients` the limit allows.
 pub(super) fn make_room(clients: u64) -> Result<u64, Failure> {
-    let allowed = machine::allow_files()?;
+    let allowed = machine::raise_file_limit()?;
     Ok(clients.min(allowed.saturating_sub(FILES_BESIDE) / FILES_EACH))
 }

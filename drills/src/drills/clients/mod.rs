@@ -11,10 +11,10 @@ use ramkeep_cli_support::failure::Failure;
 use ramkeep_wire::coordinator::Request;
 
 use crate::harness::background::repeat;
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use crowd::{Crowd, make_room};
 
 /// Masters get memory for this many seconds of writes.
@@ -36,7 +36,7 @@ pub struct ClientsArgs {
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     clients: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl ClientsArgs {
@@ -45,7 +45,7 @@ impl ClientsArgs {
         let timeline = round.timeline;
         let clients = make_room(self.clients)?;
         if clients < self.clients {
-            timeline.tell(format_args!(
+            timeline.print(format_args!(
                 "the limit of open files is too low: {clients} clients instead of {}; raise its \
                  hard limit (ulimit -Hn)",
                 self.clients
@@ -54,30 +54,30 @@ impl ClientsArgs {
         // Others take over what the killed server had.
         let mut setup = self.common.setup(SECONDS, self.common.size.0)?;
         setup.sets_one_aside = true;
-        let mut stage = Stage::begin("clients", round, setup).await?;
+        let mut testbed = Testbed::begin("clients", round, setup).await?;
         let began = Instant::now();
-        let mut crowd = Crowd::start(&stage.cluster.addresses, clients);
+        let mut crowd = Crowd::start(&testbed.cluster.addresses, clients);
         let (held, refused) = crowd.complete().await;
         let connected = began.elapsed();
-        timeline.tell(format_args!(
+        timeline.print(format_args!(
             "{held} clients are connected, {refused} could not"
         ));
 
         // Connect for each request, as `ramkeep status` does.
-        let addresses = stage.cluster.addresses.clone();
+        let addresses = testbed.cluster.addresses.clone();
         let mut asker = repeat(1, ASKED_EVERY, move |_| {
             let asked = CoordinatorClient::new(&addresses, ramkeep_rpc::Identity::new(None));
             async move { asked?.ask(&Request::Status).await.map(drop) }
         });
-        let joined = join(&mut stage).await;
-        let recovery = stage.crash(0).await;
+        let joined = join(&mut testbed).await;
+        let recovery = testbed.crash(0).await;
         for failure in [joined.as_ref().err(), recovery.as_ref().err()] {
-            failure.into_iter().for_each(|why| timeline.tell(why));
+            failure.into_iter().for_each(|why| timeline.print(why));
         }
         let asked = asker.finish().await?;
         let written = crowd.finish().await?;
-        timeline.tell("every client has written once more, and is gone");
-        stage.report.add(facts! {
+        timeline.print("every client has written once more, and is gone");
+        testbed.report.add(facts! {
             clients: held,
             connect_ms: ms(connected),
             slowest_of_clients_ms: ms(written.slowest),
@@ -85,7 +85,7 @@ impl ClientsArgs {
             status_slowest_ms: ms(asked.slowest),
             join_ms: joined.as_ref().ok().map(|took| ms(*took)),
         });
-        stage.report.check(facts! {
+        testbed.report.check(facts! {
             clients_refused: refused,
             clients_failed: written.failed,
             status_failed: asked.failed,
@@ -93,16 +93,16 @@ impl ClientsArgs {
             recoveries_failed: u64::from(recovery.is_err()),
         });
         if let Ok(recovery) = recovery {
-            stage.report.add(recovery.facts());
+            testbed.report.add(recovery.facts());
         }
-        stage.finish().await
+        testbed.finish().await
     }
 }
 
 /// Restarts the server that was set aside. Returns the time until it is in service.
-async fn join(stage: &mut Stage) -> Result<Duration, Failure> {
+async fn join(testbed: &mut Testbed) -> Result<Duration, Failure> {
     let began = Instant::now();
-    if let Some(spare) = stage.cluster.servers.last_mut() {
+    if let Some(spare) = testbed.cluster.servers.last_mut() {
         spare.restart().await?;
     }
     Ok(began.elapsed())

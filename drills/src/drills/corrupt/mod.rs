@@ -22,12 +22,12 @@ use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
 use ramkeep_wire::{SegmentId, ServerId};
 use rustix::process::Signal;
 
-use crate::harness::common::{Common, Rounds};
 use crate::harness::counts::ms;
-use crate::harness::faults::{DrillFault, FaultBatch, Revival};
+use crate::harness::faults::{DrillFault, FaultBatch, StaleRestart};
+use crate::harness::flags::{CommonFlags, Rounds};
 use crate::harness::healing::lacking;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{DrillSetup, Round, Stage};
+use crate::harness::testbed::{DrillSetup, Round, Testbed};
 use crate::harness::values::pick;
 use crate::harness::workload::DataSet;
 use frames::{FrameFile, FramedReplica, SavedFrame};
@@ -72,7 +72,7 @@ pub struct CorruptArgs {
     #[command(flatten)]
     pub(crate) rounds: Rounds,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 /// A copy of one of the victim's segments.
@@ -91,16 +91,16 @@ impl CorruptArgs {
         let mut setup = self.setup()?;
         // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
         setup.cluster.suspect_after = PATIENCE;
-        let mut stage = Stage::begin("corrupt", round, setup).await?;
-        let victim = stage.random.below(stage.cluster.servers.len() as u64) as usize;
-        let dead = ServerId(stage.cluster.servers[victim].announcement.id);
+        let mut testbed = Testbed::begin("corrupt", round, setup).await?;
+        let victim = testbed.random.below(testbed.cluster.servers.len() as u64) as usize;
+        let dead = ServerId(testbed.cluster.servers[victim].announcement.id);
         if matches!(self.copies, CopiesToDamage::One | CopiesToDamage::AllButOne) {
             // A change of backups could outdate the intact replica. A paused victim changes none.
-            stage.cluster.servers[victim].signal(Signal::STOP)?;
+            testbed.cluster.servers[victim].signal(Signal::STOP)?;
         }
-        let replicas = replicas(&stage.cluster, dead)?;
-        let random = &mut stage.random;
-        let (mut victims, mut revival) = (vec![victim], None);
+        let replicas = replicas(&testbed.cluster, dead)?;
+        let random = &mut testbed.random;
+        let (mut victims, mut stale_restart) = (vec![victim], None);
         let chosen: Vec<&VictimReplica> = match self.copies {
             CopiesToDamage::One => {
                 let liar = holder(&replicas, |held| held.slot.closed, random)?;
@@ -119,7 +119,7 @@ impl CorruptArgs {
                 let open = replicas.iter().filter(|one| !one.held.slot.closed);
                 let open = open.filter(|one| one.at == older);
                 let saved = open.map(|one| one.file.save(&one.held));
-                revival = Some(revive(older, saved.collect::<Result<_, _>>()?));
+                stale_restart = Some(restart_stale(older, saved.collect::<Result<_, _>>()?));
                 victims.push(older);
                 tokio::time::sleep(AGE).await;
                 Vec::new()
@@ -140,34 +140,34 @@ impl CorruptArgs {
             });
         }
         let (count, by) = (damaged.len(), backups(&damaged));
-        let told = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
-        stage.timeline.tell(told);
+        let text = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
+        testbed.timeline.print(text);
         if self.copies == CopiesToDamage::Healed {
-            self.until_healed(&stage, &damaged).await?;
+            self.until_healed(&testbed, &damaged).await?;
         }
-        self.kill(stage, &victims, revival, &damaged).await
+        self.kill(testbed, &victims, stale_restart, &damaged).await
     }
 
     /// Kills the victims, and compares the replicas that `status` names with the damaged ones.
     async fn kill(
         &self,
-        mut stage: Stage,
+        mut testbed: Testbed,
         victims: &[usize],
-        revival: Option<Revival>,
+        stale_restart: Option<StaleRestart>,
         damaged: &BTreeSet<DamagedReplica>,
     ) -> Result<Report, Failure> {
         let faults = FaultBatch {
             at_once: victims.iter().map(|at| DrillFault::Server(*at)).collect(),
-            revival,
+            stale_restart,
             ..FaultBatch::default()
         };
-        let mut facts = stage.inject(faults).await?.facts();
+        let mut facts = testbed.inject(faults).await?.facts();
         let lost = self.common.size.0 * victims.len() as u64;
         facts.extend(facts! { kills: victims.len(), bytes_recovered: lost });
-        stage.report.add(facts);
-        let named = named(&stage.cluster.leader().await?.status);
-        judge(damaged, &named, &mut stage.report);
-        stage.finish().await
+        testbed.report.add(facts);
+        let named = named(&testbed.cluster.leader().await?.status);
+        judge(damaged, &named, &mut testbed.report);
+        testbed.finish().await
     }
 
     /// Chooses all replicas of each segment except one. Skips segments whose backups are changing,
@@ -197,19 +197,19 @@ impl CorruptArgs {
     /// Waits until `status` names every damaged replica, and no segment lacks a copy.
     async fn until_healed(
         &self,
-        stage: &Stage,
+        testbed: &Testbed,
         damaged: &BTreeSet<DamagedReplica>,
     ) -> Result<(), Failure> {
         let began = Instant::now();
         let copies = self.common.size.0 * u64::from(self.common.replicas);
         let longest = HEALING + Duration::from_secs(copies / READ_BACK);
         loop {
-            let status = stage.cluster.leader().await?.status;
+            let status = testbed.cluster.leader().await?.status;
             let found = damaged.intersection(&named(&status)).count();
             if found == damaged.len() && lacking(&status, 0) == Some(0) {
                 let took = ms(began.elapsed());
-                let told = format!("all of them are named and replicated anew, {took} ms later");
-                stage.timeline.tell(told);
+                let text = format!("all of them are named and replicated anew, {took} ms later");
+                testbed.timeline.print(text);
                 return Ok(());
             }
             if began.elapsed() > longest {
@@ -226,13 +226,13 @@ impl CorruptArgs {
         let servers = u64::from(self.common.servers);
         let bytes = self.common.size.0 * servers;
         // Room for what survivors take over, and for entries that are dead by then.
-        let taken_over = bytes / (servers - self.deaths()) * 3 / 2;
+        let taken_over = bytes / (servers - self.crashes()) * 3 / 2;
         let mut setup = self.common.setup(SECONDS, taken_over)?;
         setup.data = DataSet::of(bytes);
         Ok(setup)
     }
 
-    fn deaths(&self) -> u64 {
+    fn crashes(&self) -> u64 {
         match self.copies {
             CopiesToDamage::One | CopiesToDamage::AllButOne => 1,
             CopiesToDamage::Healed | CopiesToDamage::Stale => 2,
@@ -310,7 +310,7 @@ fn backups(replicas: &BTreeSet<DamagedReplica>) -> BTreeSet<u64> {
 }
 
 /// Plans the restart of a backup with its saved, older frames.
-fn revive(at: usize, stale: Vec<SavedFrame>) -> Revival {
+fn restart_stale(at: usize, stale: Vec<SavedFrame>) -> StaleRestart {
     let prepare = move |directory: &Path| {
         let file = FrameFile::open(directory)?;
         stale.iter().try_for_each(|saved| file.bring_back(saved))

@@ -12,11 +12,11 @@ use ramkeep_cluster::ClusterDirectory;
 use ramkeep_cluster::watch::PATIENCE;
 use serde_json::{Value, json};
 
-use crate::harness::background::{Background, Times};
-use crate::harness::common::Common;
+use crate::harness::background::{Background, RepeatCounts};
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts, table};
-use crate::harness::stage::{DrillSetup, Round, Stage};
+use crate::harness::testbed::{DrillSetup, Round, Testbed};
 use network::{HostPair, NamespaceNetwork, POLL_EVERY, Pinger};
 use sides::CutSide;
 
@@ -86,7 +86,7 @@ pub struct CutArgs {
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     within: Option<Duration>,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 /// One cut.
@@ -104,7 +104,7 @@ struct Damage {
     servers: Vec<u64>,
     sides: Vec<CutSide>,
     /// The background loops of `sides`.
-    beside: Vec<Background<Times>>,
+    beside: Vec<Background<RepeatCounts>>,
 }
 
 impl CutArgs {
@@ -120,37 +120,37 @@ impl CutArgs {
             made => made?,
         };
         // Keeps the certificates.
-        let place = ClusterDirectory::open(None, 0)?;
-        let setup = self.setup(&network, &place)?;
-        let mut stage = Stage::begin("cut", round, setup).await?;
+        let root = ClusterDirectory::open(None, 0)?;
+        let setup = self.setup(&network, &root)?;
+        let mut testbed = Testbed::begin("cut", round, setup).await?;
         let mut cuts = Vec::new();
         for cut in self.cuts() {
-            cuts.push(cut.run(&mut network, &mut stage).await?);
+            cuts.push(cut.run(&mut network, &mut testbed).await?);
             tokio::time::sleep(CALM).await;
         }
         let sides = cuts.iter().filter_map(|cut| cut["sides"].as_array());
         let sides: Vec<&Value> = sides.flatten().collect();
-        let told = table(&sides, ["cut", "name", "first_ms", "all_ms"]);
-        stage
+        let text = table(&sides, ["cut", "name", "first_ms", "all_ms"]);
+        testbed
             .timeline
-            .tell(format_args!("went on:\n{}", told.trim_end()));
+            .print(format_args!("went on:\n{}", text.trim_end()));
         let went_on = sides.iter().filter_map(|side| side["all_ms"].as_f64());
         let went_on: Vec<f64> = went_on.collect();
         let within = self.within.map_or(f64::MAX, ms);
         let sum = |name: &str| cuts.iter().filter_map(|cut| cut[name].as_u64()).sum();
         let (failed, uncertain) = (sum("failed_meanwhile"), sum("uncertain_meanwhile"));
         let commands_failed: u64 = sum("commands_failed");
-        stage.report.check(facts! {
+        testbed.report.check(facts! {
             sides_stuck: sides.len() - went_on.len(),
             sides_late: went_on.iter().filter(|all| **all > within).count(),
             metadata_failed: commands_failed,
         });
-        stage.report.add(facts! {
+        testbed.report.add(facts! {
             goes_on_ms: went_on.into_iter().reduce(f64::max),
             cuts: cuts,
         });
-        let tally = stage.read_back().await?;
-        stage.end(tally.excuse(failed, uncertain))
+        let tally = testbed.read_back().await?;
+        testbed.end(tally.excuse(failed, uncertain))
     }
 
     /// Every link in every direction for every length.
@@ -168,13 +168,13 @@ impl CutArgs {
     fn setup(
         &self,
         network: &NamespaceNetwork,
-        place: &ClusterDirectory,
+        root: &ClusterDirectory,
     ) -> Result<DrillSetup, Failure> {
         let cuts = self.cuts();
         let lengths: u64 = cuts.iter().map(|cut| cut.time.as_secs()).sum();
         let seconds = lengths + SECONDS * (1 + cuts.len() as u64);
         let mut setup = self.common.setup(seconds, 0)?;
-        let secrets = place.directory("secrets")?;
+        let secrets = root.directory("secrets")?;
         let (authority, own) = (secrets.join("authority"), secrets.join("client"));
         authority::make_authority(&authority)?;
         let role = ramkeep_wire::Role::Client;
@@ -192,23 +192,23 @@ impl Cut {
     async fn run(
         self,
         network: &mut NamespaceNetwork,
-        stage: &mut Stage,
+        testbed: &mut Testbed,
     ) -> Result<Value, Failure> {
-        let damage = self.damage(network, stage).await?;
-        let (mut sides, shared) = (damage.sides, &stage.workload.shared);
+        let damage = self.damage(network, testbed).await?;
+        let (mut sides, shared) = (damage.sides, &testbed.workload.shared);
         let tally = || shared.tally(|group| damage.servers.contains(&group.owner.0));
         let before = tally();
         let pinger = network.pinger(damage.directions[0])?;
         pinger.until_through().await?;
         let what = format!("cut {}", self.name());
-        stage.timeline.note(Instant::now(), what);
+        testbed.timeline.note(Instant::now(), what);
         network.cut(&damage.directions)?;
         self.last(&pinger).await?;
 
         sides.iter_mut().for_each(CutSide::begin);
         let healed = Instant::now();
         network.heal()?;
-        stage.timeline.note(healed, "healed");
+        testbed.timeline.note(healed, "healed");
         let passed = pinger.until_through().await?;
         while passed.elapsed() < PATIENCE && sides.iter().any(|side| side.all.is_none()) {
             sides.iter_mut().for_each(CutSide::update);
@@ -255,8 +255,12 @@ impl Cut {
         Ok(())
     }
 
-    async fn damage(self, network: &NamespaceNetwork, stage: &Stage) -> Result<Damage, Failure> {
-        let (cluster, shared) = (&stage.cluster, &stage.workload.shared);
+    async fn damage(
+        self,
+        network: &NamespaceNetwork,
+        testbed: &Testbed,
+    ) -> Result<Damage, Failure> {
+        let (cluster, shared) = (&testbed.cluster, &testbed.workload.shared);
         let first_server = 1 + cluster.coordinators.len();
         let servers = match self.link {
             CutLink::Client => 1,
@@ -274,11 +278,11 @@ impl Cut {
             CutLink::Coordinator => {
                 let leader = u64::from(cluster.leader().await?.status.leader.0);
                 let mut members = cluster.coordinators.iter();
-                let place = members.position(|one| one.announcement.id == leader);
-                let host = 1 + place.unwrap_or_default();
+                let index = members.position(|one| one.announcement.id == leader);
+                let host = 1 + index.unwrap_or_default();
                 for (side, running) in [
-                    sides::commands(&stage.reach),
-                    sides::coordinator(&stage.reach, leader)?,
+                    sides::commands(&testbed.access),
+                    sides::coordinator(&testbed.access, leader)?,
                 ] {
                     sides.push(side);
                     beside.push(running);

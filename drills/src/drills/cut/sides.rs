@@ -10,7 +10,7 @@ use ramkeep_cli_support::failure::Failure;
 use ramkeep_cluster::watch::has_caught_up;
 use tokio::sync::OnceCell;
 
-use crate::harness::background::{Background, Times, repeat};
+use crate::harness::background::{Background, RepeatCounts, repeat};
 use crate::harness::workload::{ClusterAccess, WorkloadState};
 
 /// Pause between two status requests, and between two commands.
@@ -44,9 +44,9 @@ impl CutSide {
         let shared = shared.clone();
         let mut groups = shared.groups.iter();
         let found = groups.position(|group| group.owner.0 == owner);
-        let place =
+        let index =
             found.ok_or_else(|| Failure::new("a server owns no key; load more with --size"))?;
-        let read = move || shared.groups[place].done();
+        let read = move || shared.groups[index].done();
         Ok(Self::new(format!("work on server {owner}"), read))
     }
 
@@ -73,13 +73,13 @@ impl CutSide {
 }
 
 /// Repeatedly creates and drops a table from the clients' host.
-pub(super) fn commands(reach: &ClusterAccess) -> (CutSide, Background<Times>) {
+pub(super) fn commands(access: &ClusterAccess) -> (CutSide, Background<RepeatCounts>) {
     let done = Arc::new(AtomicU64::new(0));
-    let (reach, client, counted) = (reach.clone(), Arc::new(OnceCell::new()), done.clone());
+    let (access, client, counted) = (access.clone(), Arc::new(OnceCell::new()), done.clone());
     let running = repeat(1, PACE, move |_| {
-        let (reach, client, counted) = (reach.clone(), client.clone(), counted.clone());
+        let (access, client, counted) = (access.clone(), client.clone(), counted.clone());
         async move {
-            let client = client.get_or_try_init(async || reach.enter_and_connect().await);
+            let client = client.get_or_try_init(async || access.enter_and_connect().await);
             let client = client.await?;
             let made = client.create_table("cut").await;
             let dropped = client.drop_table("cut").await;
@@ -94,12 +94,12 @@ pub(super) fn commands(reach: &ClusterAccess) -> (CutSide, Background<Times>) {
 
 /// Polls the status, and counts the answers in which coordinator `id` is alive and has caught up.
 pub(super) fn coordinator(
-    reach: &ClusterAccess,
+    access: &ClusterAccess,
     id: u64,
-) -> Result<(CutSide, Background<Times>), Failure> {
+) -> Result<(CutSide, Background<RepeatCounts>), Failure> {
     let there = Arc::new(AtomicU64::new(0));
-    let identity = reach.credentials.identity()?;
-    let asked = Arc::new(CoordinatorClient::new(&reach.addresses, identity)?);
+    let identity = access.credentials.identity()?;
+    let asked = Arc::new(CoordinatorClient::new(&access.addresses, identity)?);
     let (decided, counted) = (Arc::new(AtomicU64::new(0)), there.clone());
     let running = repeat(1, PACE, move |_| {
         let (asked, decided, counted) = (asked.clone(), decided.clone(), counted.clone());

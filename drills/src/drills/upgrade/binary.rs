@@ -70,13 +70,13 @@ impl Binary {
     /// A command against the cluster that prints JSON, and outwaits a recovery.
     pub(super) fn command(
         &self,
-        reach: &ClusterAccess,
+        access: &ClusterAccess,
         arguments: &[&str],
     ) -> Result<Command, Failure> {
         let mut command = command(self.path())?;
         command
             .args(arguments)
-            .args(["--json", "--coordinators", &reach.addresses.join(",")])
+            .args(["--json", "--coordinators", &access.addresses.join(",")])
             .arg(format!("--deadline={}", format_duration(RECOVERY_DEADLINE)))
             .stderr(Stdio::piped());
         Ok(command)
@@ -85,10 +85,10 @@ impl Binary {
     /// Runs a command against the cluster to its end.
     pub(super) async fn run(
         &self,
-        reach: &ClusterAccess,
+        access: &ClusterAccess,
         arguments: &[&str],
     ) -> Result<CommandEnd, Failure> {
-        let output = self.command(reach, arguments)?.output().await;
+        let output = self.command(access, arguments)?.output().await;
         let cannot = |error| Failure::new(format_args!("cannot run the {self}: {error}"));
         Ok(CommandEnd::of(&output.map_err(cannot)?))
     }
@@ -96,10 +96,10 @@ impl Binary {
     /// Runs a command that the drill cannot do without, and returns what it printed.
     pub(super) async fn json(
         &self,
-        reach: &ClusterAccess,
+        access: &ClusterAccess,
         arguments: &[&str],
     ) -> Result<Value, Failure> {
-        match self.run(reach, arguments).await? {
+        match self.run(access, arguments).await? {
             CommandEnd::Printed(mut lines) => Ok(lines.pop().unwrap_or_default()),
             CommandEnd::Failed { message, .. } => Err(Failure::new(format_args!(
                 "`{}` of the {self} failed: {message}",

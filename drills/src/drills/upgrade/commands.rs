@@ -42,7 +42,7 @@ const SCRIPT: [OldCommand; 8] = {
 /// The commands, and what their table must hold.
 pub(super) struct OldCommands {
     old: Binary,
-    reach: ClusterAccess,
+    access: ClusterAccess,
     /// Commands so far.
     step: usize,
     /// The value and version of each object but the counter.
@@ -54,11 +54,11 @@ pub(super) struct OldCommands {
 
 impl OldCommands {
     /// Makes the table.
-    pub(super) async fn begin(old: &Binary, reach: &ClusterAccess) -> Result<Self, Failure> {
-        old.json(reach, &["table", "create", TABLE]).await?;
+    pub(super) async fn begin(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+        old.json(access, &["table", "create", TABLE]).await?;
         Ok(Self {
             old: old.clone(),
-            reach: reach.clone(),
+            access: access.clone(),
             step: 0,
             objects: BTreeMap::new(),
             doubtful: Vec::new(),
@@ -83,7 +83,7 @@ impl OldCommands {
     /// Checks the whole table, and drops it.
     pub(super) async fn end(mut self, counts: &Counts) -> Result<(), Failure> {
         self.run(OldCommand::Scan, String::new(), counts).await?;
-        let dropped = self.old.json(&self.reach, &["table", "drop", TABLE]).await;
+        let dropped = self.old.json(&self.access, &["table", "drop", TABLE]).await;
         dropped.map(drop)
     }
 
@@ -106,7 +106,7 @@ impl OldCommands {
             OldCommand::Scan => &["scan", TABLE],
         };
         let began = Instant::now();
-        let end = self.old.run(&self.reach, arguments).await?;
+        let end = self.old.run(&self.access, arguments).await?;
         let line = arguments.join(" ");
         match (self.judge(command, &key, value, &end), command) {
             (Ok(()), OldCommand::Get | OldCommand::Scan) => counts.read(began.elapsed()),
@@ -198,7 +198,7 @@ mod tests {
     fn a_scan_is_judged_by_what_the_commands_wrote() {
         let commands = OldCommands {
             old: Binary::OWN,
-            reach: ClusterAccess::default(),
+            access: ClusterAccess::default(),
             step: 0,
             objects: [("a".to_owned(), ("new".to_owned(), 7))].into(),
             doubtful: Vec::new(),

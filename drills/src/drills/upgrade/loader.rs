@@ -40,11 +40,11 @@ type Evidence = (Finding, String);
 
 impl OldLoader {
     /// Makes the table, and starts the process.
-    pub(super) async fn begin(old: &Binary, reach: &ClusterAccess) -> Result<Self, Failure> {
-        old.json(reach, &["table", "create", TABLE]).await?;
-        let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
+    pub(super) async fn begin(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+        old.json(access, &["table", "create", TABLE]).await?;
+        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         let arguments = ["load", "-", "--table", TABLE, "--format=jsonl", "--key=row"];
-        let mut command = old.command(reach, &arguments)?;
+        let mut command = old.command(access, &arguments)?;
         let mut process = command.stdin(Stdio::piped()).spawn()?;
         Ok(Self {
             input: process.stdin.take().expect("standard input is piped"),

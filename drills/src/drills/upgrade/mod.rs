@@ -20,15 +20,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ramkeep_cli_support::failure::Failure;
 
-use crate::harness::common::Common;
 use crate::harness::counts::ms;
+use crate::harness::flags::CommonFlags;
 use crate::harness::healing::newest_list;
 use crate::harness::metadata::Metadata;
 use crate::harness::report::{Report, facts};
-use crate::harness::stage::{Round, Stage};
+use crate::harness::testbed::{Round, Testbed};
 use binary::Binary;
 use old_clients::OldClients;
-use rolling::{MemberPlace, ReplacementOrder};
+use rolling::{MemberIndex, ReplacementOrder};
 use versions::VersionChecks;
 
 /// Masters get memory for this many seconds of writes.
@@ -43,7 +43,7 @@ pub struct UpgradeDrillArgs {
     #[arg(long, value_name = "OLD_BINARY")]
     from: PathBuf,
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
 }
 
 impl UpgradeDrillArgs {
@@ -58,8 +58,8 @@ impl UpgradeDrillArgs {
         let taken_over = self.common.size.0.max(1) * TAKEN_OVER;
         let mut setup = self.common.setup(SECONDS, taken_over)?;
         setup.program = old.path().map(PathBuf::from);
-        let stage = Stage::begin("upgrade", round, setup).await?;
-        let mut drill = UpgradeDrill::begin(stage, old.clone()).await?;
+        let testbed = Testbed::begin("upgrade", round, setup).await?;
+        let mut drill = UpgradeDrill::begin(testbed, old.clone()).await?;
 
         let (new, leader_last) = (Binary::OWN, ReplacementOrder::CoordinatorsFirst);
         drill.replace_all(&new, leader_last, "upgrade").await?;
@@ -77,7 +77,7 @@ impl UpgradeDrillArgs {
 
 /// The drill under way.
 struct UpgradeDrill {
-    stage: Stage,
+    testbed: Testbed,
     old: Binary,
     old_clients: OldClients,
     metadata: Metadata,
@@ -87,16 +87,16 @@ struct UpgradeDrill {
 }
 
 impl UpgradeDrill {
-    async fn begin(stage: Stage, old: Binary) -> Result<Self, Failure> {
-        let mut versions = VersionChecks::begin(&stage.reach).await?;
-        stage.timeline.tell(versions.describe());
-        let old_clients = OldClients::start(&old, &stage.reach).await?;
-        // Last: its ledger counts the tables that are made from here on.
-        let metadata = Metadata::start(&stage.reach).await?;
-        let processes = stage.cluster.coordinators.len() + stage.cluster.servers.len();
+    async fn begin(testbed: Testbed, old: Binary) -> Result<Self, Failure> {
+        let mut versions = VersionChecks::begin(&testbed.access).await?;
+        testbed.timeline.print(versions.describe());
+        let old_clients = OldClients::start(&old, &testbed.access).await?;
+        // Last: its check counts the tables that are made from here on.
+        let metadata = Metadata::start(&testbed.access).await?;
+        let processes = testbed.cluster.coordinators.len() + testbed.cluster.servers.len();
         versions.check_unfinished(processes).await?;
         Ok(Self {
-            stage,
+            testbed,
             old,
             old_clients,
             metadata,
@@ -107,7 +107,7 @@ impl UpgradeDrill {
 
     /// Waits until clients of every kind have had more answers.
     async fn progress(&self) -> Result<(), Failure> {
-        self.stage.workload.progress(|_| true).await?;
+        self.testbed.workload.progress(|_| true).await?;
         self.metadata.progress().await?;
         self.old_clients.progress().await
     }
@@ -118,13 +118,13 @@ impl UpgradeDrill {
         order: ReplacementOrder,
         purpose: &str,
     ) -> Result<(), Failure> {
-        for place in order.places(&self.stage.cluster).await? {
+        for index in order.members(&self.testbed.cluster).await? {
             let began = Instant::now();
-            let cluster = &mut self.stage.cluster;
-            rolling::replace(cluster, place, by).await?;
+            let cluster = &mut self.testbed.cluster;
+            rolling::replace(cluster, index, by).await?;
             self.replacements.push(began.elapsed());
-            let what = format_args!("{purpose}: {place} runs the {by}");
-            self.stage.timeline.note(Instant::now(), what);
+            let what = format_args!("{purpose}: {index} runs the {by}");
+            self.testbed.timeline.note(Instant::now(), what);
             let members = cluster.coordinators.iter().chain(&cluster.servers);
             let old = members.filter(|one| one.planned().program.is_some());
             self.versions.check_unfinished(old.count()).await?;
@@ -135,29 +135,29 @@ impl UpgradeDrill {
 
     async fn finish_upgrade(&mut self) -> Result<(), Failure> {
         self.versions.finish().await?;
-        let timeline = self.stage.timeline;
+        let timeline = self.testbed.timeline;
         timeline.note(Instant::now(), "the upgrade is finished");
         self.progress().await
     }
 
     /// Starts the old binary on a server's directory, as an operator might by mistake.
     async fn try_old_server(&mut self) -> Result<(), Failure> {
-        let cluster = &mut self.stage.cluster;
+        let cluster = &mut self.testbed.cluster;
         let known = rolling::stop_server(cluster, 0).await?;
         let mut planned = cluster.servers[0].planned().clone();
         planned.program = self.old.path().map(PathBuf::from);
         let said = self.versions.check_refused(&planned).await?;
         let what = format_args!("an old server says: {said}");
-        self.stage.timeline.note(Instant::now(), what);
+        self.testbed.timeline.note(Instant::now(), what);
         cluster.servers[0].restart().await?;
-        rolling::until_settled(cluster, MemberPlace::Server(0), known).await?;
+        rolling::until_settled(cluster, MemberIndex::Server(0), known).await?;
         self.progress().await
     }
 
     async fn restart_everything(&mut self) -> Result<(), Failure> {
         // A command that finds no coordinator at all gives up at once, in every release.
         let paused = self.old_clients.pause_commands().await;
-        let (cluster, timeline) = (&mut self.stage.cluster, self.stage.timeline);
+        let (cluster, timeline) = (&mut self.testbed.cluster, self.testbed.timeline);
         let known = newest_list(&cluster.leader().await?.status);
         cluster.kill_everything().await?;
         timeline.note(Instant::now(), "everything killed");
@@ -170,11 +170,11 @@ impl UpgradeDrill {
     }
 
     async fn end(mut self) -> Result<Report, Failure> {
-        let ledger = self.metadata.finish().await?;
+        let expected = self.metadata.finish().await?;
         let old = self.old_clients.finish().await?;
-        let new = self.stage.read_back().await?;
+        let new = self.testbed.read_back().await?;
         let slowest = self.replacements.iter().max().copied();
-        let report = &mut self.stage.report;
+        let report = &mut self.testbed.report;
         report.add(facts! {
             replacements: self.replacements.len(),
             slowest_replacement_ms: ms(slowest.unwrap_or_default()),
@@ -182,7 +182,7 @@ impl UpgradeDrill {
             new_client_operations: new.operations,
         });
         self.versions.report(report);
-        ledger.report(report);
-        self.stage.end(new.and(old))
+        expected.report(report);
+        self.testbed.end(new.and(old))
     }
 }

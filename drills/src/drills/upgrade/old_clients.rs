@@ -45,9 +45,9 @@ struct OldClientState {
 
 impl OldClients {
     /// Makes their tables with the old binary, and starts them.
-    pub(super) async fn start(old: &Binary, reach: &ClusterAccess) -> Result<Self, Failure> {
-        let mut commands = OldCommands::begin(old, reach).await?;
-        let mut loader = OldLoader::begin(old, reach).await?;
+    pub(super) async fn start(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+        let mut commands = OldCommands::begin(old, access).await?;
+        let mut loader = OldLoader::begin(old, access).await?;
         let mut clients = Self {
             shared: Arc::default(),
             turn: Arc::default(),

@@ -16,13 +16,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(30);
 
 /// A process of the cluster, by its index. A server keeps it when it gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MemberPlace {
+pub(super) enum MemberIndex {
     Coordinator(usize),
     Server(usize),
 }
 
 /// The name of the process's directory.
-impl Display for MemberPlace {
+impl Display for MemberIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Coordinator(at) => write!(f, "coordinator-{}", at + 1),
@@ -42,7 +42,7 @@ pub(super) enum ReplacementOrder {
 
 impl ReplacementOrder {
     /// Every process of the cluster, in this order.
-    pub(super) async fn places(self, cluster: &Cluster) -> Result<Vec<MemberPlace>, Failure> {
+    pub(super) async fn members(self, cluster: &Cluster) -> Result<Vec<MemberIndex>, Failure> {
         let leader = u64::from(cluster.leader().await?.status.leader.0);
         let mut coordinators: Vec<usize> = (0..cluster.coordinators.len()).collect();
         coordinators.sort_by_key(|at| cluster.coordinators[*at].announcement.id == leader);
@@ -50,35 +50,35 @@ impl ReplacementOrder {
     }
 
     /// `coordinators` has the leader last.
-    fn arrange(self, coordinators: &[usize], servers: usize) -> Vec<MemberPlace> {
-        let coordinators = coordinators.iter().copied().map(MemberPlace::Coordinator);
-        let mut servers = (0..servers).map(MemberPlace::Server);
+    fn arrange(self, coordinators: &[usize], servers: usize) -> Vec<MemberIndex> {
+        let coordinators = coordinators.iter().copied().map(MemberIndex::Coordinator);
+        let mut servers = (0..servers).map(MemberIndex::Server);
         if let Self::CoordinatorsFirst = self {
             return coordinators.chain(servers).collect();
         }
-        let mut places = Vec::new();
+        let mut members = Vec::new();
         for coordinator in coordinators.rev() {
-            places.extend(servers.next_back());
-            places.push(coordinator);
+            members.extend(servers.next_back());
+            members.push(coordinator);
         }
-        let last = places.pop();
-        places.into_iter().chain(servers).chain(last).collect()
+        let last = members.pop();
+        members.into_iter().chain(servers).chain(last).collect()
     }
 }
 
 /// Stops a process, starts `by` in its place, and waits until the next process may be stopped.
 pub(super) async fn replace(
     cluster: &mut Cluster,
-    place: MemberPlace,
+    index: MemberIndex,
     by: &Binary,
 ) -> Result<(), Failure> {
-    let (known, member) = match place {
-        MemberPlace::Coordinator(at) => (0, &mut cluster.coordinators[at]),
-        MemberPlace::Server(at) => (stop_server(cluster, at).await?, &mut cluster.servers[at]),
+    let (known, member) = match index {
+        MemberIndex::Coordinator(at) => (0, &mut cluster.coordinators[at]),
+        MemberIndex::Server(at) => (stop_server(cluster, at).await?, &mut cluster.servers[at]),
     };
     let started = member.replace(by.path()).await;
-    started.map_err(|error| Failure::new(format_args!("{place} with the {by}: {error}")))?;
-    until_settled(cluster, place, known).await
+    started.map_err(|error| Failure::new(format_args!("{index} with the {by}: {error}")))?;
+    until_settled(cluster, index, known).await
 }
 
 /// Stops a server. Returns the newest server list that still has it.
@@ -136,7 +136,7 @@ fn unsettled(cluster: &Cluster, status: &ClusterStatus, known: u64) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use MemberPlace::{Coordinator as C, Server as S};
+    use MemberIndex::{Coordinator as C, Server as S};
 
     #[test]
     fn an_interleaved_order_has_each_process_once_and_a_follower_last() {

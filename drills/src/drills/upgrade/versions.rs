@@ -31,7 +31,7 @@ const TRY_EVERY: Duration = Duration::from_millis(20);
 
 /// The versions of the two binaries, and what was found.
 pub(super) struct VersionChecks {
-    reach: ClusterAccess,
+    access: ClusterAccess,
     table: Table,
     /// The version of the cluster that the old binary made.
     old: u64,
@@ -49,8 +49,8 @@ pub(super) struct VersionChecks {
 
 impl VersionChecks {
     /// Asks the new cluster for its version.
-    pub(super) async fn begin(reach: &ClusterAccess) -> Result<Self, Failure> {
-        let status = status(reach).await?;
+    pub(super) async fn begin(access: &ClusterAccess) -> Result<Self, Failure> {
+        let status = status(access).await?;
         let version = |name: &str| status[name].as_u64().unwrap_or_default();
         let (old, newest) = (version("cluster_version"), version("newest_version"));
         if old > newest {
@@ -59,9 +59,9 @@ impl VersionChecks {
                  newer binary"
             )));
         }
-        let client = reach.connect().await?.with_deadline(RECOVERY_DEADLINE);
+        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         Ok(Self {
-            reach: reach.clone(),
+            access: access.clone(),
             table: client.create_table(TABLE).await?,
             old,
             newest,
@@ -94,14 +94,17 @@ impl VersionChecks {
             return self.check_finished().await;
         }
         if old_processes > 0 {
-            match Binary::OWN.run(&self.reach, &["upgrade", "finish"]).await? {
+            match Binary::OWN
+                .run(&self.access, &["upgrade", "finish"])
+                .await?
+            {
                 CommandEnd::Failed { message, .. } if message.contains("is upgraded") => {
                     self.finishes_refused += 1;
                 }
                 end => self.find(format_args!("`finish` beside an old process: {end:?}")),
             }
         }
-        let status = status(&self.reach).await?;
+        let status = status(&self.access).await?;
         let is_early = old_processes > 0 && status["can_finish"] != false;
         if status["cluster_version"] != self.old || status["finished"] != false || is_early {
             self.find(format_args!("with {old_processes} old processes: {status}"));
@@ -117,13 +120,13 @@ impl VersionChecks {
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         let began = Instant::now();
         while self.differ()
-            && status(&self.reach).await?["can_finish"] != true
+            && status(&self.access).await?["can_finish"] != true
             && began.elapsed() < PATIENCE
         {
             tokio::time::sleep(TRY_EVERY).await;
         }
         let finished = Binary::OWN
-            .json(&self.reach, &["upgrade", "finish"])
+            .json(&self.access, &["upgrade", "finish"])
             .await?;
         if finished["cluster_version"] != self.newest {
             self.find(format_args!("`finish` printed {finished}"));
@@ -140,7 +143,7 @@ impl VersionChecks {
 
     /// Checks a cluster that has the newest version.
     pub(super) async fn check_finished(&mut self) -> Result<(), Failure> {
-        let status = status(&self.reach).await?;
+        let status = status(&self.access).await?;
         if status["cluster_version"] != self.newest || status["finished"] != true {
             self.find(format_args!("after `finish`: {status}"));
         }
@@ -201,6 +204,6 @@ impl VersionChecks {
     }
 }
 
-async fn status(reach: &ClusterAccess) -> Result<Value, Failure> {
-    Binary::OWN.json(reach, &["upgrade", "status"]).await
+async fn status(access: &ClusterAccess) -> Result<Value, Failure> {
+    Binary::OWN.json(access, &["upgrade", "status"]).await
 }

@@ -33,7 +33,7 @@ impl Scale {
     }
 
     /// The pixel of a value.
-    pub(super) fn place(&self, value: f64) -> f64 {
+    pub(super) fn pixel(&self, value: f64) -> f64 {
         let value = if self.log {
             value.max(1e-9).log10()
         } else {
@@ -101,7 +101,7 @@ impl TimeAxis {
     }
 
     pub(super) fn x(&self, at: Instant) -> f64 {
-        self.time.place(self.seconds(at))
+        self.time.pixel(self.seconds(at))
     }
 }
 
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn a_value_stays_within_its_scale() {
         let scale = Scale::log(0.1, 1_000.0, 100.0, 0.0);
-        assert_eq!(scale.place(0.1), 100.0);
-        assert_eq!(scale.place(10.0), 50.0);
-        assert_eq!(scale.place(1e9), 0.0);
-        assert_eq!(Scale::linear(1.0, 1.0, 7.0, 9.0).place(3.0), 7.0);
+        assert_eq!(scale.pixel(0.1), 100.0);
+        assert_eq!(scale.pixel(10.0), 50.0);
+        assert_eq!(scale.pixel(1e9), 0.0);
+        assert_eq!(Scale::linear(1.0, 1.0, 7.0, 9.0).pixel(3.0), 7.0);
     }
 }

@@ -112,7 +112,7 @@ fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (
 
 fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bottom: f64) {
     for (value, text) in ticks(first, last, 10) {
-        let x = frame.time.place(value);
+        let x = frame.time.pixel(value);
         let (low, y) = (bottom + 5.0, bottom + 18.0);
         let _ = writeln!(
             svg,
@@ -228,7 +228,7 @@ mod tests {
             marks: &marks,
             parts: &parts,
             samples: &samples,
-            hurt: &[true, false],
+            affected: &[true, false],
         });
         let svg = svg.unwrap();
         for wanted in [
@@ -246,7 +246,7 @@ mod tests {
                 marks: &[],
                 parts: &[],
                 samples: &[],
-                hurt: &[]
+                affected: &[]
             })
             .is_none()
         );

@@ -17,13 +17,13 @@ pub(super) fn throughput(svg: &mut String, frame: &TimeAxis, windows: &Windows) 
     axis_title(svg, "operations / s", (top, bottom));
     let line = |of: fn(&Window) -> f64| {
         let points = windows.all.iter();
-        points.map(move |one| Some((frame.x(one.at), scale.place(of(one)))))
+        points.map(move |one| Some((frame.x(one.at), scale.pixel(of(one)))))
     };
     path(svg, "a", line(|one| one.all));
-    path(svg, "b", line(|one| one.hurt));
+    path(svg, "b", line(|one| one.affected));
     let ms = windows.width.as_millis();
     let all = format!("all keys, per {ms} ms");
-    keys(svg, top, &[("a", &all), ("b", "keys of what was hurt")]);
+    keys(svg, top, &[("a", &all), ("b", "keys of killed servers")]);
 }
 
 /// Milliseconds, by powers of ten.
@@ -40,11 +40,11 @@ pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
     let scale = Scale::log(ends.0, ends.1, bottom, top);
     grid(svg, &scale, ticks, (top, bottom));
     axis_title(svg, "latency, ms", (top, bottom));
-    for (class, place) in [("a", 0), ("c", 1), ("b", 2)] {
+    for (class, quantile) in [("a", 0), ("c", 1), ("b", 2)] {
         let points = windows.all.iter();
         let points = points.map(|one| {
             let latency = one.latency?;
-            Some((frame.x(one.at), scale.place(*latency.get(place)?)))
+            Some((frame.x(one.at), scale.pixel(*latency.get(quantile)?)))
         });
         path(svg, class, points);
     }
@@ -53,7 +53,7 @@ pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
 
 fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom): (f64, f64)) {
     for (value, text) in ticks {
-        let y = scale.place(value);
+        let y = scale.pixel(value);
         let (at, base) = (LEFT - 7.0, y + 4.0);
         let _ = writeln!(
             svg,

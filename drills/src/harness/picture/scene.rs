@@ -28,5 +28,5 @@ pub(crate) struct Scene<'a> {
     /// The samples within the picture's interval.
     pub(crate) samples: &'a [LatencySample],
     /// For each key group, whether its server was killed.
-    pub(crate) hurt: &'a [bool],
+    pub(crate) affected: &'a [bool],
 }

@@ -16,9 +16,9 @@ const MAX_WINDOWS: u32 = 400;
 pub(super) struct Window {
     /// Its middle.
     pub(super) at: Instant,
-    /// Operations a second on all keys. `hurt` counts only the keys of killed servers.
+    /// Operations a second on all keys. `affected` counts only the keys of killed servers.
     pub(super) all: f64,
-    pub(super) hurt: f64,
+    pub(super) affected: f64,
     /// Milliseconds: median, 99th percentile, longest. `None`: nothing ended in it.
     pub(super) latency: Option<[f64; 3]>,
 }
@@ -45,17 +45,17 @@ pub(super) fn windows(scene: &Scene<'_>, from: Instant, to: Instant) -> Windows 
     for number in 0..count {
         let end = from + width * (number + 1);
         let mut took = Vec::new();
-        let mut hurt = 0;
+        let mut affected = 0;
         while let Some(sample) = samples.next_if(|sample| sample.at < end) {
             took.push(sample.took);
-            let own = scene.hurt.get(usize::from(sample.group));
-            hurt += u32::from(own.copied().unwrap_or(false));
+            let own = scene.affected.get(usize::from(sample.group));
+            affected += u32::from(own.copied().unwrap_or(false));
         }
         let a_second = |count: f64| count / width.as_secs_f64();
         all.push(Window {
             at: end - width / 2,
             all: a_second(took.len() as f64),
-            hurt: a_second(f64::from(hurt)),
+            affected: a_second(f64::from(affected)),
             latency: latency(took),
         });
     }
@@ -87,10 +87,10 @@ mod tests {
             marks: &[],
             parts: &[],
             samples: &samples,
-            hurt: &[false, true],
+            affected: &[false, true],
         };
         let windows = windows(&scene, from, from + Duration::from_millis(150)).all;
-        let counts: Vec<_> = windows.iter().map(|one| (one.all, one.hurt)).collect();
+        let counts: Vec<_> = windows.iter().map(|one| (one.all, one.affected)).collect();
         assert_eq!(counts, [(60.0, 40.0), (0.0, 0.0), (20.0, 0.0)]);
         assert_eq!(windows[0].latency, Some([20.0, 49.0, 49.0]));
         assert_eq!(windows[1].latency, None);

@@ -41,7 +41,7 @@ impl ClusterAccess {
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let builder = Client::builder().coordinators(self.addresses.clone());
         // There may be no leader for a while.
-        let builder = self.credentials.give(builder).deadline(PATIENCE);
+        let builder = self.credentials.apply_to(builder).deadline(PATIENCE);
         Ok(builder.connect().await?.with_deadline(DEFAULT_DEADLINE))
     }
 }

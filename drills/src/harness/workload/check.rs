@@ -52,11 +52,11 @@ pub(super) fn judge(
 
 /// Reads back every served key and counts lost writes. Returns the number of objects read.
 pub(crate) async fn read_back(
-    reach: &ClusterAccess,
+    access: &ClusterAccess,
     shared: &WorkloadState,
     down: &Down,
 ) -> Result<usize, Failure> {
-    let client = reach.connect().await?;
+    let client = access.connect().await?;
     let hasher = client.key_hasher();
     let tables = shared.spread.open(&client).await?;
     let mut read = 0;
@@ -67,8 +67,8 @@ pub(crate) async fn read_back(
             !down.has(&hasher, table, &key(*number))
         });
         read += numbers.len();
-        for (place, batch) in shared.spread.parts(&numbers, BATCH) {
-            objects_kept(shared, group, &tables[place], batch).await;
+        for (table_index, batch) in shared.spread.parts(&numbers, BATCH) {
+            objects_kept(shared, group, &tables[table_index], batch).await;
         }
         for (name, record) in &group.counters {
             if down.has(&hasher, shared.table(), name) {

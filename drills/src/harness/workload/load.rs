@@ -93,8 +93,8 @@ impl Loader {
         let mut loaded = Vec::new();
         let mut random = SplitMix(numbers.start);
         let numbers: Vec<u64> = numbers.collect();
-        for (place, batch) in self.spread.parts(&numbers, BATCH) {
-            let table = &self.tables[place];
+        for (table_index, batch) in self.spread.parts(&numbers, BATCH) {
+            let table = &self.tables[table_index];
             let mut items = Vec::with_capacity(batch.len());
             for number in batch {
                 let len = length(&self.data.sizes, &mut random);
@@ -122,15 +122,15 @@ pub(super) fn groups(
         found.map_or(&[][..], |at| &map[at].tablets[..])
     };
     let tablets: Vec<&[Tablet]> = spread.ids().iter().map(|id| tablets(*id)).collect();
-    let owner = |place: usize, key: &str| {
-        let hash = hasher.hash(spread.ids()[place], key.as_bytes());
-        let mut found = tablets[place].iter();
+    let owner = |table_index: usize, key: &str| {
+        let hash = hasher.hash(spread.ids()[table_index], key.as_bytes());
+        let mut found = tablets[table_index].iter();
         let tablet = found.find(|tablet| (tablet.first..=tablet.last).contains(&hash));
         tablet.map(|tablet| tablet.owner)
     };
     let mut groups: Vec<KeyGroup> = Vec::new();
     for number in 0..objects {
-        let owner = owner(spread.place(number), &key(number))
+        let owner = owner(spread.table_index(number), &key(number))
             .ok_or_else(|| Failure::new("a key of the drill belongs to no tablet"))?;
         match groups.iter_mut().find(|group| group.owner == owner) {
             Some(group) => group.keys.push(number),

@@ -31,7 +31,7 @@ use state::PACE;
 pub(crate) use state::{Amount, DataSet, KeyGroup, WorkloadState};
 
 /// This many operations on one server count as progress.
-const SOME: u64 = 20;
+const PROGRESS_STEP: u64 = 20;
 
 /// The running workload.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub(crate) struct VerifiedWorkload {
 impl VerifiedWorkload {
     /// Loads `data` and begins, with operations that wait up to `deadline`.
     pub(crate) async fn start(
-        reach: &ClusterAccess,
+        access: &ClusterAccess,
         data: &DataSet,
         deadline: Duration,
     ) -> Result<Self, Failure> {
-        let client = reach.connect().await?.with_deadline(LOAD_DEADLINE);
-        let (spread, tables) = Spread::make(reach, &client, data.tables).await?;
+        let client = access.connect().await?.with_deadline(LOAD_DEADLINE);
+        let (spread, tables) = Spread::make(access, &client, data.tables).await?;
         let loader = Loader {
             client: client.clone(),
             spread: spread.clone(),
@@ -71,8 +71,8 @@ impl VerifiedWorkload {
             groups,
             samples: Samples::default(),
         });
-        let (reach, running) = (reach.clone(), shared.clone());
-        let background = Background::start(move |stop| tasks::run(reach, running, deadline, stop));
+        let (access, running) = (access.clone(), shared.clone());
+        let background = Background::start(move |stop| tasks::run(access, running, deadline, stop));
         let workload = Self { shared, background };
         workload.progress(|_| true).await?;
         Ok(workload)
@@ -83,7 +83,11 @@ impl VerifiedWorkload {
         let done = |group: &KeyGroup| group.counts.tally().operations;
         let groups = self.shared.groups.iter().filter(|group| wanted(group));
         let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
-        let is_done = || before.iter().all(|(one, count)| done(one) >= count + SOME);
+        let is_done = || {
+            before
+                .iter()
+                .all(|(one, count)| done(one) >= count + PROGRESS_STEP)
+        };
         until("progress of the workload", PACE, is_done).await
     }
 

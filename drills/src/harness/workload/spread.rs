@@ -22,7 +22,7 @@ pub(super) struct Spread(Vec<TableId>);
 impl Spread {
     /// Creates the tables, and opens those that get objects.
     pub(super) async fn make(
-        reach: &ClusterAccess,
+        access: &ClusterAccess,
         client: &Client,
         tables: u32,
     ) -> Result<(Self, Vec<Table>), Failure> {
@@ -31,7 +31,7 @@ impl Spread {
         let mut maker = client.clone();
         for first in 0..MAKERS.min(tables) {
             if (first as usize).is_multiple_of(MAX_MUTATIONS_SENT) {
-                maker = reach.connect().await?.with_deadline(LOAD_DEADLINE);
+                maker = access.connect().await?.with_deadline(LOAD_DEADLINE);
             }
             let maker = maker.clone();
             makers.spawn(async move {
@@ -61,7 +61,7 @@ impl Spread {
     }
 
     /// The index of the table that has this object.
-    pub(super) fn place(&self, number: u64) -> usize {
+    pub(super) fn table_index(&self, number: u64) -> usize {
         let others = self.0.len() as u64 - 1;
         let run = number / RUN;
         match others {
@@ -73,7 +73,7 @@ impl Spread {
 
     /// The table that has this object.
     pub(super) fn table(&self, number: u64) -> TableId {
-        self.0[self.place(number)]
+        self.0[self.table_index(number)]
     }
 
     /// Objects in the order of `numbers`, in parts of one table each.
@@ -82,9 +82,10 @@ impl Spread {
         numbers: &'a [u64],
         at_most: usize,
     ) -> impl Iterator<Item = (usize, &'a [u64])> {
-        let of_one_table = numbers.chunk_by(|one, next| self.place(*one) == self.place(*next));
+        let of_one_table =
+            numbers.chunk_by(|one, next| self.table_index(*one) == self.table_index(*next));
         let parts = of_one_table.flat_map(move |part| part.chunks(at_most));
-        parts.map(|part| (self.place(part[0]), part))
+        parts.map(|part| (self.table_index(part[0]), part))
     }
 }
 
@@ -115,10 +116,10 @@ mod tests {
     #[test]
     fn the_first_table_has_half_and_every_other_one_with_objects_some() {
         let spread = |tables: u32| Spread((0..tables).map(TableId).collect());
-        assert!((0..1_000).all(|number| spread(1).place(number) == 0));
+        assert!((0..1_000).all(|number| spread(1).table_index(number) == 0));
         let spread = spread(5);
         let mut counts = [0; 5];
-        (0..10_000).for_each(|number| counts[spread.place(number)] += 1);
+        (0..10_000).for_each(|number| counts[spread.table_index(number)] += 1);
         assert!((4_900..5_100).contains(&counts[0]), "{counts:?}");
         assert!(counts.iter().all(|count| *count > 1_000), "{counts:?}");
         let numbers: Vec<u64> = (0..1_000).collect();

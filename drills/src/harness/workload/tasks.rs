@@ -27,14 +27,14 @@ const CLIENTS: usize = 2;
 
 /// Reads and writes until it is stopped.
 pub(super) async fn run(
-    reach: ClusterAccess,
+    access: ClusterAccess,
     shared: Arc<WorkloadState>,
     deadline: Duration,
     stop: Stop,
 ) -> Result<(), Failure> {
     let mut tables = Vec::new();
     for _ in 0..CLIENTS {
-        let client = reach.enter_and_connect().await?.with_deadline(deadline);
+        let client = access.enter_and_connect().await?.with_deadline(deadline);
         tables.push(Arc::from(shared.spread.open(&client).await?));
     }
     let mut tasks = JoinSet::new();
@@ -92,7 +92,7 @@ impl WorkloadTask {
 
     /// The table that has this object.
     fn table(&self, number: u64) -> &Table {
-        &self.tables[self.shared.spread.place(number)]
+        &self.tables[self.shared.spread.table_index(number)]
     }
 
     fn failed(&self, what: &str, began: Instant, error: &Error) {

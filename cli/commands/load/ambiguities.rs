@@ -6,19 +6,19 @@ use std::rc::Rc;
 
 use ramkeep_cli_support::output::Printer;
 
-/// The first doubt of each kind. Clones share them.
+/// The first ambiguity of each kind. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Doubts(Rc<RefCell<BTreeMap<&'static str, String>>>);
+pub(super) struct Ambiguities(Rc<RefCell<BTreeMap<&'static str, String>>>);
 
-impl Doubts {
-    /// Notes a doubt. `kind` names the warning in JSON; `what` names the flag of the other reading.
+impl Ambiguities {
+    /// Notes an ambiguity. `kind` names the warning in JSON; `what` names the flag of the other reading.
     pub(super) fn note(&self, kind: &'static str, line: u64, what: &str) {
         let mut all = self.0.borrow_mut();
         all.entry(kind)
             .or_insert_with(|| format!("line {line}: {what}"));
     }
 
-    /// Prints each doubt as a warning.
+    /// Prints each ambiguity as a warning.
     pub(super) fn warn(&self, output: Printer) {
         for (kind, message) in self.0.borrow().iter() {
             output.warn(kind, message);

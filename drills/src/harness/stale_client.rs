@@ -1,4 +1,4 @@
-//! A client with an outdated tablet map. It sends requests to a server that was decided crashed,
+//! A client with an outdated tablet map. It sends requests to a server that was declared crashed,
 //! and counts how many the server still answers as the owner.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The client. It knows one key of the server's.
 #[derive(Debug)]
-pub(crate) struct OldMap {
+pub(crate) struct StaleClient {
     address: Address,
     server: ServerId,
     /// A read and a write of the key.
@@ -30,7 +30,7 @@ pub(crate) struct OldMap {
     asked: JoinSet<bool>,
 }
 
-impl OldMap {
+impl StaleClient {
     /// Connects to the server that owns `key`, and checks that it answers.
     pub(crate) async fn connect(
         address: &str,

@@ -8,7 +8,7 @@ use ramkeep_cli_support::units::{self, Size};
 
 /// Flags of every drill.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonFlags {
     /// Coordinators: 3 or 5
     #[arg(long, default_value_t = 3, env = "RAMKEEP_DRILL_COORDINATORS")]
     pub(crate) coordinators: u32,

@@ -18,7 +18,7 @@ pub(crate) const PREFIX: &str = "metadata ";
 
 /// The expectations of one task, or of all tasks together.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct ExpectedTables {
     live: BTreeMap<String, TableId>,
     dropped: BTreeMap<String, TableId>,
     /// Names whose last command may or may not have run.
@@ -37,7 +37,7 @@ pub(crate) struct Ledger {
     pub(crate) lost: u64,
 }
 
-impl Ledger {
+impl ExpectedTables {
     /// Records a successful creation. The table may have existed already.
     pub(crate) fn created(&mut self, name: &str, id: TableId) {
         self.commands += 1;
@@ -65,7 +65,7 @@ impl Ledger {
     pub(crate) fn missed(&mut self, name: &str) {
         self.commands += 1;
         self.live.remove(name);
-        self.find_lost(format_args!("{name} is gone, and nobody dropped it"));
+        self.find_lost(format_args!("{name} is gone, but no command dropped it"));
     }
 
     /// A command was answered that changed nothing.
@@ -115,7 +115,7 @@ impl Ledger {
         });
     }
 
-    /// Merges the ledger of another task.
+    /// Merges the expectations of another task.
     pub(crate) fn add(&mut self, other: Self) {
         self.live.extend(other.live);
         self.dropped.extend(other.dropped);
@@ -186,23 +186,23 @@ mod tests {
     }
 
     /// a and b were made, a dropped.
-    fn ledger() -> Ledger {
-        let mut ledger = Ledger::default();
-        ledger.created(&name("a"), TableId(2));
-        ledger.created(&name("b"), TableId(3));
-        ledger.created(&name("b"), TableId(3));
-        ledger.dropped(&name("a"));
-        ledger
+    fn expected() -> ExpectedTables {
+        let mut expected = ExpectedTables::default();
+        expected.created(&name("a"), TableId(2));
+        expected.created(&name("b"), TableId(3));
+        expected.created(&name("b"), TableId(3));
+        expected.dropped(&name("a"));
+        expected
     }
 
     fn closed(tables: &[MappedTable], last: u32) -> (u64, u64) {
-        let mut ledger = ledger();
-        ledger.close(tables, TableId(1), TableId(last));
-        (ledger.twice, ledger.lost)
+        let mut expected = expected();
+        expected.close(tables, TableId(1), TableId(last));
+        (expected.twice, expected.lost)
     }
 
     #[test]
-    fn a_ledger_closes_when_everything_ran_once() {
+    fn nothing_is_found_when_every_command_ran_once() {
         assert_eq!(closed(&[table("b", 3)], 4), (0, 0));
     }
 
@@ -214,13 +214,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_and_is_not_so_is_lost() {
+    fn an_acknowledged_command_without_effect_is_lost() {
         assert_eq!(closed(&[], 4), (0, 1));
         assert_eq!(closed(&[table("b", 3), table("a", 2)], 4), (0, 1));
-        let mut ledger = ledger();
-        ledger.created(&name("a"), TableId(2));
+        let mut expected = expected();
+        expected.created(&name("a"), TableId(2));
         assert_eq!(
-            ledger.lost, 1,
+            expected.lost, 1,
             "a is made anew under the id of the dropped one"
         );
     }
@@ -231,10 +231,10 @@ mod tests {
             (vec![table("b", 3)], 4),
             (vec![table("b", 3), table("c", 4)], 5),
         ] {
-            let mut ledger = ledger();
-            ledger.unanswered(&name("c"), "no answer");
-            ledger.close(&tables, TableId(1), TableId(last));
-            assert_eq!((ledger.twice, ledger.lost, ledger.failed), (0, 0, 1));
+            let mut expected = expected();
+            expected.unanswered(&name("c"), "no answer");
+            expected.close(&tables, TableId(1), TableId(last));
+            assert_eq!((expected.twice, expected.lost, expected.failed), (0, 0, 1));
         }
     }
 }

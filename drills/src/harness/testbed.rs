@@ -11,9 +11,9 @@ use ramkeep_cli_support::global::Global;
 use ramkeep_cli_support::units::Size;
 use ramkeep_cluster::Cluster;
 
-use super::common::Common;
 use super::counts::{Tally, ms};
 use super::down::Down;
+use super::flags::CommonFlags;
 use super::picture;
 use super::ports::free_ports;
 use super::report::{Report, facts};
@@ -56,7 +56,7 @@ pub(crate) struct DrillSetup {
     svg: Option<PathBuf>,
 }
 
-impl Common {
+impl CommonFlags {
     /// A setup in which each master has memory for `seconds` of writes, and for `taken_over` bytes
     /// from crashed masters. `taken_over` is 0 if no master is killed.
     pub(crate) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
@@ -92,7 +92,7 @@ impl Common {
 }
 
 /// A drill under way.
-pub(crate) struct Stage {
+pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) workload: VerifiedWorkload,
     pub(crate) timeline: Timeline,
@@ -101,16 +101,15 @@ pub(crate) struct Stage {
     /// The tablets that are down after the last fault.
     pub(crate) down: Down,
     /// How clients reach the cluster.
-    pub(crate) reach: ClusterAccess,
+    pub(crate) access: ClusterAccess,
     svg: Option<PathBuf>,
 }
 
-impl Stage {
+impl Testbed {
     /// Starts the cluster, loads the data, and lets the workload run.
     pub(crate) async fn begin(
         drill: &'static str,
         round: Round<'_>,
-
         mut setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
@@ -123,14 +122,14 @@ impl Stage {
         if setup.sets_one_aside {
             cluster.set_aside_last().await?;
         }
-        timeline.tell("cluster ready");
-        let reach = ClusterAccess {
+        timeline.print("cluster ready");
+        let access = ClusterAccess {
             addresses: cluster.addresses.clone(),
             ..setup.clients
         };
-        let workload = VerifiedWorkload::start(&reach, &setup.data, setup.deadline).await?;
+        let workload = VerifiedWorkload::start(&access, &setup.data, setup.deadline).await?;
         let bytes = workload.shared.bytes;
-        timeline.tell(format_args!("{} loaded, workload runs", Size(bytes)));
+        timeline.print(format_args!("{} loaded, workload runs", Size(bytes)));
         let mut report = Report::new(drill);
         report.add(facts! { objects: workload.shared.objects(), bytes: bytes });
         Ok(Self {
@@ -140,7 +139,7 @@ impl Stage {
             random: SplitMix(round.seed),
             report,
             down: Down::default(),
-            reach,
+            access,
             svg: setup.svg,
         })
     }
@@ -153,12 +152,13 @@ impl Stage {
         }
         self.workload.finish().await?;
         if !self.down.is_empty() {
-            let client = self.reach.connect().await?;
+            let client = self.access.connect().await?;
             self.down.locate(&client.tablet_map().await?);
         }
         let shared = &self.workload.shared;
-        let read = read_back(&self.reach, shared, &self.down).await?;
-        self.timeline.tell(format_args!("{read} objects read back"));
+        let read = read_back(&self.access, shared, &self.down).await?;
+        self.timeline
+            .print(format_args!("{read} objects read back"));
         Ok(shared.tally(|_| true))
     }
 
@@ -182,9 +182,9 @@ impl Stage {
         if let Some(path) = &self.svg {
             let what = (self.report.drill, self.report.ms("unavailable_ms"));
             let gone = &self.cluster.gone;
-            let hurt = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
+            let affected = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
             self.timeline
-                .draw(path, what, &self.workload.shared, hurt)?;
+                .draw(path, what, &self.workload.shared, affected)?;
         }
         Ok(self.report)
     }
