@@ -166,7 +166,7 @@ async fn examine(address: &Address, identity: &Identity) -> (Obstacle, String) {
     let leader = match ask(address, identity).await {
         Ok(Answer::Refused(Refused::NotLeader { leader, why, .. })) => match (leader, why) {
             (_, Some(why)) => return (Obstacle::NoElection, why),
-            (None, None) => return (Obstacle::NoLeader, "none is elected yet".to_owned()),
+            (None, None) => return (Obstacle::NoLeader, "no leader is elected yet".to_owned()),
             (Some(leader), None) => leader,
         },
         Ok(_) => return (Obstacle::NotReady, String::new()),

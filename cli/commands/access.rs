@@ -197,7 +197,7 @@ impl UserArgs {
         let mut text = match &self.name {
             _ if !json.is_empty() => columns.to_string(),
             Some(name) => format!("{name} was given no right; operators may do everything\n"),
-            None => "nobody was given a right; operators may do everything\n".to_owned(),
+            None => "no client has a right; operators may do everything\n".to_owned(),
         };
         text.extend(blocked.iter().map(|who| format!("{who} is blocked\n")));
         let blocked: Vec<_> = blocked.iter().map(holder_json).collect();

@@ -25,7 +25,7 @@ pub const CLIENTS_KEY_FILE: &str = "clients-key.pem";
 pub fn make_authority(directory: &Path) -> Result<(), Failure> {
     if !is_vacant(directory)? {
         return Err(at(directory)(
-            "it exists, and an authority is never replaced; give another --authority",
+            "the directory exists, and an authority is never replaced; give another --authority",
         ));
     }
     let mut files = Vec::new();
@@ -112,11 +112,11 @@ impl Issuer {
         if !is_certificate_of(read(CERTIFICATE_FILE)?.as_bytes(), self.role, name) {
             let role = format!("{:?}", self.role).to_lowercase();
             return refuse(&format!(
-                "it exists, and holds no certificate of {role} {name} to renew"
+                "the directory exists, and holds no certificate of {role} {name} to renew"
             ));
         }
         if !share_an_authority(&read(AUTHORITY_FILE)?, &self.members) {
-            return refuse("it exists, and belongs to another authority");
+            return refuse("the directory exists, and belongs to another authority");
         }
         let path = directory.join(KEY_FILE);
         let key = if_there(read_key(&path)).map_err(at(&path))?;

@@ -43,7 +43,7 @@ const MAX_TABLETS_SHOWN: usize = 32;
 
 /// The warning for a cluster that runs with `--insecure`.
 const INSECURE: &str =
-    "INSECURE: whoever reaches its processes may read, change and remove everything\n";
+    "INSECURE: anybody who reaches the cluster may read, change and remove everything\n";
 
 /// Asks the coordinator, or one server, and prints the answer.
 pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
