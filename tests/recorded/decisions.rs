@@ -21,7 +21,7 @@ use crate::archive::Archive;
 use crate::directories::{DIRECTORIES, EARLIER_JOURNAL};
 use crate::releases;
 use crate::scripts::{SCRIPTS, Script};
-use crate::stage::Stage;
+use crate::testbed::Testbed;
 
 const STATES: &str = "states.txt";
 
@@ -68,11 +68,11 @@ fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
     let (peer, incarnation) = (PeerId(1), [1; 16]);
     let mut file = journal::header(JournalOwner { peer, incarnation }, 0);
     journal::append_record(&mut file, 1, &postcards::encode(&records)).unwrap();
-    let (mut stage, mut directory) = (Stage::new(binary, ""), Archive::default());
+    let (mut testbed, mut directory) = (Testbed::new(binary, ""), Archive::default());
     directory.add("coordinator-1/journal", &file);
-    directory.unpack(stage.root());
-    stage.start("coordinator-1", "");
-    let snapshot = stage.root().join("coordinator-1/snapshot");
+    directory.unpack(testbed.root());
+    testbed.start("coordinator-1", "");
+    let snapshot = testbed.root().join("coordinator-1/snapshot");
     let snapshot = eventually("a snapshot", || fs::read(&snapshot).ok()).unwrap();
     read_snapshot(&snapshot).state.to_vec()
 }

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use crate::archive::Archive;
 use crate::history::SERVERS;
 use crate::releases;
-use crate::stage::{Stage, TODAY};
+use crate::testbed::{TODAY, Testbed};
 
 pub(crate) const DIRECTORIES: &str = "directories.gz";
 /// In that archive: the journal of the first coordinator, up to its snapshot.
@@ -37,15 +37,15 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// All that a cluster holds.
-pub(crate) fn observe(stage: &Stage) -> Value {
+pub(crate) fn observe(testbed: &Testbed) -> Value {
     let mut tables = Map::new();
-    for table in list(&stage.json("table list")["tables"]) {
+    for table in list(&testbed.json("table list")["tables"]) {
         let name = table["name"].as_str().unwrap();
-        let quota = &stage.json(&format!("table quota {name}"))["quota_bytes"];
-        let table = json!({ "id": table["id"], "quota": quota, "objects": objects(stage, name) });
+        let quota = &testbed.json(&format!("table quota {name}"))["quota_bytes"];
+        let table = json!({ "id": table["id"], "quota": quota, "objects": objects(testbed, name) });
         tables.insert(name.to_owned(), table);
     }
-    let (users, status) = (stage.json("user"), stage.json("status"));
+    let (users, status) = (testbed.json("user"), testbed.json("status"));
     json!({
         "cluster": status["cluster"],
         "settings": status["settings"],
@@ -56,8 +56,8 @@ pub(crate) fn observe(stage: &Stage) -> Value {
 }
 
 /// The objects of a table. A deadline is the earliest and the latest time that the scan allows.
-fn objects(stage: &Stage, table: &str) -> Vec<Value> {
-    let (before, mut objects, after) = (now_ms(), stage.lines(&["scan", table], &[]), now_ms());
+fn objects(testbed: &Testbed, table: &str) -> Vec<Value> {
+    let (before, mut objects, after) = (now_ms(), testbed.lines(&["scan", table], &[]), now_ms());
     for object in objects.iter_mut().map(|one| one.as_object_mut().unwrap()) {
         if let Some(ttl) = object.remove("ttl_ms").and_then(|ttl| ttl.as_u64()) {
             let deadline = json!([before + ttl - 1, after + ttl + 1]);
@@ -134,8 +134,8 @@ fn assert_same_objects(name: &str, found: &[Value], expected: &[Value]) {
     assert_eq!(found.len(), expected.len(), "objects of {name}");
 }
 
-fn assert_holds(stage: &Stage, expected: &Value) {
-    let found = observe(stage);
+fn assert_holds(testbed: &Testbed, expected: &Value) {
+    let found = observe(testbed);
     for what in ["cluster", "settings", "rights", "blocked"] {
         let (found, expected) = (&found[what], &expected[what]);
         assert!(shows(found, expected), "{what}: {found} is not {expected}");
@@ -150,20 +150,20 @@ fn assert_holds(stage: &Stage, expected: &Value) {
 }
 
 /// What was removed stays away, and neither its version nor its table's id is used again.
-fn assert_goes_on(stage: &Stage, expected: &Value) {
+fn assert_goes_on(testbed: &Testbed, expected: &Value) {
     for gone in list(&expected["gone"]) {
         let [table, key] = ["table", "key"].map(|field| gone[field].as_str().unwrap());
-        let version = &stage.json(&format!("put {table} {key} anew --if-absent"))["version"];
+        let version = &testbed.json(&format!("put {table} {key} anew --if-absent"))["version"];
         assert!(version.as_u64() > gone["version"].as_u64(), "{gone}");
     }
     let tables = expected["tables"].as_object().unwrap().values();
     let last = tables.map(|table| table["id"].as_u64()).max().unwrap();
     for name in list(&expected["dropped"]).iter().filter_map(Value::as_str) {
-        assert!(stage.json(&format!("table create {name}"))["id"].as_u64() > last);
-        assert!(objects(stage, name).is_empty(), "{name}");
+        assert!(testbed.json(&format!("table create {name}"))["id"].as_u64() > last);
+        assert!(objects(testbed, name).is_empty(), "{name}");
     }
-    assert_eq!(stage.json("incr both counter 1")["value"], 43);
-    let over = stage.run(&["put", "first", "large", "-"], &[0; 65 << 10]);
+    assert_eq!(testbed.json("incr both counter 1")["value"], 43);
+    let over = testbed.run(&["put", "first", "large", "-"], &[0; 65 << 10]);
     let refusal = String::from_utf8_lossy(&over.stderr);
     assert!(refusal.contains("quota"), "{refusal}");
 }
@@ -172,17 +172,17 @@ fn assert_goes_on(stage: &Stage, expected: &Value) {
 fn the_directories_of_every_release_open_whole() {
     for release in releases() {
         let expected = serde_json::from_slice(&fs::read(release.join(EXPECTED)).unwrap()).unwrap();
-        let mut stage = Stage::new(TODAY, "");
-        Archive::read(&release.join(DIRECTORIES)).unpack(stage.root());
-        let kinds = SERVERS.map(|name| date_to_this_boot(&stage.root().join(name)));
+        let mut testbed = Testbed::new(TODAY, "");
+        Archive::read(&release.join(DIRECTORIES)).unpack(testbed.root());
+        let kinds = SERVERS.map(|name| date_to_this_boot(&testbed.root().join(name)));
         assert!(kinds.concat().contains(&SegmentKind::Survivor));
-        stage.up("--memory 64MiB");
-        stage.await_servers(SERVERS.len());
-        assert_holds(&stage, &expected);
-        let status = stage.json("status");
+        testbed.up("--memory 64MiB");
+        testbed.await_servers(SERVERS.len());
+        assert_holds(&testbed, &expected);
+        let status = testbed.json("status");
         for what in ["damaged_replicas", "losses"] {
             assert_eq!(status[what], json!([]), "{what}");
         }
-        assert_goes_on(&stage, &expected);
+        assert_goes_on(&testbed, &expected);
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::archive::Archive;
 use crate::directories::{self, DIRECTORIES, EARLIER_JOURNAL};
-use crate::stage::Stage;
+use crate::testbed::Testbed;
 use crate::{relay, transcripts};
 
 pub(crate) const FRAMES: u32 = 64;
@@ -30,8 +30,8 @@ const SHORT_LIFE: Duration = Duration::from_secs(20);
 
 pub(crate) fn record(binary: &Path, release: &Path) {
     let addresses = COORDINATORS.map(|name| format!("unix:{name}.socket"));
-    let mut stage = Stage::new(binary, &addresses.join(","));
-    let relay = stage.listen_in();
+    let mut testbed = Testbed::new(binary, &addresses.join(","));
+    let relay = testbed.listen_in();
     let peers = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}"));
     // Small partitions make a team of recovery masters.
     let coordinator = format!(
@@ -41,42 +41,42 @@ pub(crate) fn record(binary: &Path, release: &Path) {
     );
     let server = format!("--memory 24MiB --frames {FRAMES} --segment-size {SEGMENT_SIZE}");
     for name in COORDINATORS {
-        stage.start(name, &coordinator);
+        testbed.start(name, &coordinator);
     }
     for name in SERVERS {
-        stage.start(name, &server);
+        testbed.start(name, &server);
     }
-    stage.await_servers(SERVERS.len());
+    testbed.await_servers(SERVERS.len());
     let mut archive = Archive::default();
     let mut gone = Vec::new();
 
-    write_objects(&stage, "first", &mut gone);
-    administer(&stage, "first");
-    let fullest = cause_cleaning(&stage);
+    write_objects(&testbed, "first", &mut gone);
+    administer(&testbed, "first");
+    let fullest = cause_cleaning(&testbed);
     let calm = relay.take();
-    stage.kill(fullest);
-    stage.start(fullest, &server);
-    stage.await_servers(SERVERS.len());
+    testbed.kill(fullest);
+    testbed.start(fullest, &server);
+    testbed.await_servers(SERVERS.len());
 
     // The third coordinator misses so much that it catches up by a snapshot.
-    stage.kill(COORDINATORS[2]);
-    archive.add(EARLIER_JOURNAL, &cause_snapshot(&stage));
-    stage.start(COORDINATORS[2], &coordinator);
-    write_objects(&stage, "second", &mut gone);
-    administer(&stage, "second");
-    assert!(!stage.succeeds("table list --insecure"), "it is refused");
+    testbed.kill(COORDINATORS[2]);
+    archive.add(EARLIER_JOURNAL, &cause_snapshot(&testbed));
+    testbed.start(COORDINATORS[2], &coordinator);
+    write_objects(&testbed, "second", &mut gone);
+    administer(&testbed, "second");
+    assert!(!testbed.succeeds("table list --insecure"), "it is refused");
 
-    write_large_objects(&stage);
-    let mut expected = directories::observe(&stage);
+    write_large_objects(&testbed);
+    let mut expected = directories::observe(&testbed);
     let overdue = Instant::now();
-    write_short_lives(&stage, &mut gone);
-    stage.kill_all();
+    write_short_lives(&testbed, &mut gone);
+    testbed.kill_all();
     assert!(overdue.elapsed() < SHORT_LIFE, "the machine is too slow");
     expected["gone"] = gone.into();
     expected["dropped"] = json!(["dropped-first", "dropped-second"]);
 
     for name in COORDINATORS.iter().chain(&SERVERS) {
-        archive.add_folder(stage.root(), name);
+        archive.add_folder(testbed.root(), name);
     }
     archive.write(&release.join(DIRECTORIES));
     directories::write_expected(&expected, release);
@@ -85,7 +85,7 @@ pub(crate) fn record(binary: &Path, release: &Path) {
 }
 
 /// Makes the table `name`, and changes `both`, whose objects so lie on both sides of the recovery.
-fn write_objects(stage: &Stage, name: &str, gone: &mut Vec<Value>) {
+fn write_objects(testbed: &Testbed, name: &str, gone: &mut Vec<Value>) {
     let rows = |count: usize| -> String {
         let row = |number| format!("row-{number},{name} {number}\n");
         "key,value\n".to_owned() + &(0..count).map(row).collect::<String>()
@@ -93,11 +93,11 @@ fn write_objects(stage: &Stage, name: &str, gone: &mut Vec<Value>) {
     let count = if name == "first" { 48 } else { 24 };
     for (table, count) in [("both", count), (name, 8)] {
         let load = ["load", "-", "--format", "csv", "--table", table];
-        stage.lines(&load, rows(count).as_bytes());
+        testbed.lines(&load, rows(count).as_bytes());
     }
     for number in count - 8..count {
         let key = format!("row-{number}");
-        let version = &stage.json(&format!("rm both {key}"))["version"];
+        let version = &testbed.json(&format!("rm both {key}"))["version"];
         gone.push(json!({ "table": "both", "key": key, "version": version }));
     }
     for command in [
@@ -122,21 +122,21 @@ fn write_objects(stage: &Stage, name: &str, gone: &mut Vec<Value>) {
         "expire TABLE expiring-counter 70years",
         "incr TABLE expiring-counter 4",
     ] {
-        stage.json(&command.replace("TABLE", name));
+        testbed.json(&command.replace("TABLE", name));
     }
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
-    put(stage, name, b"\xff\xfe\x01\n\t", &every_byte);
-    put(stage, name, "clé 鍵".as_bytes(), b"");
-    stage.json(&format!("put {name} expired soon --ttl 1ms"));
+    put(testbed, name, b"\xff\xfe\x01\n\t", &every_byte);
+    put(testbed, name, "clé 鍵".as_bytes(), b"");
+    testbed.json(&format!("put {name} expired soon --ttl 1ms"));
     gone.push(json!({ "table": name, "key": "expired", "version": 1 }));
 }
 
-fn put(stage: &Stage, table: &str, key: &[u8], value: &[u8]) {
+fn put(testbed: &Testbed, table: &str, key: &[u8], value: &[u8]) {
     let words = [b"put", table.as_bytes(), key, b"-"].map(OsStr::from_bytes);
-    stage.lines(&words, value);
+    testbed.lines(&words, value);
 }
 
-fn administer(stage: &Stage, name: &str) {
+fn administer(testbed: &Testbed, name: &str) {
     for command in [
         "revoke --everyone --all-tables write,admin",
         "grant --user NAME-reader --table NAME read",
@@ -163,22 +163,22 @@ fn administer(stage: &Stage, name: &str) {
         "table create again-NAME",
         "put again-NAME after drop",
     ] {
-        stage.json(&command.replace("NAME", name));
+        testbed.json(&command.replace("NAME", name));
     }
 }
 
 /// Overwrites large values until two masters have moved live objects. Zeros take no room in git.
 /// Returns a server whose log has a segment for each of a team of recovery masters.
-fn cause_cleaning(stage: &Stage) -> &'static str {
+fn cause_cleaning(testbed: &Testbed) -> &'static str {
     let keys: Vec<_> = (0..8).map(|number| format!("filler-{number}")).collect();
     loop {
         for key in keys.iter().chain(&keys) {
-            put(stage, "both", key.as_bytes(), &vec![0; 600 << 10]);
+            put(testbed, "both", key.as_bytes(), &vec![0; 600 << 10]);
         }
         for key in &keys {
-            stage.json(&format!("rm both {key}"));
+            testbed.json(&format!("rm both {key}"));
         }
-        let status = stage.json("status");
+        let status = testbed.json("status");
         let servers = status["servers"].as_array().unwrap().iter();
         let has_cleaned = |one: &&Value| one["memory"]["cleaning"]["relocated"] != 0;
         let is_long = |one: &&Value| one["memory"]["segments"].as_u64() > Some(5);
@@ -193,16 +193,16 @@ fn cause_cleaning(stage: &Stage) -> &'static str {
 
 /// Has the leader decide useless commands until the first coordinator takes a snapshot. Returns
 /// the journal that this snapshot replaces.
-fn cause_snapshot(stage: &Stage) -> Vec<u8> {
+fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
     const AT_ONCE: u64 = 40;
     let (own, link) = (
-        stage.root().join(COORDINATORS[0]),
-        stage.root().join("link"),
+        testbed.root().join(COORDINATORS[0]),
+        testbed.root().join("link"),
     );
     fs::hard_link(own.join("journal"), &link).unwrap();
-    let leader = eventually("a leader", || stage.json("status")["leader"].as_u64()).unwrap();
+    let leader = eventually("a leader", || testbed.json("status")["leader"].as_u64()).unwrap();
     let socket = format!("coordinator-{leader}.behind");
-    let mut stream = relay::connect(&stage.root().join(socket));
+    let mut stream = relay::connect(&testbed.root().join(socket));
     let nobody = Party::NONE;
     let mut exchange = |kind, payload: Vec<u8>, count, answers| {
         let mut bytes = Vec::new();
@@ -234,17 +234,22 @@ fn cause_snapshot(stage: &Stage) -> Vec<u8> {
     fs::read(link).unwrap()
 }
 
-fn write_large_objects(stage: &Stage) {
-    put(stage, "both", &vec![b'k'; MAX_KEY], b"the longest key");
-    put(stage, "both", b"the longest value", &vec![b'v'; MAX_VALUE]);
+fn write_large_objects(testbed: &Testbed) {
+    put(testbed, "both", &vec![b'k'; MAX_KEY], b"the longest key");
+    put(
+        testbed,
+        "both",
+        b"the longest value",
+        &vec![b'v'; MAX_VALUE],
+    );
 }
 
 /// Each of these objects replaces one that would never expire.
-fn write_short_lives(stage: &Stage, gone: &mut Vec<Value>) {
+fn write_short_lives(testbed: &Testbed, gone: &mut Vec<Value>) {
     for key in ["overdue-1", "overdue-2", "overdue-3"] {
-        stage.json(&format!("put both {key} lasting"));
+        testbed.json(&format!("put both {key} lasting"));
         let put = format!("put both {key} brief --ttl {}s", SHORT_LIFE.as_secs());
-        let version = &stage.json(&put)["version"];
+        let version = &testbed.json(&put)["version"];
         gone.push(json!({ "table": "both", "key": key, "version": version }));
     }
 }

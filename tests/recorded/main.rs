@@ -16,7 +16,7 @@ mod payloads;
 mod relay;
 mod sampler;
 mod scripts;
-mod stage;
+mod testbed;
 mod transcripts;
 
 use std::fs;

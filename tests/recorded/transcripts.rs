@@ -21,7 +21,7 @@ use crate::history::{FRAMES, LEASE_US, SEGMENT_SIZE};
 use crate::payloads::{in_hours, page_in_hours, response_items, rewrite};
 use crate::relay::{self, Passed, parse, read_transcript, write_transcript};
 use crate::releases;
-use crate::stage::{Stage, TODAY};
+use crate::testbed::{TODAY, Testbed};
 
 /// A new coordinator's directory, and the transcript of clients of its cluster.
 const CLIENT: &str = "client.gz";
@@ -72,31 +72,31 @@ const COMMANDS: &[(&str, bool)] = &[
     ("table drop t", false),
 ];
 
-/// Starts a server beside the coordinator whose directory is on the stage.
-fn start_pair(stage: &mut Stage) {
-    stage.start("coordinator-1", "");
-    stage.start("server-1", "--memory 16MiB");
-    stage.await_servers(1);
+/// Starts a server beside the coordinator whose directory is on the testbed.
+fn start_pair(testbed: &mut Testbed) {
+    testbed.start("coordinator-1", "");
+    testbed.start("server-1", "--memory 16MiB");
+    testbed.await_servers(1);
 }
 
-fn pair_stage(binary: &Path) -> Stage {
-    Stage::new(binary, "unix:coordinator-1.socket")
+fn pair_stage(binary: &Path) -> Testbed {
+    Testbed::new(binary, "unix:coordinator-1.socket")
 }
 
 pub(crate) fn record_client(binary: &Path, release: &Path) {
-    let (mut stage, mut archive) = (pair_stage(binary), Archive::default());
+    let (mut testbed, mut archive) = (pair_stage(binary), Archive::default());
     // The directory has the cluster's secrets, so seals and hashes are the same in every run.
     let settings = "--new-cluster --replicas 0 --lease 5s --suspect-after 60s";
-    stage.start("coordinator-1", settings);
-    stage.await_servers(0);
-    stage.kill_all();
-    archive.add_folder(stage.root(), "coordinator-1");
-    std::fs::remove_file(stage.root().join("coordinator-1.socket")).unwrap();
-    let relay = stage.listen_in();
-    start_pair(&mut stage);
+    testbed.start("coordinator-1", settings);
+    testbed.await_servers(0);
+    testbed.kill_all();
+    archive.add_folder(testbed.root(), "coordinator-1");
+    std::fs::remove_file(testbed.root().join("coordinator-1.socket")).unwrap();
+    let relay = testbed.listen_in();
+    start_pair(&mut testbed);
     relay.take();
     for (command, succeeds) in COMMANDS {
-        assert_eq!(stage.succeeds(command), *succeeds, "{command}");
+        assert_eq!(testbed.succeeds(command), *succeeds, "{command}");
     }
     let mut passed = relay.take();
     let is_client = |one: &&Passed| {
@@ -265,14 +265,14 @@ fn item_gist(op: Op, mut item: ResponseItem<'_>) -> String {
 fn processes_answer_an_old_client_as_the_old_processes_did() {
     for release in releases() {
         let archive = Archive::read(&release.join(CLIENT));
-        let mut stage = pair_stage(TODAY.as_ref());
-        archive.unpack(stage.root());
-        start_pair(&mut stage);
+        let mut testbed = pair_stage(TODAY.as_ref());
+        archive.unpack(testbed.root());
+        start_pair(&mut testbed);
         let (mut connections, mut compared) = (BTreeMap::new(), 0);
         for one in read_transcript(&archive.file("transcript")) {
             let connection = connections.entry(one.connection);
             let connection = connection.or_insert_with(|| Replayed {
-                stream: relay::connect(&stage.root().join(format!("{}.socket", one.callee))),
+                stream: relay::connect(&testbed.root().join(format!("{}.socket", one.callee))),
                 requests: BTreeMap::new(),
                 early: Vec::new(),
             });

@@ -21,7 +21,7 @@ use crate::relay::Relay;
 /// The binary of this build.
 pub(crate) const TODAY: &str = env!("CARGO_BIN_EXE_ramkeep");
 
-pub(crate) struct Stage {
+pub(crate) struct Testbed {
     binary: PathBuf,
     /// As `--coordinators` takes them.
     pub(crate) coordinators: String,
@@ -31,7 +31,7 @@ pub(crate) struct Stage {
     root: TempDir,
 }
 
-impl Stage {
+impl Testbed {
     pub(crate) fn new(binary: impl AsRef<Path>, coordinators: &str) -> Self {
         Self {
             binary: binary.as_ref().to_owned(),
