@@ -196,6 +196,8 @@ counts! {
     wipes,
     /// Members replaced by another peer or by another disk.
     replacements,
+    /// Times that the operator waited for a majority to know a decided replacement.
+    unsettled,
     /// Replaced peers that ran until a majority knew the new group, and were stopped then.
     retirements,
     /// Processes paused.

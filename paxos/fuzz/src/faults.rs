@@ -234,22 +234,23 @@ impl GroupWorld {
         if matches!(outcome, Some(Err(ReplaceError::Leads(_)))) && self.dice.chance(100) {
             self.crash(leader);
         }
-        if outcome == Some(Ok(())) && self.is_replaced(leader, out, by) {
-            self.replacing = None;
-            // Some are never told to stop.
-            if self.dice.chance(500) {
-                self.counts.retirements += u64::from(!self.peer(out).gone);
-                self.peer(out).gone = true;
-                self.crash(out);
-            }
-        }
-    }
-
-    fn is_replaced(&self, leader: PeerId, out: PeerId, by: PeerId) -> bool {
-        let node = self.peers.get(&leader).and_then(|peer| peer.node.as_ref());
+        let node = self.peers[&leader].node.as_ref();
         let group = node.and_then(Node::group);
-        node.is_some_and(Node::is_settled)
-            && group.is_some_and(|group| group.member(out).is_none() && group.member(by).is_some())
+        let is_decided = group.is_some_and(|g| g.member(out).is_none() && g.member(by).is_some());
+        if outcome != Some(Ok(())) || !is_decided {
+            return;
+        }
+        if !node.is_some_and(Node::is_settled) {
+            self.counts.unsettled += 1;
+            return;
+        }
+        self.replacing = None;
+        // Some are never told to stop.
+        if self.dice.chance(500) {
+            self.counts.retirements += u64::from(!self.peer(out).gone);
+            self.peer(out).gone = true;
+            self.crash(out);
+        }
     }
 
     /// Ends all faults.

@@ -17,10 +17,12 @@ fn three_hundred_seeds_hold_and_see_every_kind_of_fault() {
 
 #[test]
 fn a_replaced_member_stays_until_a_majority_knows_the_new_group() {
-    let outcome = run(5_614, false);
+    let outcome = run(18, false);
     assert_eq!(outcome.finding, None);
     let counts = outcome.counts;
-    assert!(counts.retirements > 0, "pin another seed: {counts:?}");
+    // Exactly one replacement, so the operator waited for the member that it then stopped.
+    let is_replaced = counts.replacements == 1 && counts.unsettled > 0 && counts.retirements == 1;
+    assert!(is_replaced, "pin another seed: {counts:?}");
 }
 
 #[test]
