@@ -25,7 +25,7 @@ static ON_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal()
 static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
 /// Whether a parent waits for this process's first line, and reports a failure that it finds there.
-pub fn parent_reports() -> bool {
+pub(crate) fn parent_reports() -> bool {
     std::env::var_os(PARENT_REPORTS).is_some() && !HAS_PRINTED.load(Relaxed)
 }
 

@@ -50,7 +50,7 @@ pub fn start() -> io::Result<()> {
 }
 
 /// Whether this process serves, and so queues its output.
-pub fn is_started() -> bool {
+pub(crate) fn is_started() -> bool {
     IS_STARTED.load(Ordering::Acquire)
 }
 
@@ -70,7 +70,7 @@ pub fn log(text: Vec<u8>, is_audit: bool) {
 }
 
 /// Queues a line for standard output.
-pub fn announce(line: &str) {
+pub(crate) fn announce(line: &str) {
     debug_assert!(is_started());
     STDOUT.push(SpooledLine {
         text: format!("{line}\n").into_bytes(),

@@ -3,7 +3,7 @@
 use ramkeep_wire::coordinator::{CleaningStats, ClusterStatus, MasterStats};
 
 /// Bytes per object in addition to its key and value, including the index.
-pub fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
+pub(crate) fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
     let above = (stats.live + stats.index).saturating_sub(stats.payload);
     (stats.objects > 0).then(|| above as f64 / stats.objects as f64)
 }
