@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_threads_measured_adds_up() {
+    fn the_measurements_of_threads_add_up() {
         let mut all = Measured::default();
         for latency in [10, 20, 30] {
             let mut one = Measured::default();

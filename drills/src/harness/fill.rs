@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_counted_over_all_masters() {
+    fn the_bytes_to_fill_are_counted_over_all_masters() {
         assert_eq!(memory(32).bytes_to(0.5), 128 << 20);
         assert_eq!(memory(64).bytes_to(0.5), 0);
         assert_eq!(memory(32).fullest(), 0.25);

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn one_finding_spoils_a_drill() {
+    fn one_finding_fails_a_drill() {
         assert!(round(1.0, 0).failed_checks().is_empty());
         assert_eq!(round(1.0, 0).json()["passed"], true);
         assert_eq!(round(1.0, 2).failed_checks(), ["lost_writes 2"]);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_what_programs_do() {
+    fn the_text_shows_the_same_facts_as_the_json() {
         let text = round(809.0, 0).text();
         let wanted = "victims [7], unavailable 809 ms, bytes 1MiB\nlost writes 0, stale reads 0\ncrash: passed";
         assert_eq!(text, wanted);
