@@ -69,18 +69,8 @@ pub mod session;
 mod types;
 
 #[cfg(feature = "shell")]
-pub mod blocking;
-#[cfg(feature = "shell")]
-mod client;
-#[cfg(feature = "shell")]
-mod scan;
-#[cfg(feature = "shell")]
 mod shell;
-#[cfg(feature = "shell")]
-mod table;
 
-#[cfg(feature = "shell")]
-pub use client::{Builder, Client, TableInfo};
 pub use error::Error;
 pub use operations::{AnyOperation, RestoredObject};
 pub use position::ScanPosition;
@@ -90,7 +80,5 @@ pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
 pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]
-pub use scan::Scan;
-#[cfg(feature = "shell")]
-pub use table::Table;
+pub use shell::{Builder, Client, Scan, Table, TableInfo, blocking};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

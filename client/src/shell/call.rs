@@ -9,8 +9,8 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
 
-use super::lane::{Lane, LaneGuard, LaneState};
 use super::queue::Ticket;
+use super::shard::{Lane, LaneGuard, LaneState};
 use super::turn::Turn;
 use crate::core::Room;
 use crate::error::Error;

@@ -15,7 +15,7 @@ use ramkeep_wire::Micros;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
-use super::lane::{CallersRound, DriverPlace, DriverPulse, Lane, LaneGuard, LaneState};
+use super::shard::{CallersRound, DriverPlace, DriverPulse, Lane, LaneGuard, LaneState};
 use super::spin;
 use crate::session::{Connect, OpenConnection, Target};
 

@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 use ramkeep_rpc::Address;
 
-use crate::client::Builder;
+use super::client::Builder;
 use crate::error::Error;
 use crate::limits::MAX_COORDINATORS;
 

@@ -12,22 +12,25 @@
 //! 3. Calls hold a thread of a runtime for at most `MAX_HOLD` before its timers and IO get a turn.
 //! 4. A driver that its runtime does not run while callers wait is replaced by the watchdog.
 
+pub mod blocking;
 mod call;
+mod client;
 mod driver;
 pub(crate) mod environment;
-mod lane;
-mod lanes;
 mod park;
 mod queue;
 mod restored;
+mod shard;
+mod shards;
 mod spin;
+mod table;
 mod turn;
-mod update;
 mod watchdog;
 
 pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
-pub(crate) use lane::Lane;
-pub(crate) use lanes::ClientState;
+pub use client::{Builder, Client, TableInfo};
 pub(crate) use park::block_on;
-pub(crate) use update::update;
+pub(crate) use shard::Lane;
+pub(crate) use shards::ClientState;
+pub use table::{Scan, Table};
 pub(crate) use watchdog::drive;

@@ -8,8 +8,8 @@ use ramkeep_rpc::{PollMode, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::lane::{Lane, LaneGuard};
 use super::park;
+use super::shard::{Lane, LaneGuard};
 use super::spin::{self, FIRST_TURN, LATER_TURN};
 use crate::session::CallId;
 
@@ -24,7 +24,7 @@ const SURELY_ALONE: u32 = 16;
 pub(super) struct Turn {
     pub(super) call: CallId,
     stage: TurnStage,
-    /// See [`LaneState::yields_to_driver`](super::lane::LaneState::yields_to_driver).
+    /// See [`LaneState::yields_to_driver`](super::shard::LaneState::yields_to_driver).
     yields: u32,
 }
 

@@ -21,7 +21,7 @@ use ramkeep_rpc::clock;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::driver::{drive_on_runtime, drive_on_thread};
-use super::lane::{DriverPlace, DriverPulse, Lane};
+use super::shard::{DriverPlace, DriverPulse, Lane};
 use crate::limits::{WATCHDOG_PATIENCE, WATCHDOG_ROUND};
 
 static WATCHED: Mutex<Vec<WatchedLane>> = Mutex::new(Vec::new());

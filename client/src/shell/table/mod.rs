@@ -1,15 +1,19 @@
 //! A table: reading, writing, removing, counting, many at a time, and scanning.
 
+mod scan;
+mod update;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_wire::{TableId, Version};
 
+pub use self::scan::Scan;
+use self::update::update;
 use crate::error::Error;
 use crate::operations::{AnyOperation, RestoredObject};
 use crate::position::ScanPosition;
-use crate::scan::Scan;
-use crate::shell::{ClientState, Lane, many, one, unexpected, update};
+use crate::shell::{ClientState, Lane, many, one, unexpected};
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.

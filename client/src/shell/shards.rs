@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::lane::Lane;
+use super::shard::Lane;
 
 /// What the clones of a client share.
 pub(crate) struct ClientState {

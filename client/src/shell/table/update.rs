@@ -9,11 +9,11 @@ use std::time::Duration;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{TableId, Version};
 
-use super::call::{one, unexpected};
-use super::lane::Lane;
 use crate::error::Error;
 use crate::limits::{CONFLICT_DOUBLINGS, CONFLICT_LAST};
 use crate::operations::AnyOperation;
+use crate::shell::call::{one, unexpected};
+use crate::shell::shard::Lane;
 use crate::types::{NewValue, Object, Operation, Outcome, Reject};
 
 /// See [`Table::update`](crate::Table::update).

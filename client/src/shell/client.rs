@@ -10,11 +10,11 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Request};
 use ramkeep_wire::limits::is_table_name;
 use ramkeep_wire::{KeyHasher, TableId};
 
+use super::table::Table;
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
 use crate::session::ClientSession;
 use crate::shell::{ClientState, Lane, ask, drive, environment, wait_for_map};
-use crate::table::Table;
 
 /// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
 ///

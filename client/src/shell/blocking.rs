@@ -23,12 +23,12 @@ use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
-use crate::client::{Builder, Client, TableInfo};
+use super::client::{Builder, Client, TableInfo};
+use super::table::Scan;
+use super::table::Table;
 use crate::error::Error;
 use crate::operations::RestoredObject;
-use crate::scan::Scan;
 use crate::shell::block_on;
-use crate::table::Table;
 use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
@@ -185,7 +185,7 @@ impl Iterator for BlockingScan {
 mod tests {
     #[test]
     fn every_method_of_a_table_has_a_blocking_form() {
-        for line in include_str!("table.rs").lines() {
+        for line in include_str!("table/mod.rs").lines() {
             if let Some(("    pub" | "    pub async", rest)) = line.split_once(" fn ") {
                 let name = rest.split(['(', '<']).next().unwrap();
                 assert!(
