@@ -16,18 +16,29 @@
 //!    again.
 
 mod answers;
+#[path = "../session/coordinators.rs"]
 mod control;
+#[path = "../session/receiving.rs"]
 mod events;
+#[path = "../session/gate.rs"]
 mod gate;
 mod items;
+#[path = "../session/lease.rs"]
 mod lease;
+#[path = "../session/servers.rs"]
 mod links;
+#[path = "../session/map.rs"]
 mod map;
 #[cfg(feature = "shell")]
+#[path = "../session/room.rs"]
 mod room;
+#[path = "../session/routing.rs"]
 mod routing;
+#[path = "../session/sending.rs"]
 mod sending;
+#[path = "../session/slots.rs"]
 mod slots;
+#[path = "../session/timing.rs"]
 mod timing;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -19,7 +19,7 @@ mod calls;
 mod connections;
 #[cfg(test)]
 mod tests;
-mod waiting;
+mod wakers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;

@@ -1,9 +1,9 @@
 //! A session stepped through virtual time against servers and coordinators played by the test.
 
 mod coordinators;
+mod failures;
 mod gate;
 mod operations;
-mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
