@@ -58,7 +58,6 @@
 //! it with sockets and a clock.
 #![forbid(unsafe_code)]
 
-mod core;
 mod error;
 pub mod limits;
 #[doc(hidden)]

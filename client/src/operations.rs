@@ -1,12 +1,20 @@
-//! All operations on data. Programs match [`Operation`] exhaustively, so it cannot grow.
+//! All operations on data: what each takes, its limits, its wire item, and what its answer means.
+//!
+//! Programs match [`Operation`] exhaustively, so a new operation is a variant of [`AnyOperation`].
+//! Only this file and the methods of the tables tell operations apart.
 
 use std::time::Duration;
 
-use ramkeep_wire::{TableId, Version};
+use bytes::Bytes;
+use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
+use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
+use ramkeep_wire::{RpcId, TableId, Version};
 
-use crate::types::{NewValue, Operation, Reject};
+use crate::error::Error;
+use crate::position::ScanPosition;
+use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
 
-/// One operation on one table, as the core takes it. Keys and values are copied at once.
+/// One operation on one table, as a session takes it. Keys and values are copied at once.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum AnyOperation<'a> {
@@ -100,4 +108,242 @@ impl<'a> RestoredObject<'a> {
             deadline: None,
         }
     }
+}
+
+impl<'a> AnyOperation<'a> {
+    /// The wire item, still without ids. `buffer` holds the bytes of a number.
+    #[inline]
+    pub(crate) fn item(self, buffer: &'a mut [u8; 8]) -> Item<'a> {
+        match self {
+            Self::Basic(operation) => basic(operation, buffer),
+            other => derived(other, buffer),
+        }
+    }
+
+    /// Refuses what no server would take. `item` is this operation's.
+    #[inline]
+    pub(crate) fn check_limits(self, item: &Item<'_>) -> Result<(), Error> {
+        match self {
+            Self::Basic(Operation::Scan { .. }) => Ok(()),
+            Self::Restore { object, .. }
+                if !(1..=MAX_RESTORED_VERSION).contains(&object.version.0) =>
+            {
+                Err(Error::InvalidVersion)
+            }
+            _ if item.key.len() < MIN_KEY => Err(Error::EmptyKey),
+            _ if item.key.len() > MAX_KEY || item.value.len() > MAX_VALUE => Err(Error::TooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    /// Where it goes on, if it is a scan.
+    #[inline]
+    pub(crate) fn scan_position(self) -> Option<&'a ScanPosition> {
+        match self {
+            Self::Basic(Operation::Scan { from, .. }) => Some(from),
+            _ => None,
+        }
+    }
+
+    /// How long the client waits before it sends the item, if at all.
+    #[inline]
+    pub(crate) fn pause(self) -> Option<Duration> {
+        match self {
+            Self::ReadLater { pause, .. } if !pause.is_zero() => Some(pause),
+            _ => None,
+        }
+    }
+}
+
+/// The item of a basic operation, changed to that of `operation`.
+#[inline(never)]
+fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
+    let put = |table, key, value, ttl, reject| Operation::Put {
+        table,
+        key,
+        object: NewObject { value, ttl },
+        reject,
+    };
+    match operation {
+        AnyOperation::Basic(operation) => basic(operation, buffer),
+        AnyOperation::ReadLater { table, key, .. } => basic(Operation::Read { table, key }, buffer),
+        AnyOperation::IncrementFor {
+            table,
+            key,
+            delta,
+            ttl,
+        } => {
+            let mut item = basic(Operation::Increment { table, key, delta }, buffer);
+            item.attributes.ttl = Some(ttl);
+            item
+        }
+        AnyOperation::PutKeepingTtl {
+            table,
+            key,
+            value,
+            reject,
+        } => Item {
+            op: Op::WriteKeepingTtl,
+            ..basic(put(table, key, value, None, reject), buffer)
+        },
+        AnyOperation::Touch { table, key, ttl } => {
+            let (op, ttl) = (Op::Touch, Some(ttl));
+            let expire = basic(Operation::Expire { table, key, ttl }, buffer);
+            Item { op, ..expire }
+        }
+        AnyOperation::ExpireWith {
+            table,
+            key,
+            ttl,
+            reject,
+        } => Item {
+            rules: reject.0,
+            ..basic(Operation::Expire { table, key, ttl }, buffer)
+        },
+        // The fields are those that `Item::restored` reads.
+        AnyOperation::Restore { table, key, object } => {
+            let version = Reject::unless_version(object.version);
+            let put = put(table, key, object.value, object.deadline, version);
+            Item {
+                op: Op::Restore,
+                ..basic(put, buffer)
+            }
+        }
+    }
+}
+
+#[inline]
+fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
+    let never = Reject::never();
+    let mut attributes = Attributes::NONE;
+    let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
+        Operation::Read { table, key } => (Op::Read, table, key, &[], never),
+        Operation::Write {
+            table,
+            key,
+            value,
+            reject,
+        } => (Op::Write, table, key, value, reject),
+        Operation::Remove { table, key, reject } => (Op::Remove, table, key, &[], reject),
+        Operation::Increment { table, key, delta } => {
+            *buffer = delta.to_le_bytes();
+            (Op::Increment, table, key, &buffer[..], never)
+        }
+        // The cursor is encoded later, when the server is known.
+        Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
+        Operation::Put {
+            table,
+            key,
+            object,
+            reject,
+        } => {
+            attributes.ttl = object.ttl;
+            let value = match object.value {
+                NewValue::Bytes(bytes) => bytes,
+                NewValue::Counter(number) => {
+                    (*buffer, attributes.counter) = (number.to_le_bytes(), true);
+                    &buffer[..]
+                }
+            };
+            (Op::Write, table, key, value, reject)
+        }
+        Operation::Expire { table, key, ttl } => {
+            attributes.ttl = ttl;
+            (Op::Expire, table, key, &[], never)
+        }
+    };
+    Item {
+        op,
+        id: 0,
+        table,
+        rpc: RpcId(0),
+        rules: reject.0,
+        key,
+        value,
+        attributes,
+    }
+}
+
+/// What [`Error::NeedsUpgrade`] calls an item that the cluster's version does not allow.
+/// [`Item::since`] says which version it needs.
+pub(crate) fn feature_of(op: Op) -> &'static str {
+    match op {
+        Op::Increment => "an increment with a time to live",
+        Op::WriteKeepingTtl => "a write that keeps the time to live",
+        Op::Touch => "a read that renews the time to live",
+        Op::Restore => "a write that keeps its version",
+        Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
+    }
+}
+
+/// What an answer to an item of `op` gives its caller. The session handles the statuses that ask for
+/// a retry. The outer error says how the server breaks the protocol.
+#[inline]
+pub(crate) fn result_of(
+    op: Op,
+    item: &ResponseItem<'_>,
+    read_page: impl FnOnce() -> Result<Page, &'static str>,
+) -> Result<Result<Outcome, Error>, &'static str> {
+    match item.status {
+        Status::Stale => Err("the server reports an unfinished mutation as finished"),
+        Status::Ok | Status::Absent => outcome_of(op, item, read_page).map(Ok),
+        Status::Rejected => Ok(Err(Error::Rejected {
+            version: some(item.version),
+        })),
+        Status::Denied => Ok(Err(Error::Denied)),
+        Status::OutOfMemory => Ok(Err(Error::OutOfMemory)),
+        Status::NotEnoughBackups => Ok(Err(Error::NotEnoughBackups)),
+        Status::TooLarge => Ok(Err(Error::TooLarge)),
+        Status::NotACounter => Ok(Err(Error::NotACounter)),
+        Status::Overflow => Ok(Err(Error::Overflow)),
+        Status::Crowded => Ok(Err(Error::Crowded)),
+        Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
+        Status::BelowRemoval => Ok(Err(Error::BelowRemoval {
+            removed: item.version,
+        })),
+        Status::Invalid => Ok(Err(Error::Protocol(
+            "the server rejects the operation as invalid".to_owned(),
+        ))),
+        Status::RetryLater | Status::WrongServer | Status::LeaseOver => {
+            Err("a retry status instead of a result")
+        }
+    }
+}
+
+/// The outcome of an answer with the status `Ok` or `Absent`.
+#[inline]
+fn outcome_of(
+    op: Op,
+    item: &ResponseItem<'_>,
+    read_page: impl FnOnce() -> Result<Page, &'static str>,
+) -> Result<Outcome, &'static str> {
+    let (is_absent, version) = (item.status == Status::Absent, some(item.version));
+    Ok(match op {
+        Op::Read | Op::Touch if is_absent => Outcome::Read(None),
+        Op::Read | Op::Touch if item.value.len() > MAX_VALUE => {
+            return Err("a value over its limit");
+        }
+        Op::Read | Op::Touch => {
+            let value = Bytes::copy_from_slice(item.value);
+            Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
+        }
+        Op::Remove => Outcome::Removed(version.filter(|_| !is_absent)),
+        Op::Expire if is_absent => Outcome::TtlSet(None),
+        Op::Expire => Outcome::TtlSet(Some(version.ok_or("an object without a version")?)),
+        _ if is_absent => return Err("status Absent for a write, increment or scan"),
+        Op::Write | Op::WriteKeepingTtl | Op::Restore => {
+            Outcome::Written(version.ok_or("a write without a version")?)
+        }
+        Op::Increment => {
+            let value = (item.value.try_into()).map_err(|_| "a counter that is not 8 bytes")?;
+            let version = version.ok_or("a counter without a version")?;
+            let value = i64::from_le_bytes(value);
+            Outcome::Incremented { value, version }
+        }
+        Op::Scan => Outcome::Page(Box::new(read_page()?)),
+    })
+}
+
+fn some(version: Version) -> Option<Version> {
+    (version != Version(0)).then_some(version)
 }

@@ -1,4 +1,4 @@
-//! The position from which a scan continues.
+//! The position from which a scan continues, and how a page advances it.
 //!
 //! # Invariants
 //! 1. Each unfinished hash is in exactly one group, and the scan has returned the group's objects
@@ -7,8 +7,12 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use ramkeep_wire::data::ScanCursor;
-use ramkeep_wire::{KeyHash, Spot};
+use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::data::{ScanCursor, ScanObject};
+use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
+use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
+
+use crate::types::{Object, Page};
 
 /// The position from which a scan continues. The default is the beginning.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,9 +92,53 @@ impl ScanPosition {
         }
     }
 
+    /// Reads a page and finds where the next begins: after its last object, or past the end of the
+    /// tablet that was asked for.
+    pub(crate) fn read_page(
+        &self,
+        hasher: &KeyHasher,
+        table: TableId,
+        page: &[u8],
+    ) -> Result<Page, &'static str> {
+        const MALFORMED: &str = "a malformed page of a scan";
+        let page = Bytes::copy_from_slice(page);
+        let mut reader = Reader(&page);
+        let until = Spot(reader.u64().map_err(|_| MALFORMED)?);
+        let cursor = self.cursor();
+        let mut last = (cursor.at, cursor.after);
+        let mut objects = Vec::new();
+        while let Some(object) = ScanObject::read(&mut reader).map_err(|_| MALFORMED)? {
+            let sizes = (object.key.len(), object.value.len());
+            if !(MIN_KEY..=MAX_KEY).contains(&sizes.0) || sizes.1 > MAX_VALUE {
+                return Err(MALFORMED);
+            }
+            let hash = hasher.hash(table, object.key);
+            let at = (hash.spot(), object.key);
+            let is_wanted = cursor.hashes.iter().any(|range| range.contains(&hash));
+            if at <= last || at.0 > until || !is_wanted {
+                return Err("a page of a scan that is out of order");
+            }
+            last = at;
+            let value = page.slice_ref(object.value);
+            let key = page.slice_ref(object.key);
+            objects.push((
+                key,
+                Object::checked(value, object.version, object.attributes)?,
+            ));
+        }
+        if until < cursor.at {
+            return Err("a page of a scan that goes back");
+        }
+        let end = objects.last().filter(|_| last.0 == until);
+        let next = self
+            .clone()
+            .go_on(until, end.map(|(key, _)| key.clone()).unwrap_or_default());
+        Ok(Page { objects, next })
+    }
+
     /// Advances past a page that covers the spots up to `until`. If `key` is not empty, the page
     /// covers the last spot only up to that key. Returns `None` after the last page.
-    pub(crate) fn go_on(mut self, until: Spot, key: Bytes) -> Option<Self> {
+    fn go_on(mut self, until: Spot, key: Bytes) -> Option<Self> {
         let group = self.groups.last_mut()?;
         let place = match key.is_empty() {
             true => until.next(),

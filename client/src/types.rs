@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_wire::data::RejectRules;
+use ramkeep_wire::data::{Attributes, RejectRules};
 use ramkeep_wire::{TableId, Version};
 
 use crate::position::ScanPosition;
@@ -27,6 +27,27 @@ impl Object {
     pub fn counter(&self) -> Option<i64> {
         let bytes = self.value[..].try_into().ok().filter(|_| self.is_counter)?;
         Some(i64::from_le_bytes(bytes))
+    }
+
+    /// The object that a server has sent, or what is wrong with it.
+    #[inline]
+    pub(crate) fn checked(
+        value: Bytes,
+        version: Version,
+        attributes: Attributes,
+    ) -> Result<Self, &'static str> {
+        if version == Version(0) {
+            return Err("an object without a version");
+        }
+        if !attributes.fit(&value) {
+            return Err("a counter that is not 8 bytes");
+        }
+        Ok(Self {
+            value,
+            version,
+            ttl: attributes.ttl,
+            is_counter: attributes.counter,
+        })
     }
 }
 
@@ -112,7 +133,7 @@ impl Reject {
     }
 }
 
-/// One operation on one table, as the core takes it. Keys and values are copied at once.
+/// One operation on one table, as a session takes it. Keys and values are copied at once.
 #[derive(Clone, Copy, Debug)]
 pub enum Operation<'a> {
     /// The object of a key.

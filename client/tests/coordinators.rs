@@ -273,9 +273,15 @@ async fn a_client_that_ends_gives_its_lease_back() {
     client.create_table("t").await.unwrap();
     drop(client);
     let lease = LeaseSecret::default().lease(ClientId(7));
-    let farewell = Request::CloseClientLease { lease };
+    let close_request = Request::CloseClientLease { lease };
     let said = async {
-        while !group.world.lock().asked.iter().any(|ask| ask.1 == farewell) {
+        while !group
+            .world
+            .lock()
+            .asked
+            .iter()
+            .any(|ask| ask.1 == close_request)
+        {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

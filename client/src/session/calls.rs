@@ -1,13 +1,17 @@
 //! Calls: what one caller waits for, one operation or many.
 //!
+//! A driver may let one waiting caller, the *poller*, poll the connections for all calls.
+//!
 //! # Invariants
 //! 1. A call is over when none of its operations remains; its waker is then woken, once.
-//! 2. A call that waits and may lead is in `followers`.
+//! 2. A call that waits and may poll is in `candidates`.
 
 use std::collections::VecDeque;
 use std::task::Waker;
 
-/// A call's place in the table, from its opening until it is closed.
+use super::ClientSession;
+
+/// Identifies what one caller waits for, from its opening until it is closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(u32);
 
@@ -15,70 +19,28 @@ pub struct CallId(u32);
 struct OpenCall {
     open: bool,
     remaining: usize,
-    may_lead: bool,
+    may_poll: bool,
     waker: Option<Waker>,
-    listed: bool,
+    is_candidate: bool,
 }
 
 /// The calls under way.
 #[derive(Debug, Default)]
-pub(crate) struct OpenCalls {
-    calls: Vec<OpenCall>,
+pub(super) struct OpenCalls {
+    all: Vec<OpenCall>,
     free: Vec<CallId>,
-    /// Waiting calls that may become the leader. Finished ones are skipped later.
-    followers: VecDeque<CallId>,
+    /// Waiting calls that may become the poller. Finished ones are skipped later.
+    candidates: VecDeque<CallId>,
     waiting: usize,
     /// Calls in a row that opened while no other was open.
     lone: u32,
 }
 
 impl OpenCalls {
-    /// Opens a call with no operations.
-    #[inline]
-    pub(crate) fn open(&mut self, may_lead: bool) -> CallId {
-        let is_lone = self.free.len() == self.calls.len();
-        self.lone = if is_lone {
-            self.lone.saturating_add(1)
-        } else {
-            0
-        };
-        let id = self.free.pop().unwrap_or_else(|| {
-            self.calls.push(OpenCall::default());
-            CallId(self.calls.len() as u32 - 1)
-        });
-        let call = &mut self.calls[id.0 as usize];
-        call.open = true;
-        call.remaining = 0;
-        call.may_lead = may_lead;
-        id
-    }
-
-    pub(crate) fn lone(&self) -> u32 {
-        self.lone
-    }
-
-    /// Frees the call's id.
-    #[inline]
-    pub(crate) fn close(&mut self, id: CallId) {
-        let call = &mut self.calls[id.0 as usize];
-        debug_assert!(call.open);
-        call.open = false;
-        call.waker = None;
-        if call.remaining > 0 {
-            self.waiting -= 1;
-        }
-        self.free.push(id);
-    }
-
-    /// Calls with operations that are not over.
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting
-    }
-
     /// Counts a new operation of the call.
     #[inline]
-    pub(crate) fn add(&mut self, id: CallId) {
-        let call = &mut self.calls[id.0 as usize];
+    pub(super) fn add(&mut self, id: CallId) {
+        let call = &mut self.all[id.0 as usize];
         if call.remaining == 0 {
             self.waiting += 1;
         }
@@ -87,8 +49,8 @@ impl OpenCalls {
 
     /// Counts a finished operation. The last one wakes the caller.
     #[inline]
-    pub(crate) fn finish(&mut self, id: CallId, wakes: &mut Vec<Waker>) {
-        let call = &mut self.calls[id.0 as usize];
+    pub(super) fn finish(&mut self, id: CallId, wakes: &mut Vec<Waker>) {
+        let call = &mut self.all[id.0 as usize];
         debug_assert!(call.open && call.remaining > 0);
         call.remaining -= 1;
         if call.remaining == 0 {
@@ -96,85 +58,146 @@ impl OpenCalls {
             wakes.extend(call.waker.take());
         }
     }
+}
 
-    /// Whether none of its operations remains.
+impl<L: Clone> ClientSession<L> {
+    /// Opens an empty call. With `may_poll`, [`ClientSession::choose_poller`] may choose it.
     #[inline]
-    pub(crate) fn is_over(&self, id: CallId) -> bool {
-        self.calls[id.0 as usize].remaining == 0
+    pub fn open(&mut self, may_poll: bool) -> CallId {
+        let calls = &mut self.calls;
+        calls.lone = match calls.free.len() == calls.all.len() {
+            true => calls.lone.saturating_add(1),
+            false => 0,
+        };
+        let id = calls.free.pop().unwrap_or_else(|| {
+            calls.all.push(OpenCall::default());
+            CallId(calls.all.len() as u32 - 1)
+        });
+        let call = &mut calls.all[id.0 as usize];
+        (call.open, call.remaining, call.may_poll) = (true, 0, may_poll);
+        id
     }
 
-    /// Registers `waker`, which is woken when the call is over or becomes the leader.
+    /// Whether the call's results are there.
+    #[must_use]
     #[inline]
-    pub(crate) fn follow(&mut self, id: CallId, waker: &Waker) {
-        let call = &mut self.calls[id.0 as usize];
-        if !call.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
-            call.waker = Some(waker.clone());
+    pub fn is_over(&self, call: CallId) -> bool {
+        self.calls.all[call.0 as usize].remaining == 0
+    }
+
+    /// The caller is done with the call: the results of its operations were taken, or they were
+    /// cancelled.
+    #[inline]
+    pub fn close(&mut self, call: CallId) {
+        let closed = &mut self.calls.all[call.0 as usize];
+        debug_assert!(closed.open);
+        (closed.open, closed.waker) = (false, None);
+        if closed.remaining > 0 {
+            self.calls.waiting -= 1;
         }
-        if call.may_lead && !call.listed {
-            call.listed = true;
-            self.followers.push_back(id);
+        self.calls.free.push(call);
+    }
+
+    /// Calls with operations that are not over.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.calls.waiting
+    }
+
+    /// How many of the latest calls in a row opened while no other was open.
+    #[must_use]
+    pub fn lone_calls(&self) -> u32 {
+        self.calls.lone
+    }
+
+    /// Registers `waker`, which is woken when the call is over or becomes the poller.
+    #[inline]
+    pub fn follow(&mut self, call: CallId, waker: &Waker) {
+        let open = &mut self.calls.all[call.0 as usize];
+        if !open.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
+            open.waker = Some(waker.clone());
+        }
+        if open.may_poll && !open.is_candidate {
+            open.is_candidate = true;
+            self.calls.candidates.push_back(call);
         }
     }
 
-    /// Drops the call's waker.
+    /// Undoes [`ClientSession::follow`].
     #[cfg(feature = "shell")]
-    pub(crate) fn unfollow(&mut self, id: CallId) {
-        self.calls[id.0 as usize].waker = None;
+    pub(crate) fn unfollow(&mut self, call: CallId) {
+        self.calls.all[call.0 as usize].waker = None;
     }
 
-    /// Takes the first waiting call that may lead, with its waker.
-    pub(crate) fn next_leader(&mut self) -> Option<(CallId, Waker)> {
-        while let Some(id) = self.followers.pop_front() {
-            let call = &mut self.calls[id.0 as usize];
-            call.listed = false;
+    /// Chooses a waiting call to poll the connections for all calls, and wakes it. `None`: no
+    /// waiting call may poll.
+    pub fn choose_poller(&mut self) -> Option<CallId> {
+        while let Some(id) = self.calls.candidates.pop_front() {
+            let call = &mut self.calls.all[id.0 as usize];
+            call.is_candidate = false;
             if call.open
-                && call.may_lead
+                && call.may_poll
                 && call.remaining > 0
                 && let Some(waker) = call.waker.take()
             {
-                return Some((id, waker));
+                self.wakes.push(waker);
+                return Some(id);
             }
         }
         None
     }
 
-    /// Wakes all.
-    pub(crate) fn wake_all(&mut self, wakes: &mut Vec<Waker>) {
-        wakes.extend(self.calls.iter_mut().filter_map(|call| call.waker.take()));
+    #[doc(hidden)]
+    pub fn pass_lead(&mut self) -> Option<CallId> {
+        self.choose_poller()
+    }
+
+    /// Wakes every caller that waits.
+    pub fn wake_callers(&mut self) {
+        let calls = self.calls.all.iter_mut();
+        self.wakes
+            .extend(calls.filter_map(|call| call.waker.take()));
+        self.wake_room();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ramkeep_rpc::Identity;
+
     use super::*;
 
-    #[test]
-    fn a_call_is_over_with_its_last_operation() {
-        let (mut calls, mut wakes) = (OpenCalls::default(), Vec::new());
-        let id = calls.open(true);
-        calls.add(id);
-        calls.add(id);
-        calls.follow(id, Waker::noop());
-        calls.finish(id, &mut wakes);
-        assert!(!calls.is_over(id) && wakes.is_empty());
-        calls.finish(id, &mut wakes);
-        assert!(calls.is_over(id) && wakes.len() == 1);
-        calls.close(id);
-        assert_eq!(calls.waiting(), 0);
+    fn session() -> ClientSession<()> {
+        ClientSession::new(Identity::new(None), vec!["a:1".to_owned()], [0; 16])
     }
 
     #[test]
-    fn only_those_that_wait_and_may_lead_are_made_leaders() {
-        let (mut calls, mut wakes) = (OpenCalls::default(), Vec::new());
-        let [over, control, waiting] = [true, false, true].map(|may_lead| {
-            let id = calls.open(may_lead);
-            calls.add(id);
-            calls.follow(id, Waker::noop());
-            id
+    fn a_call_is_over_with_its_last_operation() {
+        let (mut session, mut wakes) = (session(), Vec::new());
+        let call = session.open(true);
+        session.calls.add(call);
+        session.calls.add(call);
+        session.follow(call, Waker::noop());
+        session.calls.finish(call, &mut wakes);
+        assert!(!session.is_over(call) && wakes.is_empty());
+        session.calls.finish(call, &mut wakes);
+        assert!(session.is_over(call) && wakes.len() == 1);
+        session.close(call);
+        assert_eq!(session.waiting(), 0);
+    }
+
+    #[test]
+    fn only_a_call_that_waits_and_may_poll_becomes_the_poller() {
+        let mut session = session();
+        let [over, sleeping, waiting] = [true, false, true].map(|may_poll| {
+            let call = session.open(may_poll);
+            session.calls.add(call);
+            session.follow(call, Waker::noop());
+            call
         });
-        calls.finish(over, &mut wakes);
-        assert_eq!(calls.next_leader().map(|(id, _)| id), Some(waiting));
-        assert!(calls.next_leader().is_none());
-        assert!(!calls.is_over(control));
+        session.calls.finish(over, &mut Vec::new());
+        assert_eq!(session.choose_poller(), Some(waiting));
+        assert!(session.has_wakes() && session.choose_poller().is_none());
+        assert!(!session.is_over(sleeping));
     }
 }

@@ -4,11 +4,20 @@
 //! 1. Connection numbers are never reused. Events of a closed or replaced connection are ignored.
 //! 2. Each handle is returned once for closing, unless the driver reported it lost before.
 
-use std::collections::{BTreeMap, VecDeque};
+use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 
-use ramkeep_wire::Party;
+use super::ClientSession;
+use crate::error::Error;
 
-use crate::core::Target;
+/// The receiver of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Target {
+    /// A server.
+    Server(ServerId),
+    /// A coordinator, by its index in the initial list. Coordinators learned later get the next
+    /// numbers.
+    Coordinator(usize),
+}
 
 /// Asks the driver to connect. The driver answers with [`connected`] or [`lost`].
 ///
@@ -44,154 +53,325 @@ pub struct OpenConnection<L> {
     pub number: u64,
 }
 
+/// The connection to one target.
 #[derive(Debug)]
-enum ConnectionState<L> {
-    /// Being made.
+pub(super) enum ConnectionState<L> {
+    /// The session requests one when it has something to send.
+    Closed,
+    /// The driver is asked for the connection of this number.
     Opening(u64),
     Up(OpenConnection<L>),
 }
 
-#[derive(Debug)]
-pub(super) struct SessionConnections<L> {
-    ways: BTreeMap<Target, ConnectionState<L>>,
-    last: u64,
-    wishes: VecDeque<(Target, u64)>,
-    closed: VecDeque<L>,
-}
+impl<L> ConnectionState<L> {
+    #[inline]
+    fn up(&self) -> Option<&OpenConnection<L>> {
+        match self {
+            Self::Up(connection) => Some(connection),
+            Self::Closed | Self::Opening(_) => None,
+        }
+    }
 
-impl<L> Default for SessionConnections<L> {
-    fn default() -> Self {
-        Self {
-            ways: BTreeMap::new(),
-            last: 0,
-            wishes: VecDeque::new(),
-            closed: VecDeque::new(),
+    fn number(&self) -> Option<u64> {
+        match self {
+            Self::Closed => None,
+            Self::Opening(number) | Self::Up(OpenConnection { number, .. }) => Some(*number),
         }
     }
 }
 
-impl<L: Clone> SessionConnections<L> {
-    /// The connection to this target that is up.
-    pub(super) fn to(&self, target: Target) -> Option<&OpenConnection<L>> {
-        match self.ways.get(&target)? {
-            ConnectionState::Up(connection) => Some(connection),
-            ConnectionState::Opening(_) => None,
+impl<L: Clone> ClientSession<L> {
+    /// All connections that are up.
+    pub fn connections(&self) -> impl Iterator<Item = (Target, &OpenConnection<L>)> {
+        (self.states()).filter_map(|(target, state)| Some((target, state.up()?)))
+    }
+
+    /// Whether `target` owes an answer.
+    #[must_use]
+    #[inline]
+    pub fn expects(&self, target: Target) -> bool {
+        match target {
+            Target::Server(id) => self.servers.get(&id).is_some_and(|one| one.in_flight > 0),
+            Target::Coordinator(peer) => self.conversation.expects(peer),
         }
     }
 
-    /// All that are up, in order of targets, those after `after` only.
-    pub(super) fn after(
-        &self,
-        after: Option<Target>,
-    ) -> impl Iterator<Item = (Target, &OpenConnection<L>)> {
-        let ways = self.ways.iter();
-        ways.filter_map(move |(target, way)| match way {
-            ConnectionState::Up(up) if after.is_none_or(|after| *target > after) => {
-                Some((*target, up))
+    /// The first connection after `after` on which an answer is owed.
+    #[must_use]
+    pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {
+        (self.connections()).find(|(target, _)| Some(*target) > after && self.expects(*target))
+    }
+
+    /// The connection to this target, if it is up.
+    #[inline]
+    pub(super) fn connection_to(&self, target: Target) -> Option<&OpenConnection<L>> {
+        self.state(target)?.up()
+    }
+
+    /// Whether the connection of this number is up, and the session has not given it up.
+    #[inline]
+    pub(crate) fn is_up(&self, target: Target, number: u64) -> bool {
+        (self.connection_to(target)).is_some_and(|up| up.number == number)
+    }
+
+    /// Requests a new connection. Nothing is sent to the target until it is up or lost.
+    pub(super) fn request_connection(&mut self, now: Micros, target: Target) {
+        match target {
+            Target::Coordinator(peer) => self.conversation.connecting(peer),
+            Target::Server(id) => {
+                if let Some(server) = self.servers.get_mut(&id) {
+                    server.heard = now;
+                }
             }
-            _ => None,
-        })
+        }
+        self.close_connection(target);
+        self.last_connection += 1;
+        self.replace_state(target, ConnectionState::Opening(self.last_connection));
+        self.connect_requests
+            .push_back((target, self.last_connection));
+    }
+
+    /// A connection that is to be made.
+    pub fn poll_connect(&mut self) -> Option<Connect> {
+        loop {
+            let (target, number) = self.connect_requests.pop_front()?;
+            if self.is_wanted(target, number) {
+                let addresses = match target {
+                    Target::Server(id) => self.servers[&id].addresses.clone(),
+                    Target::Coordinator(peer) => {
+                        Vec::from_iter(self.conversation.address(peer).cloned())
+                    }
+                };
+                return Some(Connect {
+                    target,
+                    number,
+                    addresses,
+                });
+            }
+        }
+    }
+
+    /// Whether [`ClientSession::poll_connect`] may return something.
+    #[must_use]
+    pub fn has_connect_requests(&self) -> bool {
+        !self.connect_requests.is_empty()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_wishes(&self) -> bool {
+        self.has_connect_requests()
+    }
+
+    /// A requested connection is up. Its other end belongs to `cluster`.
+    pub fn connected(&mut self, target: Target, number: u64, link: L, cluster: ClusterId) {
+        if !self.is_wanted(target, number) {
+            return self.closed.push_back(link);
+        }
+        self.replace_state(target, ConnectionState::Up(OpenConnection { link, number }));
+        match target {
+            Target::Coordinator(peer) => {
+                self.refused.clear();
+                self.cut_off = None;
+                self.conversation.link_up(peer, cluster);
+            }
+            Target::Server(id) => {
+                if let Some(server) = self.servers.get_mut(&id) {
+                    server.resting_until = None;
+                }
+                self.list(id);
+            }
+        }
+    }
+
+    /// The connection of this number is lost, or could not be made.
+    pub fn lost(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
+        if self.is_wanted(target, number) {
+            self.replace_state(target, ConnectionState::Closed);
+            self.handle_broken(now, target, reason);
+            self.end_event();
+        }
+    }
+
+    /// The target refused the connection, and retrying will not help. Once all coordinators have
+    /// refused, all that waits for them fails.
+    pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
+        if let Target::Coordinator(peer) = target {
+            self.refused.insert(peer);
+            let mut known = (0..).take_while(|peer| self.conversation.address(*peer).is_some());
+            if known.all(|peer| self.refused.contains(&peer)) {
+                let reason = reason.to_owned();
+                self.cut_off = Some(Error::Unavailable { reason });
+            }
+            self.wake_room();
+        }
+        self.lost(now, target, number, reason);
+    }
+
+    /// The process at the address of `target` belongs to `cluster`, which is not this client's.
+    #[cfg(feature = "shell")]
+    pub(crate) fn met_other_cluster(&mut self, target: Target, cluster: ClusterId) {
+        if matches!(target, Target::Coordinator(_)) {
+            self.conversation.met(cluster);
+        }
+    }
+
+    /// Gives up all connections, also those being made. Unfinished operations connect anew.
+    pub fn disconnect(&mut self, now: Micros, reason: &str) {
+        for target in self.targets() {
+            self.give_up(now, target, reason);
+        }
+    }
+
+    /// Closes all connections, although nothing is wrong with them. Unfinished operations connect
+    /// anew.
+    #[cfg(feature = "shell")]
+    pub(crate) fn reconnect(&mut self, now: Micros) {
+        for target in self.targets() {
+            self.close_connection(target);
+            self.attention = true;
+            match target {
+                Target::Coordinator(peer) => self.conversation.link_closed(peer),
+                Target::Server(id) => {
+                    if let Some(server) = self.servers.get_mut(&id) {
+                        (server.resting_until, server.in_flight) = (None, 0);
+                    }
+                    self.send_again(now, id);
+                    self.list(id);
+                }
+            }
+        }
+        self.end_event();
+    }
+
+    /// The next connection that the driver must close.
+    pub fn pop_closed(&mut self) -> Option<L> {
+        self.closed.pop_front()
+    }
+
+    /// Closes a connection, and treats it as broken.
+    pub(super) fn give_up(&mut self, now: Micros, target: Target, reason: &str) {
+        self.close_connection(target);
+        self.handle_broken(now, target, reason);
+        self.end_event();
+    }
+
+    /// A connection broke or could not be made. Its unanswered operations are sent again.
+    pub(super) fn handle_broken(&mut self, now: Micros, target: Target, reason: &str) {
+        self.attention = true;
+        match target {
+            Target::Coordinator(peer) => {
+                self.conversation.link_down(now, peer, reason);
+                if self.conversation.foreign().is_some() && self.conversation.is_deserted() {
+                    self.cut_off = Some(Error::ClusterReplaced);
+                }
+            }
+            Target::Server(id) => {
+                let Some(server) = self.servers.get_mut(&id) else {
+                    return;
+                };
+                server.break_down(now, reason);
+                self.send_again(now, id);
+                self.ask_for_map();
+            }
+        }
+        self.sweep_if_cut_off();
+    }
+
+    /// Follows every envelope, tick and broken connection.
+    pub(super) fn end_event(&mut self) {
+        // Even an answer that finishes nothing may free the slot of a cancelled operation.
+        self.wake_room();
+        while let Some(peer) = self.conversation.pop_closing() {
+            self.conversation.link_closed(peer);
+            self.close_connection(Target::Coordinator(peer));
+        }
+    }
+
+    /// Hands the connection to the driver for closing, or withdraws the request for it.
+    pub(super) fn close_connection(&mut self, target: Target) {
+        if let Some(ConnectionState::Up(up)) = self.replace_state(target, ConnectionState::Closed) {
+            self.closed.push_back(up.link);
+        }
+    }
+
+    /// Whether the connection of this number is the one that is up or being made.
+    fn is_wanted(&self, target: Target, number: u64) -> bool {
+        self.state(target).and_then(ConnectionState::number) == Some(number)
     }
 
     /// The targets to which a connection is up or being made.
-    pub(super) fn targets(&self) -> Vec<Target> {
-        self.ways.keys().copied().collect()
+    fn targets(&self) -> Vec<Target> {
+        let wanted = self.states().filter(|(_, state)| state.number().is_some());
+        wanted.map(|(target, _)| target).collect()
     }
 
-    /// Requests a new connection to this target.
-    pub(super) fn wish(&mut self, target: Target) {
-        self.last += 1;
-        self.forget(target);
-        self.ways
-            .insert(target, ConnectionState::Opening(self.last));
-        self.wishes.push_back((target, self.last));
+    /// In the order of their targets.
+    fn states(&self) -> impl Iterator<Item = (Target, &ConnectionState<L>)> {
+        let (servers, coordinators) = (self.servers.iter(), self.coordinators.iter());
+        let servers = servers.map(|(id, server)| (Target::Server(*id), &server.connection));
+        servers.chain(coordinators.map(|(peer, state)| (Target::Coordinator(*peer), state)))
     }
 
-    /// The next requested connection that is still wanted.
-    pub(super) fn pop_wish(&mut self) -> Option<(Target, u64)> {
-        while let Some((target, number)) = self.wishes.pop_front() {
-            if self.number(target) == Some(number) {
-                return Some((target, number));
-            }
-        }
-        None
-    }
-
-    /// Whether a connection was requested.
-    pub(super) fn has_wishes(&self) -> bool {
-        !self.wishes.is_empty()
-    }
-
-    fn number(&self, target: Target) -> Option<u64> {
-        match self.ways.get(&target)? {
-            ConnectionState::Opening(number)
-            | ConnectionState::Up(OpenConnection { number, .. }) => Some(*number),
+    #[inline]
+    fn state(&self, target: Target) -> Option<&ConnectionState<L>> {
+        match target {
+            Target::Server(id) => Some(&self.servers.get(&id)?.connection),
+            Target::Coordinator(peer) => self.coordinators.get(&peer),
         }
     }
 
-    /// Records that a connection is up. If it is no longer wanted, queues it for closing and
-    /// returns false.
-    pub(super) fn connected(&mut self, target: Target, number: u64, link: L) -> bool {
-        let wanted = self.number(target) == Some(number);
-        if wanted {
-            let up = OpenConnection { link, number };
-            self.ways.insert(target, ConnectionState::Up(up));
-        } else {
-            self.closed.push_back(link);
+    fn replace_state(
+        &mut self,
+        target: Target,
+        new: ConnectionState<L>,
+    ) -> Option<ConnectionState<L>> {
+        match target {
+            Target::Server(id) => Some(std::mem::replace(
+                &mut self.servers.get_mut(&id)?.connection,
+                new,
+            )),
+            Target::Coordinator(peer) => self.coordinators.insert(peer, new),
         }
-        wanted
-    }
-
-    /// Records that a connection is lost. Returns false if the session had already given it up.
-    pub(super) fn lost(&mut self, target: Target, number: u64) -> bool {
-        let known = self.number(target) == Some(number);
-        if known {
-            self.ways.remove(&target);
-        }
-        known
-    }
-
-    /// Gives the connection to this target up.
-    pub(super) fn forget(&mut self, target: Target) {
-        if let Some(ConnectionState::Up(connection)) = self.ways.remove(&target) {
-            self.closed.push_back(connection.link);
-        }
-    }
-
-    /// The next handle that the driver must close.
-    pub(super) fn pop_closed(&mut self) -> Option<L> {
-        self.closed.pop_front()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ramkeep_rpc::Identity;
+
     use super::*;
 
     const TARGET: Target = Target::Coordinator(0);
 
-    #[test]
-    fn what_comes_of_a_connection_that_was_given_up_changes_nothing() {
-        let mut connections = SessionConnections::default();
-        connections.wish(TARGET);
-        assert_eq!(connections.pop_wish(), Some((TARGET, 1)));
-        connections.forget(TARGET);
-        connections.wish(TARGET);
-        assert!(!connections.connected(TARGET, 1, 'a') && !connections.lost(TARGET, 1));
-        assert_eq!(
-            (connections.pop_closed(), connections.pop_closed()),
-            (Some('a'), None)
-        );
-        assert!(connections.connected(TARGET, 2, 'b'));
-        assert_eq!(connections.to(TARGET).map(|up| up.link), Some('b'));
-        assert!(connections.lost(TARGET, 2) && !connections.lost(TARGET, 2));
+    /// A session that has requested its first connection.
+    fn connecting() -> ClientSession<char> {
+        let mut session = ClientSession::new(Identity::new(None), vec!["a:1".to_owned()], [0; 16]);
+        session.request_connection(Micros(0), TARGET);
+        session
     }
 
     #[test]
-    fn a_wish_that_does_not_stand_any_more_is_not_carried_out() {
-        let mut connections = SessionConnections::<char>::default();
-        connections.wish(TARGET);
-        connections.forget(TARGET);
-        assert_eq!(connections.pop_wish(), None);
+    fn events_of_a_connection_that_was_given_up_change_nothing() {
+        let (mut session, now, cluster) = (connecting(), Micros(0), ClusterId::default());
+        assert_eq!(session.poll_connect().map(|first| first.number), Some(1));
+        session.request_connection(now, TARGET);
+        session.connected(TARGET, 1, 'a', cluster);
+        session.lost(now, TARGET, 1, "broken");
+        assert_eq!(
+            [session.pop_closed(), session.pop_closed()],
+            [Some('a'), None]
+        );
+        session.connected(TARGET, 2, 'b', cluster);
+        assert_eq!(session.connection_to(TARGET).map(|up| up.link), Some('b'));
+        session.lost(now, TARGET, 2, "broken");
+        assert!(!session.is_wanted(TARGET, 2) && session.pop_closed().is_none());
+    }
+
+    #[test]
+    fn a_withdrawn_connect_request_does_not_reach_the_driver() {
+        let mut session = connecting();
+        session.close_connection(TARGET);
+        assert_eq!(session.poll_connect(), None);
     }
 }

@@ -5,14 +5,14 @@
 //! 2. There is one request for the map at most, and one about the lease.
 //! 3. A refresh counts as answered only with the last page of the map.
 
-use ramkeep_control::{Answered, Conversation, Sequencing, Unanswered};
-use ramkeep_rpc::Identity;
-use ramkeep_wire::coordinator::{Answer, Refused, Request, Response, TabletMap};
-use ramkeep_wire::{ClientLease, MapVersion, Micros};
+use ramkeep_control::{Sequencing, Unanswered, is_mutation};
+use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use ramkeep_wire::{ClientId, Micros, envelope, postcards};
 
-use crate::core::slots::OpId;
+use super::{CallId, ClientSession, NotStarted, OpId, Target};
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
+use crate::types::Outcome;
 
 /// The part of the client that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,78 +22,138 @@ pub(super) enum AnswerOwner {
     Lease,
 }
 
-/// What an answer means for the rest of the core.
-#[derive(Debug)]
-pub(crate) enum ControlEvent {
-    /// The number of the last answered refresh, and a page. `None`: the cached map is current.
-    Map(u64, Option<TabletMap>),
-    /// A client lease and its length, microseconds.
-    Lease(ClientLease, u64),
-    /// The lease was renewed.
-    Renewed,
-    /// The client lease is not known any more.
-    LeaseLost,
-    /// The coordinators grant no client lease now.
-    LeaseRefused,
-    /// The leader refused a mutation because it does not know this lease.
-    Forgotten(ClientLease),
-    /// A caller's request is over.
-    Done(OpId, Result<Box<Answer>, Error>),
+/// The refreshes of the map, which are numbered from 1.
+#[derive(Debug, Default)]
+pub(super) struct MapRefreshes {
+    /// The one under way, or the last.
+    latest: u64,
+    /// The latest that was answered.
+    answered: u64,
+    /// Another must follow the one under way.
+    again: bool,
 }
 
 /// Passed as the time of every request. The client never reads that time back.
 const ASKED: Micros = Micros(0);
 
-/// The client's conversation.
-#[derive(Debug)]
-pub(crate) struct ClientControl {
-    /// The core passes connection events and time to it directly, but makes no requests on it.
-    pub(super) conversation: Conversation<AnswerOwner>,
-    next_op: u64,
-    /// The map that is installed.
-    known: MapVersion,
-    /// Number of the refresh under way, or of the last.
-    refresh: u64,
-    /// Number of the latest refresh that was answered.
-    answered: u64,
-    /// Another refresh must follow the one under way.
-    refresh_again: bool,
-}
-
-impl ClientControl {
-    pub(crate) fn new(identity: Identity, peers: Vec<String>) -> Self {
-        Self {
-            conversation: Conversation::new(identity, peers, Sequencing::AwaitsLease),
-            next_op: 1,
-            known: MapVersion(0),
-            refresh: 0,
-            answered: 0,
-            refresh_again: false,
+impl<L: Clone> ClientSession<L> {
+    /// Begins a request of `call` to the coordinators. Its result is [`Outcome::Answer`] unless the
+    /// coordinators refuse. Making and dropping a table is run once however often it must be sent:
+    /// `once` is filled in here.
+    ///
+    /// # Errors
+    /// When there is no room for it now, or it can't succeed.
+    pub fn ask(
+        &mut self,
+        call: CallId,
+        request: Request,
+        deadline: Micros,
+    ) -> Result<OpId, NotStarted> {
+        self.attention = true;
+        if is_mutation(&request) {
+            self.lease.want_soon();
         }
-    }
-
-    pub(crate) fn answered_refresh(&self) -> u64 {
-        self.answered
-    }
-
-    /// Asks on behalf of a caller. `None`: too many are under way.
-    pub(crate) fn start(&mut self, request: Request, deadline: Micros) -> Option<OpId> {
+        self.sweep_if_cut_off();
         if self.conversation.len() >= MAX_CONTROL {
-            return None;
+            return Err(NotStarted::Full);
         }
-        let op = OpId::control(self.next_op);
-        self.next_op += 1;
-        self.ask(AnswerOwner::Caller(op), request, Some(deadline));
-        Some(op)
+        self.last_request += 1;
+        let op = OpId::control(self.last_request);
+        self.enqueue(AnswerOwner::Caller(op), request, Some(deadline));
+        self.requests.insert(op, call);
+        self.calls.add(call);
+        Ok(op)
     }
 
-    /// How many more requests callers may start.
-    #[cfg(feature = "shell")]
-    pub(crate) fn room(&self) -> usize {
-        MAX_CONTROL.saturating_sub(self.conversation.len())
+    /// Asks for the map anew. [`ClientSession::map_number`] reaches the returned number with the
+    /// answer.
+    pub fn refresh_map(&mut self) -> u64 {
+        self.attention = true;
+        self.ask_for_map()
     }
 
-    fn ask(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
+    /// Number of the latest refresh of the map that was answered; 0: there is no map yet.
+    #[must_use]
+    pub fn map_number(&self) -> u64 {
+        self.refreshes.answered
+    }
+
+    /// Whether the answer to the refresh of this number is there.
+    ///
+    /// # Errors
+    /// If all coordinators refuse this client, or another cluster has replaced theirs.
+    pub fn has_map(&self, number: u64) -> Result<bool, Error> {
+        if self.refreshes.answered >= number {
+            return Ok(true);
+        }
+        self.cut_off.clone().map_or(Ok(false), Err)
+    }
+
+    /// This client's id; 0 until it has a client lease.
+    #[must_use]
+    pub fn client(&self) -> ClientId {
+        self.lease.held().client
+    }
+
+    /// Why the coordinators can't be reached, if they can't: what each of them said.
+    #[must_use]
+    pub fn last_error(&self) -> Option<&str> {
+        self.conversation.trouble()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trouble(&self) -> Option<&str> {
+        self.last_error()
+    }
+
+    /// The envelope that returns the lease when the client ends, and the connection to send it on.
+    /// The client does not await the answer.
+    #[must_use]
+    pub fn close_request(&self) -> Option<(L, Vec<u8>)> {
+        let lease = Some(self.lease.held()).filter(|lease| lease.is_some())?;
+        let to = Target::Coordinator(self.conversation.current());
+        let (link, mut bytes) = (self.connection_to(to)?.link.clone(), Vec::new());
+        let request = postcards::encode(&Request::CloseClientLease { lease });
+        envelope::append(&mut bytes, self.header(to), &request);
+        Some((link, bytes))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn farewell(&self) -> Option<(L, Vec<u8>)> {
+        self.close_request()
+    }
+
+    /// Requests a fresh map. Returns the number of the first refresh that is new enough.
+    pub(super) fn ask_for_map(&mut self) -> u64 {
+        if self.conversation.is_sent(&AnswerOwner::Map) {
+            self.refreshes.again = true;
+            return self.refreshes.latest + 1;
+        }
+        if !self.is_asked(AnswerOwner::Map) {
+            self.refreshes.latest += 1;
+            let known = self.routes.version();
+            self.enqueue(AnswerOwner::Map, Request::Map { known }, None);
+        }
+        self.refreshes.latest
+    }
+
+    /// Starts the refresh that had to wait for the last one, if there is one.
+    pub(super) fn ask_for_next_map(&mut self) {
+        if std::mem::take(&mut self.refreshes.again) {
+            self.ask_for_map();
+        }
+    }
+
+    /// Asks about the client lease, unless that is under way.
+    pub(super) fn ask_about_lease(&mut self, request: Request) {
+        if !self.is_asked(AnswerOwner::Lease) {
+            self.enqueue(AnswerOwner::Lease, request, None);
+        }
+    }
+
+    fn enqueue(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
         let asked = self.conversation.ask(ASKED, owner, request, deadline);
         asked.expect("callers leave room for the map and the lease");
     }
@@ -102,115 +162,81 @@ impl ClientControl {
         self.conversation.asked(&owner).next().is_some()
     }
 
-    /// Requests a fresh map. Returns the number of the first refresh that is new enough.
-    pub(crate) fn refresh(&mut self) -> u64 {
-        if self.conversation.is_sent(&AnswerOwner::Map) {
-            self.refresh_again = true;
-            return self.refresh + 1;
-        }
-        if !self.is_asked(AnswerOwner::Map) {
-            self.refresh += 1;
-            let known = self.known;
-            self.ask(AnswerOwner::Map, Request::Map { known }, None);
-        }
-        self.refresh
-    }
-
-    /// Records the version of the installed map, and starts the next refresh if one is wanted.
-    pub(crate) fn installed(&mut self, version: MapVersion) {
-        self.known = version;
-        if std::mem::take(&mut self.refresh_again) {
-            self.refresh();
-        }
-    }
-
-    /// Asks about the client lease, unless that is under way.
-    pub(crate) fn ask_lease(&mut self, request: Request) {
-        if !self.is_asked(AnswerOwner::Lease) {
-            self.ask(AnswerOwner::Lease, request, None);
-        }
-    }
-
-    /// A caller wants no answer any more.
-    pub(crate) fn cancel(&mut self, op: OpId) {
-        self.conversation.cancel(&AnswerOwner::Caller(op));
-    }
-
-    /// The coordinator for which a request is due. Mutations use `lease`.
-    pub(crate) fn ready(&mut self, now: Micros, lease: ClientLease) -> Option<usize> {
-        self.number_for(lease);
-        self.conversation.ready(now)
-    }
-
-    /// Appends the payload of the next request, if there is one for this coordinator.
-    pub(crate) fn fill(
-        &mut self,
-        now: Micros,
-        peer: usize,
-        lease: ClientLease,
-        payload: &mut Vec<u8>,
-    ) -> bool {
-        self.number_for(lease);
-        self.conversation.fill(now, peer, payload).is_some()
-    }
-
-    fn number_for(&mut self, lease: ClientLease) {
-        self.conversation.set_sequencing(if lease.is_some() {
-            Sequencing::Under(lease)
-        } else {
-            Sequencing::AwaitsLease
+    /// Tells the conversation under which lease it sends mutations.
+    pub(super) fn update_sequencing(&mut self) {
+        let lease = self.lease.held();
+        self.conversation.set_sequencing(match lease.is_some() {
+            true => Sequencing::Under(lease),
+            false => Sequencing::AwaitsLease,
         });
     }
 
-    /// The next event caused by an answer or a timeout.
-    pub(crate) fn poll_event(&mut self) -> Option<ControlEvent> {
-        if let Some(lease) = self.conversation.pop_forgotten() {
-            return Some(ControlEvent::Forgotten(lease));
+    /// Handles the answers and timeouts of requests to the coordinators.
+    pub(super) fn drain_conversation(&mut self, now: Micros) {
+        loop {
+            // The leader refused a mutation because it does not know this lease.
+            while let Some(forgotten) = self.conversation.pop_forgotten() {
+                if forgotten == self.lease.held() {
+                    self.lease.lost(now);
+                }
+            }
+            let Some(answered) = self.conversation.pop_answered() else {
+                return;
+            };
+            let answer = answered.outcome.map(|response| response.answer);
+            match (answered.owner, answer) {
+                (AnswerOwner::Caller(op), answer) => {
+                    self.complete_request(op, result(&answered.request, answer));
+                }
+                (AnswerOwner::Lease, answer) => self.handle_lease_answer(now, answer.ok()),
+                (AnswerOwner::Map, Ok(Answer::Map(page))) => {
+                    match page.as_ref().is_some_and(|page| page.more) {
+                        true => self.refreshes.again = true,
+                        false => self.refreshes.answered = self.refreshes.latest,
+                    }
+                    self.handle_map(now, page);
+                }
+                (AnswerOwner::Map, other) => {
+                    unreachable!("a map is asked for until there is one, not {other:?}")
+                }
+            }
         }
-        let answered = self.conversation.pop_answered()?;
-        Some(self.conclude(answered))
     }
 
-    fn conclude(&mut self, answered: Answered<AnswerOwner>) -> ControlEvent {
-        let (request, outcome) = (answered.request, answered.outcome);
-        match answered.owner {
-            AnswerOwner::Caller(op) => ControlEvent::Done(op, result(&request, outcome)),
-            AnswerOwner::Map => {
-                let page = match outcome.map(|response| response.answer) {
-                    Ok(Answer::Map(page)) => page,
-                    other => unreachable!("a map is asked for until there is one, not {other:?}"),
-                };
-                match page.as_ref().is_some_and(|page| page.more) {
-                    true => self.refresh_again = true,
-                    false => self.answered = self.refresh,
-                }
-                ControlEvent::Map(self.answered, page)
-            }
-            AnswerOwner::Lease => match outcome.map(|response| response.answer) {
-                Ok(Answer::ClientLease { lease, lease_us }) => ControlEvent::Lease(lease, lease_us),
-                Ok(Answer::Noted) => ControlEvent::Renewed,
-                Ok(Answer::Refused(Refused::Unknown)) => ControlEvent::LeaseLost,
-                other => {
-                    let why = match other {
-                        Ok(Answer::Refused(refused)) => refused.to_string(),
-                        _ => "no lease in its answer".to_owned(),
-                    };
-                    let trouble = format!("no client lease: {why}");
-                    self.conversation.set_trouble(trouble);
-                    ControlEvent::LeaseRefused
-                }
-            },
+    fn complete_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
+        let result = result.map_err(|error| match &self.cut_off {
+            Some(cut_off) if error.is_safe_to_repeat() => cut_off.clone(),
+            _ => error,
+        });
+        self.results.insert(op, result);
+        if let Some(call) = self.requests.remove(&op) {
+            self.calls.finish(call, &mut self.wakes);
         }
+    }
+
+    fn handle_lease_answer(&mut self, now: Micros, answer: Option<Answer>) {
+        let why = match answer {
+            Some(Answer::ClientLease { lease, lease_us }) => {
+                self.lease.opened(now, lease, lease_us);
+                return self.resume_with_lease(now);
+            }
+            // The lease is renewed.
+            Some(Answer::Noted) => return,
+            Some(Answer::Refused(Refused::Unknown)) => return self.lease.lost(now),
+            Some(Answer::Refused(refused)) => refused.to_string(),
+            _ => "the coordinator's answer has none".to_owned(),
+        };
+        self.conversation
+            .set_trouble(format!("no client lease: {why}"));
+        self.lease.refused(now);
     }
 }
 
 /// Converts the outcome of a request into the caller's result.
-fn result(request: &Request, outcome: Result<Response, Unanswered>) -> Result<Box<Answer>, Error> {
-    match outcome {
-        Ok(response) => match response.answer {
-            Answer::Refused(refused) => Err(refusal(refused)),
-            answer => fits(request, answer),
-        },
+fn result(request: &Request, answer: Result<Answer, Unanswered>) -> Result<Outcome, Error> {
+    match answer {
+        Ok(Answer::Refused(refused)) => Err(refusal(refused)),
+        Ok(answer) => fits(request, answer),
         Err(Unanswered {
             maybe_applied: false,
             reason: Some(reason),
@@ -231,7 +257,7 @@ fn refusal(refused: Refused) -> Error {
 }
 
 /// Checks that the kind of answer matches the request.
-fn fits(request: &Request, answer: Answer) -> Result<Box<Answer>, Error> {
+fn fits(request: &Request, answer: Answer) -> Result<Outcome, Error> {
     let fits = matches!(
         (request, &answer),
         (Request::CreateTable { .. }, Answer::Table(_))
@@ -242,7 +268,7 @@ fn fits(request: &Request, answer: Answer) -> Result<Box<Answer>, Error> {
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)
     );
     if fits {
-        Ok(Box::new(answer))
+        Ok(Outcome::Answer(Box::new(answer)))
     } else {
         Err(Error::Protocol(
             "the coordinator's answer does not match the request".to_owned(),

@@ -6,28 +6,29 @@
 //!    operation began. The leader tells the version before it answers.
 
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{Item, Op};
+use ramkeep_wire::data::Item;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
-use super::Core;
+use super::ClientSession;
 use super::slots::{Awaited, OpId};
 use crate::error::Error;
 use crate::mutants;
+use crate::operations::feature_of;
 
-impl Core {
+impl<L: Clone> ClientSession<L> {
     /// Whether all servers read the item.
     #[inline]
     pub(super) fn allows(&self, item: &Item<'_>) -> bool {
         let since = item.since();
         since == ProtocolVersion::OLDEST
-            || since <= self.control.conversation.cluster_version()
+            || since <= self.conversation.cluster_version()
             || mutants::IGNORE_CLUSTER_VERSION.is_planted()
     }
 
     /// Makes an operation wait until the leader has told the cluster's version.
     #[cold]
     pub(super) fn ask_version(&mut self, op: OpId) {
-        let map = self.control.refresh();
+        let map = self.ask_for_map();
         self.wait(op, Awaited::ClusterVersion(map), Micros::NEVER);
     }
 
@@ -40,13 +41,7 @@ impl Core {
         if self.allows(&item) {
             return self.dispatch_anew(now, op);
         }
-        let feature = match item.op {
-            Op::Increment => "an increment with a time to live",
-            Op::WriteKeepingTtl => "a write that keeps the time to live",
-            Op::Touch => "a read that renews the time to live",
-            Op::Restore => "a write that keeps its version",
-            Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
-        };
+        let feature = feature_of(item.op);
         self.complete(op, Err(Error::NeedsUpgrade { feature }));
     }
 }

@@ -13,7 +13,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The lease and when to ask about it.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(super) struct Lease {
     nonce: [u8; 16],
     held: ClientLease,
     length: Duration,
@@ -23,7 +23,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// Not held. `nonce` is random.
-    pub(crate) fn new(nonce: [u8; 16]) -> Self {
+    pub(super) fn new(nonce: [u8; 16]) -> Self {
         Self {
             nonce,
             held: ClientLease::NONE,
@@ -35,13 +35,13 @@ impl Lease {
 
     /// The lease under which mutations are sent; `NONE` until one is granted.
     #[inline]
-    pub(crate) fn held(&self) -> ClientLease {
+    pub(super) fn held(&self) -> ClientLease {
         self.held
     }
 
     /// A mutation begins. Returns the request to send, if one is due.
     #[inline]
-    pub(crate) fn want(&mut self, now: Micros) -> Option<Request> {
+    pub(super) fn want(&mut self, now: Micros) -> Option<Request> {
         if self.wanted {
             return None;
         }
@@ -50,20 +50,12 @@ impl Lease {
     }
 
     /// A mutation waits for the lease. The next tick requests it.
-    pub(crate) fn want_soon(&mut self) {
+    pub(super) fn want_soon(&mut self) {
         self.wanted = true;
     }
 
-    /// The request that gives the lease back, if it is held.
-    pub(crate) fn farewell(&self) -> Option<Request> {
-        let lease = self.held;
-        lease
-            .is_some()
-            .then_some(Request::CloseClientLease { lease })
-    }
-
     /// The request that is due.
-    pub(crate) fn due(&mut self, now: Micros) -> Option<Request> {
+    pub(super) fn due(&mut self, now: Micros) -> Option<Request> {
         if !self.wanted || now < self.ask_at {
             return None;
         }
@@ -77,11 +69,11 @@ impl Lease {
     }
 
     /// When [`Lease::due`] may have something.
-    pub(crate) fn next_timeout(&self) -> Option<Micros> {
+    pub(super) fn next_timeout(&self) -> Option<Micros> {
         self.wanted.then_some(self.ask_at)
     }
 
-    pub(crate) fn opened(&mut self, now: Micros, lease: ClientLease, lease_us: u64) {
+    pub(super) fn opened(&mut self, now: Micros, lease: ClientLease, lease_us: u64) {
         self.held = lease;
         self.length = Duration::from_micros(lease_us);
         self.ask_at = self.renewal(now);
@@ -92,7 +84,7 @@ impl Lease {
     }
 
     /// The coordinators don't know the lease: another will be asked for, under another nonce.
-    pub(crate) fn lost(&mut self, now: Micros) {
+    pub(super) fn lost(&mut self, now: Micros) {
         self.held = ClientLease::NONE;
         let number = u64::from_le_bytes(self.nonce[..8].try_into().expect("8 of 16 bytes"));
         self.nonce[..8].copy_from_slice(&number.wrapping_add(1).to_le_bytes());
@@ -100,7 +92,7 @@ impl Lease {
     }
 
     /// The coordinators gave no lease, or did not renew it now: they will be asked again.
-    pub(crate) fn refused(&mut self, now: Micros) {
+    pub(super) fn refused(&mut self, now: Micros) {
         self.ask_at = now + RETRY;
     }
 }

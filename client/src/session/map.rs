@@ -12,9 +12,11 @@ use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletMap, TabletState};
 use ramkeep_wire::limits::MAX_SCAN_RANGES;
 use ramkeep_wire::{HashSeed, KeyHash, KeyHasher, MapVersion, ServerId, TableId};
 
+use super::ClientSession;
+
 /// Where an operation goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(super) enum Route {
     /// To this server.
     Server(ServerId),
     /// Nobody serves the tablet now.
@@ -25,7 +27,7 @@ pub(crate) enum Route {
 
 /// The latest map received.
 #[derive(Debug, Default)]
-pub(crate) struct Routes {
+pub(super) struct Routes {
     version: MapVersion,
     /// A placeholder until the first map arrives.
     hasher: KeyHasher,
@@ -34,16 +36,16 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    pub(crate) fn version(&self) -> MapVersion {
+    pub(super) fn version(&self) -> MapVersion {
         self.version
     }
 
-    pub(crate) fn hasher(&self) -> &KeyHasher {
+    pub(super) fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
 
     /// Takes the hash seed from the first map only. Returns whether this is the first map.
-    pub(crate) fn learn_hasher(&mut self, seed: HashSeed) -> bool {
+    pub(super) fn learn_hasher(&mut self, seed: HashSeed) -> bool {
         let is_first = self.version == MapVersion::default();
         if is_first {
             self.hasher = KeyHasher::new(seed);
@@ -52,7 +54,7 @@ impl Routes {
     }
 
     /// Applies a page unless it is older than the map. Returns whether it did.
-    pub(crate) fn install(&mut self, mut page: TabletMap) -> bool {
+    pub(super) fn install(&mut self, mut page: TabletMap) -> bool {
         if page.version < self.version {
             return false;
         }
@@ -73,7 +75,7 @@ impl Routes {
 
     /// Where the operation on a key of this hash goes.
     #[inline]
-    pub(crate) fn route(&self, table: TableId, hash: KeyHash) -> Route {
+    pub(super) fn route(&self, table: TableId, hash: KeyHash) -> Route {
         let Some(table) = self.table(table) else {
             return Route::NoTable;
         };
@@ -84,7 +86,7 @@ impl Routes {
     }
 
     /// Divides hashes into those that the owner of `near` has and the rest.
-    pub(crate) fn divide(
+    pub(super) fn divide(
         &self,
         table: TableId,
         near: KeyHash,
@@ -104,15 +106,15 @@ impl Routes {
                 if first > last {
                     continue;
                 }
-                let is_his = Some(tablet.owner) == owner && parts[0].len() < MAX_SCAN_RANGES;
-                append(&mut parts[usize::from(!is_his)], first..=last);
+                let is_owned = Some(tablet.owner) == owner && parts[0].len() < MAX_SCAN_RANGES;
+                append(&mut parts[usize::from(!is_owned)], first..=last);
             }
         }
         parts
     }
 
     /// Why nobody serves the tablet of a key of this hash, for people.
-    pub(crate) fn why_not_served(&self, table: TableId, hash: KeyHash) -> String {
+    pub(super) fn why_not_served(&self, table: TableId, hash: KeyHash) -> String {
         let tablet = self.table(table).and_then(|table| tablet(table, hash));
         let Some(tablet) = tablet else {
             return "no server owns the key's tablet now".to_owned();
@@ -133,17 +135,27 @@ impl Routes {
         let at = self.tables.binary_search_by_key(&table, by_id).ok()?;
         self.tables.get(at)
     }
+}
 
-    /// The id of the table with this name.
-    pub(crate) fn table_named(&self, name: &str) -> Option<TableId> {
+impl<L: Clone> ClientSession<L> {
+    /// The id of the table with this name in the latest map.
+    #[must_use]
+    pub fn table_named(&self, name: &str) -> Option<TableId> {
         // After a rescue of the coordinators, an id may belong to another table.
-        let table = self.table(*self.names.get(name)?)?;
+        let table = self.routes.table(*self.routes.names.get(name)?)?;
         (table.name == name).then_some(table.table)
     }
 
-    /// All tables, by id.
-    pub(crate) fn tables(&self) -> &[MappedTable] {
-        &self.tables
+    /// The tables of the latest map.
+    #[must_use]
+    pub fn tables(&self) -> &[MappedTable] {
+        &self.routes.tables
+    }
+
+    /// How keys are hashed, by the map.
+    #[must_use]
+    pub fn key_hasher(&self) -> &KeyHasher {
+        &self.routes.hasher
     }
 }
 

@@ -3,9 +3,9 @@
 use ramkeep_wire::data;
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
+use super::ClientSession;
 use super::slots::OperationPhase;
-use super::{Core, item};
-use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
+use crate::limits::{MAX_CONTROL, MAX_PENDING, MAX_PENDING_BYTES};
 use crate::operations::AnyOperation;
 
 /// An amount of each of the things that run out.
@@ -36,7 +36,7 @@ impl Room {
     #[inline]
     pub(crate) fn of(operation: AnyOperation<'_>) -> Self {
         let mut buffer = [0; 8];
-        let item = item(operation, &mut buffer);
+        let item = operation.item(&mut buffer);
         let rpc_ids = usize::from(item.op.mutates());
         Self {
             slots: 1,
@@ -70,14 +70,14 @@ impl Room {
     }
 }
 
-impl Core {
+impl<L: Clone> ClientSession<L> {
     /// The room that no operation takes.
     pub(crate) fn free_room(&self) -> Room {
         Room {
             slots: MAX_PENDING - self.slots.len(),
             bytes: MAX_PENDING_BYTES.saturating_sub(self.slots.bytes()),
             rpc_ids: self.rpcs.room(),
-            requests: self.control.room(),
+            requests: MAX_CONTROL.saturating_sub(self.conversation.len()),
         }
     }
 

@@ -2,46 +2,59 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{TabletMap, TabletOwner};
+use ramkeep_wire::data::Item;
+use ramkeep_wire::{KeyHash, Micros, ServerId};
 
-use super::links::ServerLink;
 use super::map::Route;
+use super::servers::KnownServer;
 use super::slots::{Awaited, OpId, OperationPhase};
-use super::{Core, Target};
+use super::{ClientSession, Target};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, NOT_SERVED_LAST, backoff};
+use crate::mutants;
+use crate::position::ScanPosition;
 
-impl Core {
+impl<L: Clone> ClientSession<L> {
+    /// The hash whose tablet gets an item: that of its key, or where its scan goes on.
+    #[inline]
+    pub(super) fn routing_hash(&self, item: &Item<'_>, scan: Option<&ScanPosition>) -> KeyHash {
+        match scan {
+            Some(position) => position.hash(),
+            None => self.routes.hasher().hash(item.table, item.key),
+        }
+    }
+
     /// Queues an operation for the owner of its tablet, or makes it wait for a newer map.
     pub(super) fn dispatch(&mut self, now: Micros, op: OpId) {
         let Some(slot) = self.slots.get_mut(op) else {
             return;
         };
         match self.routes.route(slot.table, slot.hash) {
-            Route::Server(server) if let Some(link) = self.servers.get_mut(&server) => {
+            Route::Server(server) if let Some(known) = self.servers.get_mut(&server) => {
                 slot.phase = OperationPhase::Queued(server);
                 if slot.scan.is_some() {
                     self.slots.fit_scan(op, &self.routes);
                 }
-                if link.queue.len() >= 2 * MAX_PENDING {
+                if known.queue.len() >= 2 * MAX_PENDING {
                     let phase = |op: &OpId| self.slots.get(*op).map(|slot| slot.phase);
-                    link.queue
+                    known
+                        .queue
                         .retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
                 }
-                link.queue.push_back(op);
-                if link.list() {
+                known.queue.push_back(op);
+                if known.list() {
                     self.ready.push_back(server);
                 }
             }
             Route::Server(_) | Route::NotServed => {
                 slot.attempts += 1;
                 let until = now + backoff(slot.attempts).min(NOT_SERVED_LAST);
-                self.control.refresh();
+                self.ask_for_map();
                 self.wait(op, Awaited::AnyMap, until);
             }
             Route::NoTable => {
-                let map = self.control.refresh();
+                let map = self.ask_for_map();
                 self.wait(op, Awaited::Map(map), Micros::NEVER);
             }
         }
@@ -55,7 +68,8 @@ impl Core {
         }
     }
 
-    pub(super) fn handle_map(&mut self, now: Micros, number: u64, map: Option<TabletMap>) {
+    /// Installs a page of the map, and routes what waited for it. `None`: the cached map is current.
+    pub(super) fn handle_map(&mut self, now: Micros, map: Option<TabletMap>) {
         let mut owners = None;
         if let Some(mut map) = map {
             if self.routes.learn_hasher(map.hash_seed) {
@@ -64,11 +78,12 @@ impl Core {
             let listed = std::mem::take(&mut map.owners);
             owners = self.routes.install(map).then_some(listed);
         }
-        self.control.installed(self.routes.version());
+        self.ask_for_next_map();
         if let Some(owners) = owners {
             self.install_servers(owners);
             self.retire(now);
         }
+        let number = self.map_number();
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
             match slot.phase {
@@ -111,7 +126,43 @@ impl Core {
         }
     }
 
-    pub(super) fn install_servers(&mut self, owners: Vec<TabletOwner>) {
+    /// Operations that waited for the lease go out.
+    pub(super) fn resume_with_lease(&mut self, now: Micros) {
+        for index in 0..self.slots.high_water() {
+            let (op, slot) = self.slots.at(index);
+            if let OperationPhase::Waiting {
+                awaited: Awaited::Lease,
+                ..
+            } = slot.phase
+            {
+                self.dispatch(now, op);
+            }
+        }
+    }
+
+    /// Routes the operations again whose answers `server` owes on a connection that is gone.
+    pub(super) fn send_again(&mut self, now: Micros, server: ServerId) {
+        for index in 0..self.slots.high_water() {
+            let (op, slot) = self.slots.at(index);
+            if slot.owed_by != Some(server) {
+                continue;
+            }
+            let (phase, mutates) = (slot.phase, slot.op.mutates());
+            self.slots.clear_owed(op);
+            if phase != OperationPhase::Sent {
+                continue;
+            }
+            if let Some(slot) = self.slots.get_mut(op) {
+                slot.uncertain = mutates;
+                if mutates && mutants::RETRY_AS_ANOTHER_CALL.is_planted() {
+                    slot.replace_rpc(self.rpcs.give());
+                }
+            }
+            self.dispatch(now, op);
+        }
+    }
+
+    fn install_servers(&mut self, owners: Vec<TabletOwner>) {
         let named = |owner: &TabletOwner| (owner.server, owner.name.clone());
         self.identity.know_servers(owners.iter().map(named));
         let reachable = owners
@@ -120,25 +171,25 @@ impl Core {
         let mut owners: BTreeMap<_, _> = reachable
             .map(|owner| (owner.server, owner.addresses))
             .collect();
-        for (server, link) in &mut self.servers {
-            link.addresses = owners.remove(server).unwrap_or_default();
+        for (server, known) in &mut self.servers {
+            known.addresses = owners.remove(server).unwrap_or_default();
         }
         for (server, addresses) in owners {
-            self.servers.insert(server, ServerLink::new(addresses));
+            self.servers.insert(server, KnownServer::new(addresses));
         }
     }
 
-    /// Closes the links to servers that left the map, and routes their unanswered operations again.
+    /// Closes the connections to servers that left the map, and routes their unanswered operations again.
     fn retire(&mut self, now: Micros) {
         let gone: Vec<_> = (self.servers.iter())
-            .filter(|(_, link)| link.addresses.is_empty())
+            .filter(|(_, known)| known.addresses.is_empty())
             .map(|(server, _)| *server)
             .collect();
         for server in gone {
             let target = Target::Server(server);
-            self.handle_link_down(now, target, "it left the cluster");
+            self.close_connection(target);
+            self.handle_broken(now, target, "the server left the cluster");
             self.servers.remove(&server);
-            self.closing.push_back(target);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A wire id is not reused on a connection while its server owes an answer under it: a slot
-//!    with `wire` set is not free, also when nobody waits for its result any more.
+//!    with `owed_by` set is not free, also when nobody waits for its result any more.
 //! 2. A slot's item is encoded once, when the operation begins, and lies unchanged until it
 //!    has its result (a scan's alone is fitted to the server it is sent to).
 //! 3. Once warm, an operation allocates only its result, and a scan also its position.
@@ -11,11 +11,12 @@ use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, Item, Op};
 use ramkeep_wire::{ClientLease, KeyHash, KeyHasher, Micros, RpcId, ServerId, TableId};
 
+use super::CallId;
 use super::map::Routes;
 use crate::error::Error;
 use crate::limits::{KEEP_BUFFER, KEEP_LARGE_BUFFERS, MAX_PENDING};
 use crate::position::ScanPosition;
-use crate::types::Outcome;
+use crate::types::{Outcome, Page};
 
 /// Identifies an operation from its start until its result is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -24,7 +25,7 @@ pub struct OpId(u64);
 impl OpId {
     const CONTROL: u64 = 1 << 63;
 
-    pub(crate) fn control(number: u64) -> Self {
+    pub(super) fn control(number: u64) -> Self {
         Self(Self::CONTROL | number)
     }
 
@@ -32,7 +33,7 @@ impl OpId {
         Self(u64::from(generation & 0x7fff_ffff) << 32 | u64::from(index))
     }
 
-    pub(crate) fn is_control(self) -> bool {
+    pub(super) fn is_control(self) -> bool {
         self.0 & Self::CONTROL != 0
     }
 
@@ -51,7 +52,7 @@ impl OpId {
 
 /// What an operation waits for before it can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Awaited {
+pub(super) enum Awaited {
     /// Only the end of its backoff.
     Time,
     /// Whichever refresh of the map is answered next.
@@ -66,14 +67,14 @@ pub(crate) enum Awaited {
 
 /// How far an operation is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OperationPhase {
+pub(super) enum OperationPhase {
     /// Not in use.
     Free,
     /// In this server's queue.
     Queued(ServerId),
     /// Waits for `awaited`, at most until `until`.
     Waiting { awaited: Awaited, until: Micros },
-    /// Sent to the server in the slot's `wire`.
+    /// Sent to the server in the slot's `owed_by`.
     Sent,
     /// The result is ready.
     Done,
@@ -83,34 +84,35 @@ pub(crate) enum OperationPhase {
 
 /// One operation.
 #[derive(Debug)]
-pub(crate) struct OperationSlot {
+pub(super) struct OperationSlot {
     generation: u32,
-    pub(crate) phase: OperationPhase,
+    pub(super) call: CallId,
+    pub(super) phase: OperationPhase,
     /// The server that owes an answer under this slot's wire id.
-    pub(crate) wire: Option<ServerId>,
-    pub(crate) op: Op,
-    pub(crate) table: TableId,
-    pub(crate) hash: KeyHash,
+    pub(super) owed_by: Option<ServerId>,
+    pub(super) op: Op,
+    pub(super) table: TableId,
+    pub(super) hash: KeyHash,
     /// Where a scan goes on.
-    pub(crate) scan: Option<Box<ScanPosition>>,
-    pub(crate) rpc: RpcId,
+    pub(super) scan: Option<Box<ScanPosition>>,
+    pub(super) rpc: RpcId,
     /// The lease of the first send, which retries reuse. `NONE` before the first send.
-    pub(crate) lease: ClientLease,
+    pub(super) lease: ClientLease,
     /// An answer was lost, so the operation may have been applied.
-    pub(crate) uncertain: bool,
-    pub(crate) deadline: Micros,
+    pub(super) uncertain: bool,
+    pub(super) deadline: Micros,
     /// The number of retries, for the backoff.
-    pub(crate) attempts: u32,
+    pub(super) attempts: u32,
     /// The last server that answered `WrongServer`.
-    pub(crate) refused_by: Option<ServerId>,
+    pub(super) refused_by: Option<ServerId>,
     /// The item, encoded.
-    pub(crate) item: Vec<u8>,
+    pub(super) item: Vec<u8>,
     result: Option<Result<Outcome, Error>>,
 }
 
 /// The slab.
 #[derive(Debug, Default)]
-pub(crate) struct Slots {
+pub(super) struct Slots {
     slots: Vec<OperationSlot>,
     free: Vec<u32>,
     bytes: usize,
@@ -120,19 +122,20 @@ pub(crate) struct Slots {
 
 impl Slots {
     /// Operations whose slot is taken.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
     /// The bytes of all encoded items.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Begins an operation. There must be room: [`Slots::len`] below [`MAX_PENDING`].
     #[inline]
-    pub(crate) fn begin(
+    pub(super) fn begin(
         &mut self,
+        call: CallId,
         item: &Item<'_>,
         hash: KeyHash,
         deadline: Micros,
@@ -140,7 +143,8 @@ impl Slots {
     ) -> OpId {
         let index = self.free.pop().unwrap_or_else(|| self.grow());
         let slot = &mut self.slots[index as usize];
-        debug_assert!(slot.phase == OperationPhase::Free && slot.wire.is_none());
+        debug_assert!(slot.phase == OperationPhase::Free && slot.owed_by.is_none());
+        slot.call = call;
         slot.op = item.op;
         slot.table = item.table;
         slot.hash = hash;
@@ -170,8 +174,9 @@ impl Slots {
         assert!(index < MAX_PENDING, "room was looked for before");
         self.slots.push(OperationSlot {
             generation: 0,
+            call: CallId::default(),
             phase: OperationPhase::Free,
-            wire: None,
+            owed_by: None,
             op: Op::Read,
             table: TableId(0),
             hash: KeyHash(0),
@@ -190,14 +195,14 @@ impl Slots {
 
     /// The slot of an operation that was not taken yet.
     #[inline]
-    pub(crate) fn get(&self, op: OpId) -> Option<&OperationSlot> {
+    pub(super) fn get(&self, op: OpId) -> Option<&OperationSlot> {
         let slot = self.slots.get(op.index() as usize)?;
         (OpId::data(op.index(), slot.generation) == op && slot.phase != OperationPhase::Free)
             .then_some(slot)
     }
 
     #[inline]
-    pub(crate) fn get_mut(&mut self, op: OpId) -> Option<&mut OperationSlot> {
+    pub(super) fn get_mut(&mut self, op: OpId) -> Option<&mut OperationSlot> {
         let slot = self.slots.get_mut(op.index() as usize)?;
         (OpId::data(op.index(), slot.generation) == op && slot.phase != OperationPhase::Free)
             .then_some(slot)
@@ -205,15 +210,15 @@ impl Slots {
 
     /// The operation for which `server` owes an answer under this wire id.
     #[inline]
-    pub(crate) fn owed(&self, server: ServerId, id: u32) -> Option<OpId> {
+    pub(super) fn owed(&self, server: ServerId, id: u32) -> Option<OpId> {
         let index = id & 0xffff;
         let slot = self.slots.get(index as usize)?;
-        (wire_id(index, slot.generation) == id && slot.wire == Some(server))
+        (wire_id(index, slot.generation) == id && slot.owed_by == Some(server))
             .then(|| OpId::data(index, slot.generation))
     }
 
     /// Rehashes the keys of operations that began before the hash seed was known.
-    pub(crate) fn hash_again(&mut self, hasher: &KeyHasher) {
+    pub(super) fn hash_again(&mut self, hasher: &KeyHasher) {
         for slot in self.slots.iter_mut().filter(|slot| slot.op != Op::Scan) {
             if let Ok(item) = Item::read(&mut Reader(&slot.item)) {
                 slot.hash = hasher.hash(item.table, item.key);
@@ -222,7 +227,7 @@ impl Slots {
     }
 
     /// Narrows a scan's request to the remaining hashes that its server owns.
-    pub(crate) fn fit_scan(&mut self, op: OpId, routes: &Routes) {
+    pub(super) fn fit_scan(&mut self, op: OpId, routes: &Routes) {
         let slot = &mut self.slots[op.index() as usize];
         let Some(position) = &mut slot.scan else {
             return;
@@ -243,24 +248,24 @@ impl Slots {
     }
 
     /// The operation in slot `index`, whatever its phase.
-    pub(crate) fn at(&self, index: usize) -> (OpId, &OperationSlot) {
+    pub(super) fn at(&self, index: usize) -> (OpId, &OperationSlot) {
         let slot = &self.slots[index];
         (OpId::data(index as u32, slot.generation), slot)
     }
 
     /// Frees the large buffers that no operation uses.
-    pub(crate) fn trim(&mut self) {
+    pub(super) fn trim(&mut self) {
         self.spare.clear();
     }
 
     /// Slots ever used.
-    pub(crate) fn high_water(&self) -> usize {
+    pub(super) fn high_water(&self) -> usize {
         self.slots.len()
     }
 
     /// Gives the operation its result.
     #[inline]
-    pub(crate) fn finish(&mut self, op: OpId, result: Result<Outcome, Error>) {
+    pub(super) fn finish(&mut self, op: OpId, result: Result<Outcome, Error>) {
         if let Some(slot) = self.get_mut(op) {
             slot.phase = OperationPhase::Done;
             slot.result = Some(result);
@@ -271,7 +276,7 @@ impl Slots {
 
     /// Hands the result out, once.
     #[inline]
-    pub(crate) fn take(&mut self, op: OpId) -> Option<Result<Outcome, Error>> {
+    pub(super) fn take(&mut self, op: OpId) -> Option<Result<Outcome, Error>> {
         let slot = self.get_mut(op)?;
         if slot.phase != OperationPhase::Done {
             return None;
@@ -282,7 +287,7 @@ impl Slots {
     }
 
     /// Discards the result, and frees the slot unless an answer is still owed.
-    pub(crate) fn abandon(&mut self, op: OpId) {
+    pub(super) fn abandon(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
             slot.phase = OperationPhase::Abandoned;
             slot.result = None;
@@ -292,9 +297,9 @@ impl Slots {
 
     /// The server's answer came, or never will.
     #[inline]
-    pub(crate) fn clear_wire(&mut self, op: OpId) {
+    pub(super) fn clear_owed(&mut self, op: OpId) {
         if let Some(slot) = self.get_mut(op) {
-            slot.wire = None;
+            slot.owed_by = None;
             if slot.phase == OperationPhase::Abandoned {
                 self.release(op);
             }
@@ -305,7 +310,7 @@ impl Slots {
     #[inline]
     fn release(&mut self, op: OpId) {
         let slot = &mut self.slots[op.index() as usize];
-        if slot.wire.is_some() {
+        if slot.owed_by.is_some() {
             return;
         }
         slot.scan = None;
@@ -329,7 +334,7 @@ impl Slots {
 
 impl Awaited {
     /// Whether the answer to the refresh of this number ends the wait.
-    pub(crate) fn has_map(self, number: u64) -> bool {
+    pub(super) fn has_map(self, number: u64) -> bool {
         match self {
             Self::AnyMap => true,
             Self::Map(awaited) | Self::ClusterVersion(awaited) => awaited <= number,
@@ -339,8 +344,14 @@ impl Awaited {
 }
 
 impl OperationSlot {
+    /// Reads the answer to a scan.
+    pub(super) fn read_page(&self, hasher: &KeyHasher, page: &[u8]) -> Result<Page, &'static str> {
+        let position = self.scan.as_ref().ok_or("a page that no scan asked for")?;
+        position.read_page(hasher, self.table, page)
+    }
+
     /// The planted fault of another rpc id for the same operation.
-    pub(crate) fn call_anew(&mut self, rpc: RpcId) {
+    pub(super) fn replace_rpc(&mut self, rpc: RpcId) {
         self.rpc = rpc;
         self.item[ITEM_HEADER_LEN..ITEM_HEADER_LEN + 8].copy_from_slice(&rpc.0.to_le_bytes());
     }
@@ -372,7 +383,7 @@ mod tests {
             value,
             attributes: ramkeep_wire::data::Attributes::NONE,
         };
-        slots.begin(&item, KeyHash(0), Micros(0), None)
+        slots.begin(CallId::default(), &item, KeyHash(0), Micros(0), None)
     }
 
     fn wire_id_of(slots: &Slots, op: OpId) -> u32 {
@@ -398,13 +409,13 @@ mod tests {
     fn a_slot_is_not_reused_while_an_answer_is_owed() {
         let mut slots = Slots::default();
         let first = begin(&mut slots);
-        slots.get_mut(first).unwrap().wire = Some(ServerId(1));
+        slots.get_mut(first).unwrap().owed_by = Some(ServerId(1));
         let id = wire_id_of(&slots, first);
         slots.abandon(first);
         assert_ne!(begin(&mut slots).slot(), first.slot());
         assert_eq!(slots.owed(ServerId(2), id), None, "another server's");
         assert_eq!(slots.owed(ServerId(1), id), Some(first));
-        slots.clear_wire(first);
+        slots.clear_owed(first);
         assert_eq!(slots.owed(ServerId(1), id), None);
         assert_eq!(begin(&mut slots).slot(), first.slot());
     }

@@ -2,39 +2,40 @@
 
 use ramkeep_wire::Micros;
 
-use super::Core;
-use super::links::ServerLink;
+use super::ClientSession;
 use super::map::Route;
+use super::servers::KnownServer;
 use super::slots::{Awaited, OperationPhase, OperationSlot};
 use crate::error::Error;
 
-impl Core {
+impl<L: Clone> ClientSession<L> {
     /// Handles the deadlines, waits and renewals that are due.
-    pub(crate) fn handle_tick(&mut self, now: Micros) {
+    pub fn handle_tick(&mut self, now: Micros) {
         if self.cut_off.is_some() {
-            self.control.conversation.stop_waiting();
+            self.conversation.stop_waiting();
         }
         if now >= self.wake_bound {
             self.sweep(now);
         }
         let up: Vec<_> = (self.servers.iter_mut())
-            .filter_map(|(server, link)| link.tick(now).then_some(*server))
+            .filter_map(|(server, known)| known.tick(now).then_some(*server))
             .collect();
         for server in up {
             self.list(server);
         }
-        if self.servers.values_mut().any(|link| link.is_silent(now)) {
-            self.control.refresh();
+        if self.servers.values_mut().any(|known| known.is_silent(now)) {
+            self.ask_for_map();
         }
-        self.control.conversation.handle_tick(now);
-        self.drain_control(now);
+        self.conversation.handle_tick(now);
+        self.drain_conversation(now);
         if let Some(request) = self.lease.due(now) {
-            self.control.ask_lease(request);
+            self.ask_about_lease(request);
         }
+        self.end_event();
     }
 
     /// Fails the operations past their deadline, and retries those whose wait is over.
-    pub(super) fn sweep(&mut self, now: Micros) {
+    fn sweep(&mut self, now: Micros) {
         self.wake_bound = Micros::NEVER;
         self.slots.trim();
         for index in 0..self.slots.high_water() {
@@ -62,16 +63,19 @@ impl Core {
         }
     }
 
-    /// Makes the next tick sweep, and asks for one.
-    pub(super) fn sweep_soon(&mut self) {
-        (self.wake_bound, self.attention) = (Micros(0), true);
+    /// If no coordinator will answer, asks for a tick that fails what waits for one.
+    #[inline]
+    pub(super) fn sweep_if_cut_off(&mut self) {
+        if self.cut_off.is_some() {
+            (self.wake_bound, self.attention) = (Micros(0), true);
+        }
     }
 
     /// Whether only an answer of a coordinator can help an operation on.
     fn needs_coordinator(&self, slot: &OperationSlot) -> bool {
         match slot.phase {
             OperationPhase::Queued(server) => {
-                (self.servers.get(&server)).is_none_or(|link| link.trouble.is_some())
+                (self.servers.get(&server)).is_none_or(|known| known.last_error.is_some())
             }
             OperationPhase::Waiting { awaited, .. } => awaited != Awaited::Time,
             _ => false,
@@ -79,7 +83,7 @@ impl Core {
     }
 
     /// Why an operation could not be finished in time.
-    pub(super) fn expiry(&self, slot: &OperationSlot) -> Error {
+    fn expiry(&self, slot: &OperationSlot) -> Error {
         if slot.op.mutates() && (slot.uncertain || slot.phase == OperationPhase::Sent) {
             return Error::Timeout {
                 maybe_applied: true,
@@ -92,17 +96,17 @@ impl Core {
         {
             return error.clone();
         }
-        let trouble = match slot.phase {
+        let last_error = match slot.phase {
             OperationPhase::Sent => None,
             OperationPhase::Queued(server) => (self.servers.get(&server))
-                .and_then(|link| link.trouble.as_ref())
+                .and_then(|known| known.last_error.as_ref())
                 .map(|reason| format!("server {server}: {reason}")),
             _ => match self.routes.route(slot.table, slot.hash) {
                 Route::NotServed => Some(self.routes.why_not_served(slot.table, slot.hash)),
-                _ => self.control.conversation.trouble().map(str::to_owned),
+                _ => self.last_error().map(str::to_owned),
             },
         };
-        match trouble {
+        match last_error {
             Some(reason) => Error::Unavailable { reason },
             None => Error::Timeout {
                 maybe_applied: false,
@@ -110,15 +114,16 @@ impl Core {
         }
     }
 
-    /// When [`Core::handle_tick`] is to be called at the latest.
+    /// When [`ClientSession::handle_tick`] is to be called at the latest.
     #[must_use]
-    pub(crate) fn next_timeout(&self) -> Option<Micros> {
-        let links = self.servers.values().filter_map(ServerLink::next_timeout);
+    pub fn next_timeout(&self) -> Option<Micros> {
+        let servers = self.servers.values().filter_map(KnownServer::next_timeout);
         let slots = (self.wake_bound != Micros::NEVER).then_some(self.wake_bound);
-        links
+        servers
             .chain(slots)
-            .chain(self.control.conversation.next_timeout())
+            .chain(self.conversation.next_timeout())
             .chain(self.lease.next_timeout())
+            .chain(self.room_until)
             .min()
     }
 }

@@ -12,10 +12,9 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use super::queue::Ticket;
 use super::shard::{Lane, LaneGuard, LaneState};
 use super::turn::Turn;
-use crate::core::Room;
 use crate::error::Error;
 use crate::operations::AnyOperation;
-use crate::session::{CallId, LATE, NotStarted, OpId};
+use crate::session::{CallId, LATE, NotStarted, OpId, Room};
 use crate::types::Outcome;
 
 /// Operations of one call that are under way at once.
@@ -325,9 +324,9 @@ pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Re
             state.sleep(&mut yields, cx.waker());
             return released(state, Poll::Pending);
         }
-        let trouble = state.session.trouble().map(str::to_owned);
+        let last_error = state.session.last_error().map(str::to_owned);
         Poll::Ready(Err(
-            trouble.map_or(LATE, |reason| Error::Unavailable { reason })
+            last_error.map_or(LATE, |reason| Error::Unavailable { reason })
         ))
     })
     .await

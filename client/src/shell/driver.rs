@@ -140,7 +140,7 @@ impl DriverState {
         if !drives(&state, *place) {
             return None;
         }
-        let wishes: Vec<_> = std::iter::from_fn(|| state.session.poll_connect()).collect();
+        let requests: Vec<_> = std::iter::from_fn(|| state.session.poll_connect()).collect();
         let timeout = state.session.next_timeout().unwrap_or(Micros::NEVER);
         let round = state.round.map_or(Micros::NEVER, |round| round.until);
         // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
@@ -156,8 +156,8 @@ impl DriverState {
             }
             wake_after_timers(cx.waker());
         }
-        for wish in wishes {
-            tokio::spawn(connect(lane.clone(), wish));
+        for request in requests {
+            tokio::spawn(connect(lane.clone(), request));
         }
         Some(alarm)
     }
@@ -231,11 +231,11 @@ fn receive_ready(
 }
 
 /// Opens a connection to the first of a target's addresses that answers.
-async fn connect(lane: Arc<Lane>, wish: Connect) {
-    let party = wish.party();
-    let mut reason = "it has no address".to_owned();
+async fn connect(lane: Arc<Lane>, request: Connect) {
+    let party = request.party();
+    let mut reason = "the client knows no address of this process".to_owned();
     let mut failure: Option<ConnectError> = None;
-    for address in &wish.addresses {
+    for address in &request.addresses {
         let address: Address = match address.parse() {
             Ok(address) => address,
             Err(error) => {
@@ -248,7 +248,7 @@ async fn connect(lane: Arc<Lane>, wish: Connect) {
                 let mut state = lane.lock();
                 let cluster = link.cluster();
                 let session = &mut state.session;
-                session.connected(wish.target, wish.number, link, cluster);
+                session.connected(request.target, request.number, link, cluster);
                 state.wake_driver();
                 return Lane::release(state);
             }
@@ -259,10 +259,10 @@ async fn connect(lane: Arc<Lane>, wish: Connect) {
         }
     }
     let (now, mut state) = (clock::now(), lane.lock());
-    let (target, number) = (wish.target, wish.number);
+    let (target, number) = (request.target, request.number);
     let session = &mut state.session;
     if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
-        session.core.handle_other_cluster(target, cluster);
+        session.met_other_cluster(target, cluster);
     }
     match failure.is_some_and(|error| error.is_final()) {
         true => session.refused(now, target, number, &reason),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-use crate::core::Room;
+use crate::session::Room;
 
 /// Reservations end when the queue has not moved for this long, and nothing is under way.
 const CHECK_EVERY: Duration = Duration::from_millis(5);

@@ -147,7 +147,7 @@ impl LaneState {
 
     /// Wakes the first callers in the queue for which there is room.
     pub(super) fn admit(&mut self) {
-        let free = self.session.core.free_room();
+        let free = self.session.free_room();
         self.queue.admit(free, |waker| self.session.wake(waker));
         if let Some(at) = self.queue.next_timeout() {
             self.wake_driver_by(at);
@@ -164,7 +164,7 @@ impl LaneState {
             && queue.check(now, session.waiting() == 0, |waker| session.wake(waker))
             && !queue.is_empty()
         {
-            session.core.set_results_aside();
+            session.set_results_aside();
         }
     }
 
@@ -213,7 +213,7 @@ impl Lane {
         self.state.lock()
     }
 
-    /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the core has work for
+    /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the session has work for
     /// it.
     #[inline]
     pub(super) fn release(mut state: LaneGuard<'_>) {
@@ -268,9 +268,9 @@ impl Lane {
     pub(crate) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
-        let farewell = state.session.farewell();
+        let close_request = state.session.close_request();
         drop(state);
-        if let Some((link, bytes)) = farewell {
+        if let Some((link, bytes)) = close_request {
             // If the message is lost, the lease expires.
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }
@@ -297,7 +297,7 @@ impl Lane {
                 link.send(|out| {
                     let session = &mut self.lock().session;
                     // Another thread may have replaced the connection meanwhile.
-                    if session.connections().any(|(_, up)| up.number == number) {
+                    if session.is_up(target, number) {
                         session.fill(now, target, out, MAX_BATCH_BYTES);
                     }
                 })
@@ -310,7 +310,7 @@ impl Lane {
                 }
             }
         }
-        if state.session.has_wishes() {
+        if state.session.has_connect_requests() {
             state.wake_driver();
         }
     }

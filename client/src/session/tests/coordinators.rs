@@ -22,7 +22,7 @@ fn lease_answer(lease: ClientLease) -> Answer {
 /// Obtains the client lease, and discards the other requests sent meanwhile.
 fn hold_lease(bench: &mut Bench, lease: ClientLease) {
     if bench.session.client() == ClientId(0) {
-        bench.session.core.lease_mut().want_soon();
+        bench.session.lease.want_soon();
     }
     let is_open = |ask: &(_, _, Request)| matches!(ask.2, Request::OpenClientLease { .. });
     let mut asked = bench.asked();
@@ -58,14 +58,14 @@ fn one_coordinator_that_refuses_for_good_keeps_nobody_out() {
     let mut session = ClientSession::<u64>::new(Identity::new(None), peers, [1; 16]);
     let mut now = Micros(1);
     let mut next = |session: &mut ClientSession<u64>| {
-        let wish = (0..10_000).find_map(|_| {
+        let request = (0..10_000).find_map(|_| {
             now = now + Duration::from_millis(1);
             session.handle_tick(now);
             assert!(session.next_send(now).is_none(), "nobody is there");
             session.poll_connect()
         });
-        let wish = wish.expect("somebody is asked");
-        (now, wish.target, wish.number)
+        let request = request.expect("somebody is asked");
+        (now, request.target, request.number)
     };
     for told in [Ok(false), Err(())] {
         let (now, target, number) = next(&mut session);
@@ -200,12 +200,12 @@ fn a_lease_that_is_not_renewed_for_a_moment_is_not_lost() {
 
 #[test]
 fn the_lease_is_given_back_at_the_end() {
-    assert_eq!(Bench::unleased().session.farewell(), None);
+    assert_eq!(Bench::unleased().session.close_request(), None);
     let request = Request::CloseClientLease { lease: LEASE };
-    let (link, bytes) = leased(1).session.farewell().unwrap();
+    let (link, bytes) = leased(1).session.close_request().unwrap();
     assert_eq!(link, Target::Coordinator(0));
-    let (farewell, _) = envelope::parse(&bytes).unwrap().unwrap();
-    assert_eq!(postcards::decode(farewell.payload), Ok(request));
+    let (closing, _) = envelope::parse(&bytes).unwrap().unwrap();
+    assert_eq!(postcards::decode(closing.payload), Ok(request));
 }
 
 #[test]

@@ -70,7 +70,7 @@ struct Bench {
     links: BTreeMap<Target, u64>,
     /// Targets that accept no connections, and the pending attempts to connect to them.
     held: BTreeSet<Target>,
-    wishes: Vec<Connect>,
+    held_requests: Vec<Connect>,
 }
 
 impl Bench {
@@ -89,7 +89,7 @@ impl Bench {
             calls: BTreeMap::new(),
             links: BTreeMap::new(),
             held: BTreeSet::new(),
-            wishes: Vec::new(),
+            held_requests: Vec::new(),
         };
         bench.drain();
         bench
@@ -110,15 +110,13 @@ impl Bench {
     /// The same, with a client lease.
     fn new() -> Self {
         let mut bench = Self::unleased();
-        let lease = bench.session.core.lease_mut();
-        lease.opened(bench.now, LEASE, 600_000_000);
+        bench.session.lease.opened(bench.now, LEASE, 600_000_000);
         bench
     }
 
     /// Connects as if there were something to send.
     fn try_connection(&mut self, target: Target) {
-        self.session.core.handle_connecting(self.now, target);
-        self.session.connections.wish(target);
+        self.session.request_connection(self.now, target);
     }
 
     /// No connections are made to this target from now on.
@@ -129,16 +127,22 @@ impl Bench {
     /// Completes the pending connection.
     fn let_through(&mut self, target: Target) {
         self.held.remove(&target);
-        let wishes = std::mem::take(&mut self.wishes);
-        let wish = wishes.into_iter().rfind(|wish| wish.target == target);
-        self.connect(&wish.expect("it is wished for"));
+        let held_requests = std::mem::take(&mut self.held_requests);
+        let request = held_requests
+            .into_iter()
+            .rfind(|request| request.target == target);
+        self.connect(&request.expect("a connection was requested"));
     }
 
-    fn connect(&mut self, wish: &Connect) {
-        assert_eq!(wish.addresses.len(), 1);
-        self.session
-            .connected(wish.target, wish.number, wish.target, ClusterId([1; 16]));
-        self.links.insert(wish.target, wish.number);
+    fn connect(&mut self, request: &Connect) {
+        assert_eq!(request.addresses.len(), 1);
+        self.session.connected(
+            request.target,
+            request.number,
+            request.target,
+            ClusterId([1; 16]),
+        );
+        self.links.insert(request.target, request.number);
     }
 
     fn drain(&mut self) {
@@ -148,16 +152,16 @@ impl Bench {
                 self.closed.push(target);
             }
             self.take_results();
-            while let Some(wish) = self.session.poll_connect() {
-                if self.held.contains(&wish.target) {
-                    self.wishes.push(wish);
+            while let Some(request) = self.session.poll_connect() {
+                if self.held.contains(&request.target) {
+                    self.held_requests.push(request);
                 } else {
-                    self.connect(&wish);
+                    self.connect(&request);
                 }
             }
             match self.session.next_send(self.now) {
                 Some((target, connection)) => self.send(target, connection.number),
-                None if !self.session.has_wishes() => return,
+                None if !self.session.has_connect_requests() => return,
                 None => {}
             }
         }
@@ -314,15 +318,15 @@ impl Bench {
     fn break_link(&mut self, target: Target) {
         if !self.links.contains_key(&target) {
             self.try_connection(target);
-            let wish = self.session.poll_connect().expect("just wished for");
-            self.links.insert(target, wish.number);
+            let request = self.session.poll_connect().expect("it was just requested");
+            self.links.insert(target, request.number);
         }
         let number = self.links.remove(&target).expect("it was looked for");
         self.session.lost(self.now, target, number, "broken");
         self.drain();
     }
 
-    /// Lets time pass, with a tick whenever the core wants one.
+    /// Lets time pass, with a tick whenever the session wants one.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         loop {

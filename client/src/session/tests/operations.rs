@@ -234,7 +234,7 @@ fn an_operation_is_not_sent_after_its_deadline() {
 
 #[cfg(feature = "shell")]
 #[test]
-fn a_client_that_reconnects_sends_again_and_reports_no_trouble() {
+fn a_client_that_reconnects_sends_again_and_reports_no_error() {
     let mut bench = Bench::new();
     let op = bench.start(read(&key(false, 0)));
     bench.session.refresh_map();
@@ -244,7 +244,7 @@ fn a_client_that_reconnects_sends_again_and_reports_no_trouble() {
     bench.drain();
     assert_eq!((bench.sent().len(), bench.asked().len()), (1, 1));
     assert_eq!(bench.result(op), None);
-    assert_eq!(bench.session.trouble(), None);
+    assert_eq!(bench.session.last_error(), None);
 }
 
 #[test]
