@@ -10,7 +10,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
 
 use super::queue::Ticket;
-use super::shard::{Lane, LaneGuard, LaneState};
+use super::shard::{Shard, ShardGuard, ShardState};
 use super::turn::Turn;
 use crate::error::Error;
 use crate::operations::AnyOperation;
@@ -28,7 +28,7 @@ type OpResult = Result<Outcome, Error>;
 #[derive(Default)]
 struct Admission {
     ticket: Option<Ticket>,
-    /// See [`LaneState::yields_to_driver`].
+    /// See [`ShardState::yields_to_driver`].
     yields: u32,
 }
 
@@ -37,11 +37,11 @@ impl Admission {
     #[inline]
     fn poll<T>(
         &mut self,
-        state: &mut LaneState,
+        state: &mut ShardState,
         (now, deadline): (Micros, Micros),
         cx: &Context<'_>,
         need: impl Fn() -> Room,
-        mut begin: impl FnMut(&mut LaneState) -> Option<T>,
+        mut begin: impl FnMut(&mut ShardState) -> Option<T>,
     ) -> Poll<T> {
         let mut is_due = self.ticket.is_none() && state.queue.is_empty();
         loop {
@@ -69,23 +69,23 @@ impl Admission {
 
     /// Gives up the place in the queue.
     #[inline]
-    fn cancel(&self, lane: &Lane) {
+    fn cancel(&self, shard: &Shard) {
         if let Some(ticket) = self.ticket {
-            let mut state = lane.lock();
+            let mut state = shard.lock();
             state.queue.leave(ticket);
-            Lane::release(state);
+            Shard::release(state);
         }
     }
 }
 
 /// What a call with one operation does.
 #[derive(Clone, Copy)]
-enum Work<'a> {
+enum CallSubject<'a> {
     Data(AnyOperation<'a>),
     Control(&'a Request),
 }
 
-impl Work<'_> {
+impl CallSubject<'_> {
     fn need(self) -> Room {
         match self {
             Self::Data(operation) => Room::of(operation),
@@ -97,7 +97,7 @@ impl Work<'_> {
     #[inline]
     fn begin(
         self,
-        state: &mut LaneState,
+        state: &mut ShardState,
         now: Micros,
         deadline: Micros,
     ) -> Option<Result<(OpId, Turn), Error>> {
@@ -120,9 +120,9 @@ impl Work<'_> {
 }
 
 /// A call with one operation under way; given up when dropped.
-struct One<'a> {
-    lane: &'a Lane,
-    work: Work<'a>,
+struct SingleCall<'a> {
+    shard: &'a Shard,
+    subject: CallSubject<'a>,
     time: Duration,
     /// Set by the first poll.
     deadline: Option<Micros>,
@@ -130,36 +130,36 @@ struct One<'a> {
     running: Option<(OpId, Turn)>,
 }
 
-impl Drop for One<'_> {
+impl Drop for SingleCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.admission.cancel(self.lane);
+        self.admission.cancel(self.shard);
         if let Some((op, turn)) = self.running {
-            cancel(self.lane, turn.call, [op]);
+            cancel(self.shard, turn.call, [op]);
         }
     }
 }
 
-fn cancel(lane: &Lane, call: CallId, operations: impl IntoIterator<Item = OpId>) {
-    let mut state = lane.lock();
+fn cancel(shard: &Shard, call: CallId, operations: impl IntoIterator<Item = OpId>) {
+    let mut state = shard.lock();
     for op in operations {
         state.session.cancel(op);
     }
     state.session.close(call);
-    Lane::release(state);
+    Shard::release(state);
 }
 
 /// Releases the lock, and passes `polled` on.
-fn released<T>(state: LaneGuard<'_>, polled: Poll<T>) -> Poll<T> {
-    Lane::release(state);
+fn released<T>(state: ShardGuard<'_>, polled: Poll<T>) -> Poll<T> {
+    Shard::release(state);
     polled
 }
 
-impl<'a> One<'a> {
-    fn new(lane: &'a Lane, work: Work<'a>, time: Duration) -> Self {
+impl<'a> SingleCall<'a> {
+    fn new(shard: &'a Shard, subject: CallSubject<'a>, time: Duration) -> Self {
         Self {
-            lane,
-            work,
+            shard,
+            subject,
             time,
             deadline: None,
             admission: Admission::default(),
@@ -168,24 +168,24 @@ impl<'a> One<'a> {
     }
 }
 
-impl Future for One<'_> {
+impl Future for SingleCall<'_> {
     type Output = OpResult;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OpResult> {
         let this = &mut *self;
         let begun = this.running.is_none().then(clock::now);
-        let mut state = this.lane.lock();
+        let mut state = this.shard.lock();
         if let Some(now) = begun {
-            let (work, deadline) = (this.work, *this.deadline.get_or_insert(now + this.time));
-            let begin = |state: &mut LaneState| work.begin(state, now, deadline);
-            match (this.admission).poll(&mut state, (now, deadline), cx, || work.need(), begin) {
+            let (subject, deadline) = (this.subject, *this.deadline.get_or_insert(now + this.time));
+            let begin = |state: &mut ShardState| subject.begin(state, now, deadline);
+            match (this.admission).poll(&mut state, (now, deadline), cx, || subject.need(), begin) {
                 Poll::Ready(Ok(running)) => this.running = Some(running),
                 Poll::Ready(Err(error)) => return released(state, Poll::Ready(Err(error))),
                 Poll::Pending => return released(state, Poll::Pending),
             }
         }
         let (op, turn) = this.running.as_mut().expect("the call has begun");
-        let mut state = ready!(this.lane.poll_call(state, turn, begun, cx));
+        let mut state = ready!(this.shard.poll_call(state, turn, begun, cx));
         let result = state.session.take(*op);
         state.session.close(turn.call);
         this.running = None;
@@ -193,26 +193,26 @@ impl Future for One<'_> {
     }
 }
 
-/// One operation.
-pub(crate) fn one<'a>(
-    lane: &'a Lane,
+/// Runs one operation.
+pub(crate) fn run_single<'a>(
+    shard: &'a Shard,
     operation: AnyOperation<'a>,
     time: Duration,
 ) -> impl Future<Output = OpResult> {
-    One::new(lane, Work::Data(operation), time)
+    SingleCall::new(shard, CallSubject::Data(operation), time)
 }
 
-/// One request to the coordinator.
-pub(crate) async fn ask(lane: &Lane, request: Request, time: Duration) -> Result<Answer, Error> {
-    match One::new(lane, Work::Control(&request), time).await? {
+/// Runs one request to the coordinators.
+pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Result<Answer, Error> {
+    match SingleCall::new(shard, CallSubject::Control(&request), time).await? {
         Outcome::Answer(answer) => Ok(*answer),
         other => Err(Error::Protocol(format!("{other:?} is no answer"))),
     }
 }
 
-/// Many operations, a window of them at a time; given up when dropped.
-struct Many<'a> {
-    lane: &'a Lane,
+/// A call with many operations, a window of them at a time; given up when dropped.
+struct BatchCall<'a> {
+    shard: &'a Shard,
     deadline: Micros,
     admission: Admission,
     running: Option<Turn>,
@@ -220,11 +220,11 @@ struct Many<'a> {
     begun: Vec<Result<OpId, Error>>,
 }
 
-impl Drop for Many<'_> {
+impl Drop for BatchCall<'_> {
     fn drop(&mut self) {
-        self.admission.cancel(self.lane);
+        self.admission.cancel(self.shard);
         if let Some(turn) = self.running {
-            cancel(self.lane, turn.call, self.begun.drain(..).flatten());
+            cancel(self.shard, turn.call, self.begun.drain(..).flatten());
         }
     }
 }
@@ -241,7 +241,7 @@ fn window<'o>(
     })
 }
 
-impl Many<'_> {
+impl BatchCall<'_> {
     /// Begins the next window of `rest`, waits for it, and hands its results to `take`.
     fn poll_window<'o>(
         &mut self,
@@ -249,12 +249,12 @@ impl Many<'_> {
         mut take: impl FnMut(OpResult),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let mut state = self.lane.lock();
+        let mut state = self.shard.lock();
         let mut begun_at = None;
         if self.running.is_none() {
             let (now, deadline, begun) = (clock::now(), self.deadline, &mut self.begun);
             let need = || (window(rest.clone()).map(Room::of)).fold(Room::NONE, Room::plus);
-            let begin = |state: &mut LaneState| {
+            let begin = |state: &mut ShardState| {
                 let call = state.session.open(false);
                 (state.session).begin_many_any(now, call, window(rest.clone()), deadline, begun);
                 if begun.is_empty() {
@@ -271,7 +271,7 @@ impl Many<'_> {
             begun_at = Some(clock::now());
         }
         let turn = self.running.as_mut().expect("the window has begun");
-        let mut state = ready!(self.lane.poll_call(state, turn, begun_at, cx));
+        let mut state = ready!(self.shard.poll_call(state, turn, begun_at, cx));
         for begun in self.begun.drain(..) {
             take(begun.and_then(|op| state.session.take(op)));
         }
@@ -281,16 +281,16 @@ impl Many<'_> {
     }
 }
 
-/// Many operations. The results are in the order of the operations, each as `convert` gives it.
-pub(crate) async fn many<'o, O: Into<AnyOperation<'o>>, T>(
-    lane: &Lane,
+/// Runs many operations. The results are in the order of the operations, each as `convert` gives it.
+pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
+    shard: &Shard,
     count: usize,
     operation: impl Fn(usize) -> O,
     convert: impl Fn(OpResult) -> Result<T, Error>,
     time: Duration,
 ) -> Vec<Result<T, Error>> {
-    let mut many = Many {
-        lane,
+    let mut batch = BatchCall {
+        shard,
         deadline: clock::now() + time,
         admission: Admission::default(),
         running: None,
@@ -298,11 +298,11 @@ pub(crate) async fn many<'o, O: Into<AnyOperation<'o>>, T>(
     };
     let operation = |index| operation(index).into();
     let mut results = Vec::with_capacity(count);
-    while results.len() < count && clock::now() < many.deadline {
+    while results.len() < count && clock::now() < batch.deadline {
         let rest = results.len()..count;
         poll_fn(|cx| {
             let take = |result| results.push(convert(result));
-            many.poll_window(&rest.clone().map(&operation), take, cx)
+            batch.poll_window(&rest.clone().map(&operation), take, cx)
         })
         .await;
     }
@@ -311,10 +311,10 @@ pub(crate) async fn many<'o, O: Into<AnyOperation<'o>>, T>(
 }
 
 /// Waits until the refresh of this number was answered.
-pub(crate) async fn wait_for_map(lane: &Lane, number: u64, time: Duration) -> Result<(), Error> {
+pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
     let (deadline, mut yields) = (clock::now() + time, 0);
     poll_fn(|cx| {
-        let mut state = lane.lock();
+        let mut state = shard.lock();
         if state.session.has_map(number)? {
             return Poll::Ready(Ok(()));
         }

@@ -14,7 +14,7 @@ use super::table::Table;
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
 use crate::session::ClientSession;
-use crate::shell::{ClientState, Lane, ask, drive, environment, wait_for_map};
+use crate::shell::{Shard, Shards, ask, drive, environment, wait_for_map};
 
 /// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
 ///
@@ -24,14 +24,14 @@ use crate::shell::{ClientState, Lane, ask, drive, environment, wait_for_map};
 /// work, unless it has no turn for it in two seconds.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<ClientState>,
+    pub(crate) shards: Arc<Shards>,
     deadline: Duration,
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Client")
-            .field("connections_per_server", &self.shared.lanes.len())
+            .field("connections_per_server", &self.shards.all.len())
             .field("deadline", &self.deadline)
             .finish_non_exhaustive()
     }
@@ -198,23 +198,23 @@ impl Builder {
             None => Error::KeyFile(error.to_string()),
         })?
         .with_transport(self.transport);
-        let mut lanes = Vec::with_capacity(self.connections);
+        let mut shards = Vec::with_capacity(self.connections);
         for _ in 0..self.connections {
             let mut nonce = [0; 16];
             getrandom::fill(&mut nonce).map_err(|error| unavailable(error.to_string()))?;
             let session = ClientSession::new(identity.clone(), coordinators.clone(), nonce);
-            let lane = Lane::new(session, identity.clone(), self.poll_mode);
-            lanes.push(Arc::new(lane));
+            let shard = Shard::new(session, identity.clone(), self.poll_mode);
+            shards.push(Arc::new(shard));
         }
-        let shared = Arc::new(ClientState::new(lanes));
-        for lane in &shared.lanes {
-            drive(lane).map_err(|error| unavailable(format!("cannot start a thread: {error}")))?;
+        let shards = Arc::new(Shards::new(shards));
+        for shard in &shards.all {
+            drive(shard).map_err(|error| unavailable(format!("cannot start a thread: {error}")))?;
         }
-        for lane in &shared.lanes {
-            wait_for_map(lane, 1, self.deadline).await?;
+        for shard in &shards.all {
+            wait_for_map(shard, 1, self.deadline).await?;
         }
         let deadline = self.deadline;
-        Ok(Client { shared, deadline })
+        Ok(Client { shards, deadline })
     }
 }
 
@@ -267,7 +267,7 @@ impl Client {
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self {
-            shared: self.shared.clone(),
+            shards: self.shards.clone(),
             deadline,
         }
     }
@@ -340,7 +340,7 @@ impl Client {
     /// How the cluster hashes keys: a key is in the tablet that has its hash.
     #[must_use]
     pub fn key_hasher(&self) -> KeyHasher {
-        self.shared.next_lane().key_hasher()
+        self.shards.next().key_hasher()
     }
 
     /// All tables, by id.
@@ -351,8 +351,8 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn tables(&self) -> Result<Vec<TableInfo>, Error> {
-        let lane = self.with_fresh_map().await?;
-        Ok(lane.with_tables(|tables| {
+        let shard = self.with_fresh_map().await?;
+        Ok(shard.with_tables(|tables| {
             let info = |table: &MappedTable| TableInfo {
                 name: table.name.clone(),
                 id: table.table,
@@ -373,12 +373,12 @@ impl Client {
         Ok(self.with_fresh_map().await?.with_tables(<[_]>::to_vec))
     }
 
-    /// A lane whose map has every change that was decided before this call.
-    async fn with_fresh_map(&self) -> Result<Arc<Lane>, Error> {
-        let lane = self.shared.next_lane();
-        let number = lane.refresh_map();
-        wait_for_map(&lane, number, self.deadline).await?;
-        Ok(lane)
+    /// A shard whose map has every change that was decided before this call.
+    async fn with_fresh_map(&self) -> Result<Arc<Shard>, Error> {
+        let shard = self.shards.next();
+        let number = shard.refresh_map();
+        wait_for_map(&shard, number, self.deadline).await?;
+        Ok(shard)
     }
 
     /// The state of the cluster: its servers, its recoveries, and counts of tables and tablets.
@@ -396,11 +396,11 @@ impl Client {
     }
 
     async fn ask(&self, request: Request) -> Result<Answer, Error> {
-        ask(&self.shared.next_lane(), request, self.deadline).await
+        ask(&self.shards.next(), request, self.deadline).await
     }
 
     fn open(&self, id: TableId, name: String) -> Table {
-        Table::new(self.shared.clone(), id, name.into(), self.deadline)
+        Table::new(self.shards.clone(), id, name.into(), self.deadline)
     }
 }
 

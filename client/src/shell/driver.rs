@@ -15,7 +15,7 @@ use ramkeep_wire::Micros;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
-use super::shard::{CallersRound, DriverPlace, DriverPulse, Lane, LaneGuard, LaneState};
+use super::shard::{CallersRound, DriverPlace, DriverPulse, Shard, ShardGuard, ShardState};
 use super::spin;
 use crate::session::{Connect, OpenConnection, Target};
 
@@ -27,33 +27,33 @@ const BUSY_TURNS: u64 = 32;
 
 /// What the driver remembers between turns.
 struct DriverState {
-    lane: Arc<Lane>,
+    shard: Arc<Shard>,
     place: DriverPlace,
     /// The connections that the driver sleeps on. Idle ones too, to notice when they close.
     watched: Vec<(Target, OpenConnection<Link>)>,
 }
 
-/// Starts a lane's driver as a task. The task ends when the lane is shut or the driver moves.
-pub(super) fn drive_on_runtime(lane: &Arc<Lane>, runtime: &Handle) {
-    runtime.spawn(run(DriverState::new(lane.clone(), DriverPlace::Runtime)));
+/// Starts a shard's driver as a task. The task ends when the shard is shut or the driver moves.
+pub(super) fn drive_on_runtime(shard: &Arc<Shard>, runtime: &Handle) {
+    runtime.spawn(run(DriverState::new(shard.clone(), DriverPlace::Runtime)));
 }
 
-/// Starts a lane's driver on a new thread, in place of its task. The thread ends when the lane is
+/// Starts a shard's driver on a new thread, in place of its task. The thread ends when the shard is
 /// shut.
-pub(super) fn drive_on_thread(lane: &Arc<Lane>) -> io::Result<()> {
-    let (lane, (failed, failure)) = (lane.clone(), mpsc::channel());
+pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
+    let (shard, (failed, failure)) = (shard.clone(), mpsc::channel());
     let thread = std::thread::Builder::new().name("ramkeep-client".to_owned());
     thread.spawn(
         move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                let mut state = lane.lock();
+                let mut state = shard.lock();
                 state.place = DriverPlace::Thread;
                 state.wake_driver();
                 // Only the runtime that opened a socket can sleep on it.
                 state.session.reconnect(clock::now());
-                Lane::release(state);
+                Shard::release(state);
                 drop(failed);
-                runtime.block_on(run(DriverState::new(lane, DriverPlace::Thread)));
+                runtime.block_on(run(DriverState::new(shard, DriverPlace::Thread)));
             }
             Err(error) => drop(failed.send(error)),
         },
@@ -81,21 +81,21 @@ async fn run(mut driver: DriverState) {
 
 impl Drop for DriverState {
     fn drop(&mut self) {
-        let mut state = self.lane.lock();
+        let mut state = self.shard.lock();
         if drives(&state, self.place) {
             state.pulse = DriverPulse::Dropped;
         }
         // A successor finishes what the last turn has left.
         state.wake_driver();
-        Lane::release(state);
+        Shard::release(state);
     }
 }
 
 impl DriverState {
-    fn new(lane: Arc<Lane>, place: DriverPlace) -> Self {
+    fn new(shard: Arc<Shard>, place: DriverPlace) -> Self {
         let watched = Vec::new();
         Self {
-            lane,
+            shard,
             place,
             watched,
         }
@@ -105,12 +105,12 @@ impl DriverState {
     /// client was dropped, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
         let Self {
-            lane,
+            shard,
             place,
             watched,
         } = self;
         let now = clock::now();
-        let mut state = lane.lock();
+        let mut state = shard.lock();
         if !drives(&state, *place) {
             return None;
         }
@@ -133,10 +133,10 @@ impl DriverState {
         polled.iter().for_each(Link::unwatch);
         let mut received = false;
         for (target, up) in watched {
-            received |= receive_ready(lane, now, *target, up, cx);
+            received |= receive_ready(shard, now, *target, up, cx);
         }
-        let (mut state, now) = (lane.lock(), clock::now());
-        lane.pump(&mut state, now);
+        let (mut state, now) = (shard.lock(), clock::now());
+        shard.pump(&mut state, now);
         if !drives(&state, *place) {
             return None;
         }
@@ -146,9 +146,9 @@ impl DriverState {
         // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
         let alarm = state.alarm.min(timeout).min(round);
         state.alarm = alarm;
-        let keeps_polling = keeps_polling(lane, &mut state, now, received);
+        let keeps_polling = keeps_polling(shard, &mut state, now, received);
         let giving_way = std::mem::take(&mut state.giving_way);
-        Lane::release(state);
+        Shard::release(state);
         giving_way.iter().for_each(wake_after_timers);
         if keeps_polling {
             if !received {
@@ -157,14 +157,14 @@ impl DriverState {
             wake_after_timers(cx.waker());
         }
         for request in requests {
-            tokio::spawn(connect(lane.clone(), request));
+            tokio::spawn(connect(shard.clone(), request));
         }
         Some(alarm)
     }
 }
 
 /// Whether the driver looks for answers again without sleeping. Callers then need not wake it.
-fn keeps_polling(lane: &Lane, state: &mut LaneGuard<'_>, now: Micros, received: bool) -> bool {
+fn keeps_polling(shard: &Shard, state: &mut ShardGuard<'_>, now: Micros, received: bool) -> bool {
     if received {
         state.window.answered(now);
     }
@@ -172,8 +172,8 @@ fn keeps_polling(lane: &Lane, state: &mut LaneGuard<'_>, now: Micros, received: 
     if state.round.is_some() || !state.session.connections().any(expects) {
         return false;
     }
-    spin::note_resumed(ptr::from_ref(lane).addr(), || now);
-    let polls = lane.polls(now) && !lane.stops_polling(state, now);
+    spin::note_resumed(ptr::from_ref(shard).addr(), || now);
+    let polls = shard.polls(now) && !shard.stops_polling(state, now);
     if polls {
         state.driver = None;
     }
@@ -186,12 +186,12 @@ fn wake_after_timers(waker: &Waker) {
 }
 
 /// Whether the driver in this place is still wanted.
-fn drives(state: &LaneState, place: DriverPlace) -> bool {
+fn drives(state: &ShardState, place: DriverPlace) -> bool {
     !state.stopping && state.place == place
 }
 
 /// Handles the timers. Takes the sockets back if no caller had a turn for a whole round.
-fn tick(state: &mut LaneState, now: Micros) {
+fn tick(state: &mut ShardState, now: Micros) {
     state.alarm = Micros::NEVER;
     state.handle_tick(now);
     // This turn covers the reasons for attention so far.
@@ -205,7 +205,7 @@ fn is_server(target: Target) -> bool {
     matches!(target, Target::Server(_))
 }
 
-fn to_watch(state: &LaneState) -> impl Iterator<Item = (Target, &OpenConnection<Link>)> {
+fn to_watch(state: &ShardState) -> impl Iterator<Item = (Target, &OpenConnection<Link>)> {
     let all = state.session.connections();
     all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
 }
@@ -213,7 +213,7 @@ fn to_watch(state: &LaneState) -> impl Iterator<Item = (Target, &OpenConnection<
 /// Receives what has arrived on a connection. The next arrival wakes the driver. Returns whether
 /// anything happened.
 fn receive_ready(
-    lane: &Lane,
+    shard: &Shard,
     now: Micros,
     from: Target,
     up: &OpenConnection<Link>,
@@ -224,14 +224,14 @@ fn receive_ready(
         if up.link.poll_ready(cx).is_pending() {
             return received;
         }
-        received |= lane.receive_from(now, from, up);
+        received |= shard.receive_from(now, from, up);
     }
     cx.waker().wake_by_ref();
     received
 }
 
 /// Opens a connection to the first of a target's addresses that answers.
-async fn connect(lane: Arc<Lane>, request: Connect) {
+async fn connect(shard: Arc<Shard>, request: Connect) {
     let party = request.party();
     let mut reason = "the client knows no address of this process".to_owned();
     let mut failure: Option<ConnectError> = None;
@@ -243,14 +243,14 @@ async fn connect(lane: Arc<Lane>, request: Connect) {
                 continue;
             }
         };
-        match Link::connect(&address, &lane.identity, party, lane.mode).await {
+        match Link::connect(&address, &shard.identity, party, shard.mode).await {
             Ok(link) => {
-                let mut state = lane.lock();
+                let mut state = shard.lock();
                 let cluster = link.cluster();
                 let session = &mut state.session;
                 session.connected(request.target, request.number, link, cluster);
                 state.wake_driver();
-                return Lane::release(state);
+                return Shard::release(state);
             }
             Err(error) => {
                 reason = error.to_string();
@@ -258,7 +258,7 @@ async fn connect(lane: Arc<Lane>, request: Connect) {
             }
         }
     }
-    let (now, mut state) = (clock::now(), lane.lock());
+    let (now, mut state) = (clock::now(), shard.lock());
     let (target, number) = (request.target, request.number);
     let session = &mut state.session;
     if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
@@ -269,5 +269,5 @@ async fn connect(lane: Arc<Lane>, request: Connect) {
         false => session.lost(now, target, number, &reason),
     }
     state.wake_driver();
-    Lane::release(state);
+    Shard::release(state);
 }

@@ -1,11 +1,13 @@
 //! The client's sockets, clock and tasks: drives sessions.
 //!
 //! The *driver*, a task of its own, sends the callers' batches and receives their answers while they
-//! sleep. It also connects, and watches the time. A call that is alone on its lane saves that
+//! sleep. It also connects, and watches the time. A call that is alone on its shard saves that
 //! detour: it sends, and polls the sockets for its own answers.
 //!
+//! A *call* is what one caller awaits, as in [`crate::session`].
+//!
 //! # Invariants
-//! 1. Locks are taken in this order: a link's receive lock, its send lock, a lane's state. Nothing
+//! 1. Locks are taken in this order: a link's receive lock, its send lock, a shard's state. Nothing
 //!    is sent, received, woken or awaited under the state's.
 //! 2. No call depends on another, because a program may stop polling any future at any time. While
 //!    a caller sleeps, the driver has the sockets or is about to take them.
@@ -27,10 +29,10 @@ mod table;
 mod turn;
 mod watchdog;
 
-pub(crate) use call::{ask, many, one, unexpected, wait_for_map};
+pub(crate) use call::{ask, run_batch, run_single, unexpected, wait_for_map};
 pub use client::{Builder, Client, TableInfo};
 pub(crate) use park::block_on;
-pub(crate) use shard::Lane;
-pub(crate) use shards::ClientState;
+pub(crate) use shard::Shard;
+pub(crate) use shards::Shards;
 pub use table::{Scan, Table};
 pub(crate) use watchdog::drive;

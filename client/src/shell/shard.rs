@@ -1,4 +1,5 @@
-//! A lane: a session with one connection per server, shared by many tasks.
+//! A shard: one session behind a lock, shared by many tasks. A client has as many shards as
+//! connections to each server.
 
 use std::cell::Cell;
 use std::task::Waker;
@@ -37,7 +38,7 @@ impl CallersRound {
     }
 }
 
-/// Where a lane's driver runs.
+/// Where a shard's driver runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DriverPlace {
     /// On the runtime that connected the client.
@@ -65,8 +66,8 @@ pub(super) enum DriverPulse {
     Dropped,
 }
 
-/// What a lane's lock guards.
-pub(super) struct LaneState {
+/// What a shard's lock guards.
+pub(super) struct ShardState {
     pub(super) session: ClientSession<Link>,
     pub(super) queue: RoomQueue,
     /// Callers that the driver wakes once its runtime has handled timers and IO.
@@ -84,9 +85,9 @@ pub(super) struct LaneState {
     pub(super) pulse: DriverPulse,
 }
 
-pub(super) type LaneGuard<'a> = MutexGuard<'a, LaneState>;
+pub(super) type ShardGuard<'a> = MutexGuard<'a, ShardState>;
 
-impl LaneState {
+impl ShardState {
     /// While the driver is silent, counts a yield in `yields` and returns true. Each caller has its
     /// own count, because a runtime may poll any number of callers once before the driver.
     pub(super) fn yields_to_driver(&mut self, yields: &mut u32) -> bool {
@@ -181,15 +182,15 @@ impl LaneState {
 }
 
 /// A session and all that drives it.
-pub(crate) struct Lane {
-    state: Mutex<LaneState>,
+pub(crate) struct Shard {
+    state: Mutex<ShardState>,
     pub(super) identity: Identity,
     pub(super) mode: PollMode,
 }
 
-impl Lane {
+impl Shard {
     pub(crate) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
-        let state = LaneState {
+        let state = ShardState {
             session,
             queue: RoomQueue::default(),
             giving_way: Vec::new(),
@@ -209,14 +210,14 @@ impl Lane {
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> LaneGuard<'_> {
+    pub(super) fn lock(&self) -> ShardGuard<'_> {
         self.state.lock()
     }
 
     /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the session has work for
     /// it.
     #[inline]
-    pub(super) fn release(mut state: LaneGuard<'_>) {
+    pub(super) fn release(mut state: ShardGuard<'_>) {
         if !state.queue.is_empty() {
             state.admit();
         }
@@ -231,7 +232,7 @@ impl Lane {
         }
     }
 
-    fn unlock_and_wake(mut state: LaneGuard<'_>) {
+    fn unlock_and_wake(mut state: ShardGuard<'_>) {
         // A thread that is ending has no spare buffer any more.
         let spare = SPARE_WAKES.try_with(Cell::take).unwrap_or_default();
         let mut wakes = state.session.take_wakes(spare);
@@ -283,14 +284,14 @@ impl Lane {
     }
 
     /// Sends the queued operations. Wakes the driver if a connection is missing.
-    pub(super) fn pump(&self, state: &mut LaneGuard<'_>, mut now: Micros) {
+    pub(super) fn pump(&self, state: &mut ShardGuard<'_>, mut now: Micros) {
         let mut is_first = true;
         while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
             // Sending takes a while, and the time decides what is too late to be sent.
             if !std::mem::take(&mut is_first) {
                 now = clock::now();
             }
-            let sent = LaneGuard::unlocked(state, move || {
+            let sent = ShardGuard::unlocked(state, move || {
                 if link.unsent() > MAX_LINK_UNSENT {
                     return Err(SendError::Full);
                 }
@@ -316,18 +317,18 @@ impl Lane {
     }
 
     /// Looks once at each socket on which an answer is owed. Returns whether anything happened.
-    pub(super) fn receive(&self, state: &mut LaneGuard<'_>, now: Micros) -> bool {
+    pub(super) fn receive(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
         let (mut received, mut after) = (false, None);
         while let Some((target, up)) = state.session.next_expecting(after) {
             let up = up.clone();
-            received |= LaneGuard::unlocked(state, move || self.receive_from(now, target, &up));
+            received |= ShardGuard::unlocked(state, move || self.receive_from(now, target, &up));
             after = Some(target);
         }
         received
     }
 
     /// Looks once at one socket, and returns whether anything happened. The next
-    /// [`Lane::release`] wakes the callers.
+    /// [`Shard::release`] wakes the callers.
     pub(super) fn receive_from(
         &self,
         now: Micros,

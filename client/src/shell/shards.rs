@@ -1,31 +1,31 @@
-//! The lanes of one client, which its clones and tables use round-robin.
+//! The shards of one client, which its clones and tables use round-robin.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::shard::Lane;
+use super::shard::Shard;
 
 /// What the clones of a client share.
-pub(crate) struct ClientState {
-    pub(crate) lanes: Vec<Arc<Lane>>,
-    next_lane: AtomicUsize,
+pub(crate) struct Shards {
+    pub(crate) all: Vec<Arc<Shard>>,
+    next: AtomicUsize,
 }
 
-impl Drop for ClientState {
+impl Drop for Shards {
     fn drop(&mut self) {
-        self.lanes.iter().for_each(|lane| lane.shut());
+        self.all.iter().for_each(|shard| shard.shut());
     }
 }
 
-impl ClientState {
-    pub(crate) fn new(lanes: Vec<Arc<Lane>>) -> Self {
-        let next_lane = AtomicUsize::new(0);
-        Self { lanes, next_lane }
+impl Shards {
+    pub(crate) fn new(all: Vec<Arc<Shard>>) -> Self {
+        let next = AtomicUsize::new(0);
+        Self { all, next }
     }
 
-    /// Returns the lanes round-robin.
-    pub(crate) fn next_lane(&self) -> Arc<Lane> {
-        let next = self.next_lane.fetch_add(1, Ordering::Relaxed);
-        self.lanes[next % self.lanes.len()].clone()
+    /// Returns the shards round-robin.
+    pub(crate) fn next(&self) -> Arc<Shard> {
+        let next = self.next.fetch_add(1, Ordering::Relaxed);
+        self.all[next % self.all.len()].clone()
     }
 }

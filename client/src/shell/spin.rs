@@ -16,7 +16,7 @@ pub(super) const LATER_TURN: u64 = 20;
 /// How long calls in a row may hold their thread before its runtime handles timers and IO. What the
 /// program does between the calls counts too.
 const MAX_HOLD: u64 = 250;
-/// How long a thread counts as crowded after the calls of two lanes overlapped on it.
+/// How long a thread counts as crowded after the calls of two shards overlapped on it.
 const CROWDED_FOR: u64 = 1_000;
 
 /// How long a caller polls. An answer in time doubles the window; a slower one halves it.
@@ -54,28 +54,28 @@ impl PollWindow {
 }
 
 thread_local! {
-    /// The address of the lane whose call this thread polled last.
-    static LAST_LANE: Cell<usize> = const { Cell::new(0) };
+    /// The address of the shard whose call this thread polled last.
+    static LAST_SHARD: Cell<usize> = const { Cell::new(0) };
     static CROWDED_UNTIL: Cell<u64> = const { Cell::new(0) };
     /// When a call of this thread must next give way to the runtime.
     static HOLD_UNTIL: Cell<u64> = const { Cell::new(0) };
 }
 
-/// This thread begins a call of the lane at this address.
+/// This thread begins a call of the shard at this address.
 #[inline]
-pub(super) fn note_begun(lane: usize) {
-    LAST_LANE.set(lane);
+pub(super) fn note_begun(shard: usize) {
+    LAST_SHARD.set(shard);
 }
 
-/// This thread polls a call again. If another lane ran in between, the thread is crowded.
+/// This thread polls a call again. If another shard ran in between, the thread is crowded.
 #[inline]
-pub(super) fn note_resumed(lane: usize, clock: impl FnOnce() -> Micros) {
-    if ![0, lane].contains(&LAST_LANE.replace(lane)) {
+pub(super) fn note_resumed(shard: usize, clock: impl FnOnce() -> Micros) {
+    if ![0, shard].contains(&LAST_SHARD.replace(shard)) {
         CROWDED_UNTIL.set(clock().0 + CROWDED_FOR);
     }
 }
 
-/// Whether several lanes wait on this thread. One `epoll` then costs less than a look at each.
+/// Whether several shards wait on this thread. One `epoll` then costs less than a look at each.
 #[inline]
 pub(super) fn is_crowded(now: Micros) -> bool {
     now.0 < CROWDED_UNTIL.get()
@@ -110,10 +110,10 @@ mod tests {
     }
 
     #[test]
-    fn only_lanes_whose_calls_overlap_crowd_a_thread() {
-        for lane in [1, 2, 1] {
-            note_begun(lane);
-            note_resumed(lane, || Micros(0));
+    fn only_shards_whose_calls_overlap_crowd_a_thread() {
+        for shard in [1, 2, 1] {
+            note_begun(shard);
+            note_resumed(shard, || Micros(0));
         }
         assert!(!is_crowded(Micros(0)));
         note_begun(1);

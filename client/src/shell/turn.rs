@@ -9,7 +9,7 @@ use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::park;
-use super::shard::{Lane, LaneGuard};
+use super::shard::{Shard, ShardGuard};
 use super::spin::{self, FIRST_TURN, LATER_TURN};
 use crate::session::CallId;
 
@@ -24,7 +24,7 @@ const SURELY_ALONE: u32 = 16;
 pub(super) struct Turn {
     pub(super) call: CallId,
     stage: TurnStage,
-    /// See [`LaneState::yields_to_driver`](super::shard::LaneState::yields_to_driver).
+    /// See [`ShardState::yields_to_driver`](super::shard::ShardState::yields_to_driver).
     yields: u32,
 }
 
@@ -61,17 +61,17 @@ impl Turn {
     }
 }
 
-impl Lane {
+impl Shard {
     /// Gives the call a turn, and keeps the lock if its results are there. `begun` is the time, if
     /// the call began in this poll.
     #[inline]
     pub(super) fn poll_call<'a>(
         &self,
-        mut state: LaneGuard<'a>,
+        mut state: ShardGuard<'a>,
         turn: &mut Turn,
         begun: Option<Micros>,
         cx: &mut Context<'_>,
-    ) -> Poll<LaneGuard<'a>> {
+    ) -> Poll<ShardGuard<'a>> {
         match begun {
             Some(_) => spin::note_begun(ptr::from_ref(self).addr()),
             None => spin::note_resumed(ptr::from_ref(self).addr(), clock::now),
@@ -123,7 +123,7 @@ impl Lane {
 
     /// A lone call sends at once and polls. In company, the driver sends when the other tasks have
     /// added their operations.
-    fn take_turn(&self, state: &mut LaneGuard<'_>, turn: &Turn, now: Micros) -> TurnStage {
+    fn take_turn(&self, state: &mut ShardGuard<'_>, turn: &Turn, now: Micros) -> TurnStage {
         if state.session.lone_calls() < LIKELY_ALONE || !state.queue.is_empty() {
             state.wake_driver();
             return TurnStage::Asleep;
@@ -151,7 +151,7 @@ impl Lane {
     }
 
     /// Polls until something arrives or another call opens, at most until the microsecond `until`.
-    fn poll_sockets(&self, state: &mut LaneGuard<'_>, call: CallId, until: u64) -> TurnStage {
+    fn poll_sockets(&self, state: &mut ShardGuard<'_>, call: CallId, until: u64) -> TurnStage {
         let mut now = clock::now();
         while now.0 < until && state.session.lone_calls() >= LIKELY_ALONE {
             if self.receive(state, now) {
@@ -161,7 +161,7 @@ impl Lane {
             if state.session.is_over(call) || self.stops_polling(state, now) {
                 return TurnStage::Asleep;
             }
-            now = LaneGuard::unlocked(state, || {
+            now = ShardGuard::unlocked(state, || {
                 pause();
                 clock::now()
             });
@@ -173,7 +173,7 @@ impl Lane {
     }
 
     /// After an empty look: whether to sleep rather than look again.
-    pub(super) fn stops_polling(&self, state: &mut LaneGuard<'_>, now: Micros) -> bool {
+    pub(super) fn stops_polling(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
         self.mode == PollMode::Adaptive && state.window.closes(now)
     }
 }

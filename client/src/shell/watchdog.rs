@@ -21,32 +21,32 @@ use ramkeep_rpc::clock;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::driver::{drive_on_runtime, drive_on_thread};
-use super::shard::{DriverPlace, DriverPulse, Lane};
+use super::shard::{DriverPlace, DriverPulse, Shard};
 use crate::limits::{WATCHDOG_PATIENCE, WATCHDOG_ROUND};
 
-static WATCHED: Mutex<Vec<WatchedLane>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<WatchedShard>> = Mutex::new(Vec::new());
 
-/// A lane whose driver is a task of `runtime`.
-struct WatchedLane {
-    lane: Weak<Lane>,
+/// A shard whose driver is a task of `runtime`.
+struct WatchedShard {
+    shard: Weak<Shard>,
     runtime: Handle,
     /// How long the runtime had worked when its driver was found silent.
     worked: Duration,
 }
 
-/// Starts a lane's driver on the current runtime, under watch. Outside of a runtime the driver gets
+/// Starts a shard's driver on the current runtime, under watch. Outside of a runtime the driver gets
 /// a thread at once.
-pub(crate) fn drive(lane: &Arc<Lane>) -> io::Result<()> {
+pub(crate) fn drive(shard: &Arc<Shard>) -> io::Result<()> {
     let Ok(runtime) = Handle::try_current() else {
-        return drive_on_thread(lane);
+        return drive_on_thread(shard);
     };
-    drive_on_runtime(lane, &runtime);
+    drive_on_runtime(shard, &runtime);
     let mut watched = WATCHED.lock();
     if watched.is_empty() {
         let thread = std::thread::Builder::new().name("ramkeep-watch".to_owned());
         thread.spawn(watch)?;
     }
-    watched.push(WatchedLane::new(lane, runtime));
+    watched.push(WatchedShard::new(shard, runtime));
     Ok(())
 }
 
@@ -54,31 +54,31 @@ fn watch() {
     loop {
         std::thread::sleep(WATCHDOG_ROUND);
         let mut watched = WATCHED.lock();
-        watched.retain_mut(WatchedLane::look);
+        watched.retain_mut(WatchedShard::look);
         if watched.is_empty() {
             return;
         }
     }
 }
 
-impl WatchedLane {
-    fn new(lane: &Arc<Lane>, runtime: Handle) -> Self {
+impl WatchedShard {
+    fn new(shard: &Arc<Shard>, runtime: Handle) -> Self {
         Self {
-            lane: Arc::downgrade(lane),
+            shard: Arc::downgrade(shard),
             runtime,
             worked: Duration::ZERO,
         }
     }
 
-    /// Moves the driver if it must. Returns whether the lane still needs watching.
+    /// Moves the driver if it must. Returns whether the shard still needs watching.
     fn look(&mut self) -> bool {
-        let Some(lane) = self.lane.upgrade() else {
+        let Some(shard) = self.shard.upgrade() else {
             return false;
         };
-        if !self.is_stranded(&lane) {
+        if !self.is_stranded(&shard) {
             return true;
         }
-        let moved = drive_on_thread(&lane);
+        let moved = drive_on_thread(&shard);
         match &moved {
             Ok(()) => tracing::info!("the client's runtime does not run it; it moves to a thread"),
             Err(error) => tracing::warn!(%error, "cannot start a thread for the client"),
@@ -86,9 +86,9 @@ impl WatchedLane {
         moved.is_err()
     }
 
-    /// Advances the lane's pulse by one round. Returns whether the driver must move.
-    fn is_stranded(&mut self, lane: &Lane) -> bool {
-        let mut state = lane.lock();
+    /// Advances the shard's pulse by one round. Returns whether the driver must move.
+    fn is_stranded(&mut self, shard: &Shard) -> bool {
+        let mut state = shard.lock();
         let is_gone = matches!(state.pulse, DriverPulse::Stranded | DriverPulse::Dropped);
         let stranded = is_gone && state.has_callers() && state.place == DriverPlace::Runtime;
         state.pulse = match state.pulse {
@@ -117,7 +117,7 @@ impl WatchedLane {
         ) {
             state.handle_tick(clock::now());
         }
-        Lane::release(state);
+        Shard::release(state);
         stranded
     }
 
@@ -148,49 +148,52 @@ mod tests {
     use crate::limits::WATCHDOG_YIELDS;
     use crate::session::ClientSession;
 
-    /// A lane whose driver never runs, and for which a caller waits from `poll` on.
-    fn watched(runtime: &Runtime) -> (Arc<Lane>, WatchedLane) {
+    /// A shard whose driver never runs, and for which a caller waits from `poll` on.
+    fn watched(runtime: &Runtime) -> (Arc<Shard>, WatchedShard) {
         let identity = Identity::from_files(None, None, false, false).unwrap();
         let session = ClientSession::new(identity.clone(), vec!["a:1".to_owned()], [0; 16]);
-        let lane = Arc::new(Lane::new(session, identity, PollMode::Never));
-        let watched = WatchedLane::new(&lane, runtime.handle().clone());
-        (lane, watched)
+        let shard = Arc::new(Shard::new(session, identity, PollMode::Never));
+        let watched = WatchedShard::new(&shard, runtime.handle().clone());
+        (shard, watched)
     }
 
-    fn poll(lane: &Lane, yields: &mut u32) {
-        let mut state = lane.lock();
+    fn poll(shard: &Shard, yields: &mut u32) {
+        let mut state = shard.lock();
         state.session.wait_for_room(Waker::noop(), Micros::NEVER);
         state.sleep(yields, Waker::noop());
     }
 
     /// Rounds until the driver moves, with a caller that does not run.
-    fn rounds(watched: &mut WatchedLane, lane: &Lane) -> Option<u32> {
+    fn rounds(watched: &mut WatchedShard, shard: &Shard) -> Option<u32> {
         (0..1_000).find(|_| {
-            poll(lane, &mut 0);
-            watched.is_stranded(lane)
+            poll(shard, &mut 0);
+            watched.is_stranded(shard)
         })
     }
 
     #[test]
     fn a_driver_moves_only_when_one_caller_runs_on_without_it() {
         let runtime = Builder::new_current_thread().build().unwrap();
-        let (lane, mut watched) = watched(&runtime);
-        assert!(!(0..10).any(|_| watched.is_stranded(&lane)), "nobody waits");
-        assert_eq!(rounds(&mut watched, &lane), None, "many run once each");
+        let (shard, mut watched) = watched(&runtime);
+        assert!(
+            !(0..10).any(|_| watched.is_stranded(&shard)),
+            "nobody waits"
+        );
+        assert_eq!(rounds(&mut watched, &shard), None, "many run once each");
         let mut yields = 0;
-        (1..WATCHDOG_YIELDS).for_each(|_| poll(&lane, &mut yields));
-        assert_eq!(rounds(&mut watched, &lane), None, "it may only be slow");
-        poll(&lane, &mut yields);
-        assert_eq!(rounds(&mut watched, &lane), Some(1));
+        (1..WATCHDOG_YIELDS).for_each(|_| poll(&shard, &mut yields));
+        assert_eq!(rounds(&mut watched, &shard), None, "it may only be slow");
+        poll(&shard, &mut yields);
+        assert_eq!(rounds(&mut watched, &shard), Some(1));
     }
 
     #[test]
     fn a_runtime_with_workers_keeps_its_driver_for_longer() {
         let runtime = Builder::new_multi_thread().build().unwrap();
-        let (lane, mut watched) = watched(&runtime);
+        let (shard, mut watched) = watched(&runtime);
         let asks_callers = |_: &u32| {
-            poll(&lane, &mut 0);
-            !watched.is_stranded(&lane) && lane.lock().pulse == DriverPulse::Silent
+            poll(&shard, &mut 0);
+            !watched.is_stranded(&shard) && shard.lock().pulse == DriverPulse::Silent
         };
         let rounds = (0..1_000).find(asks_callers).unwrap();
         assert_eq!(WATCHDOG_ROUND * (rounds - 2), WATCHDOG_PATIENCE);

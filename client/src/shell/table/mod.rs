@@ -13,7 +13,7 @@ use self::update::update;
 use crate::error::Error;
 use crate::operations::{AnyOperation, RestoredObject};
 use crate::position::ScanPosition;
-use crate::shell::{ClientState, Lane, many, one, unexpected};
+use crate::shell::{Shard, Shards, run_batch, run_single, unexpected};
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
@@ -22,8 +22,8 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 /// its future cancels the call, but a mutation may still be applied. When more is under way than
 /// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
 pub struct Table {
-    shared: Arc<ClientState>,
-    lane: Arc<Lane>,
+    shards: Arc<Shards>,
+    shard: Arc<Shard>,
     id: TableId,
     name: Arc<str>,
     deadline: Duration,
@@ -31,8 +31,8 @@ pub struct Table {
 
 impl Clone for Table {
     fn clone(&self) -> Self {
-        let (shared, name) = (self.shared.clone(), self.name.clone());
-        Self::new(shared, self.id, name, self.deadline)
+        let (shards, name) = (self.shards.clone(), self.name.clone());
+        Self::new(shards, self.id, name, self.deadline)
     }
 }
 
@@ -48,15 +48,15 @@ impl std::fmt::Debug for Table {
 
 impl Table {
     pub(crate) fn new(
-        shared: Arc<ClientState>,
+        shards: Arc<Shards>,
         id: TableId,
         name: Arc<str>,
         deadline: Duration,
     ) -> Self {
-        let lane = shared.next_lane();
+        let shard = shards.next();
         Self {
-            shared,
-            lane,
+            shards,
+            shard,
             id,
             name,
             deadline,
@@ -95,7 +95,7 @@ impl Table {
     pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, Error> {
         let table = self.id;
         let key = key.as_ref();
-        read_outcome(self.one(Operation::Read { table, key }).await)
+        read_outcome(self.run(Operation::Read { table, key }).await)
     }
 
     /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
@@ -116,7 +116,7 @@ impl Table {
         ttl: Duration,
     ) -> Result<Option<Object>, Error> {
         let (table, key) = (self.id, key.as_ref());
-        read_outcome(self.one(AnyOperation::Touch { table, key, ttl }).await)
+        read_outcome(self.run(AnyOperation::Touch { table, key, ttl }).await)
     }
 
     /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
@@ -155,7 +155,7 @@ impl Table {
             value,
             reject,
         };
-        written_outcome(self.one(operation).await)
+        written_outcome(self.run(operation).await)
     }
 
     /// Sets a key's value for the time `ttl`, which the wall clocks of the servers measure. Once
@@ -197,7 +197,7 @@ impl Table {
             object,
             reject,
         };
-        written_outcome(self.one(operation).await)
+        written_outcome(self.run(operation).await)
     }
 
     /// Like [`Table::write`], but the object expires when the old one would have. It does not expire
@@ -238,7 +238,7 @@ impl Table {
             value,
             reject,
         };
-        written_outcome(self.one(operation).await)
+        written_outcome(self.run(operation).await)
     }
 
     /// Replaces a key's value by what `change` makes of its object, atomically, and returns the new
@@ -268,7 +268,7 @@ impl Table {
         key: impl AsRef<[u8]>,
         change: impl FnMut(Option<&Object>) -> Option<V>,
     ) -> Result<Option<Version>, Error> {
-        update(&self.lane, (self.id, key.as_ref()), change, self.deadline).await
+        update(&self.shard, (self.id, key.as_ref()), change, self.deadline).await
     }
 
     /// Lets an object expire after `ttl`. Returns its new version; `None` if there is no object.
@@ -338,7 +338,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
         let (table, key) = (self.id, key.as_ref());
-        removed_outcome(self.one(Operation::Remove { table, key, reject }).await)
+        removed_outcome(self.run(Operation::Remove { table, key, reject }).await)
     }
 
     /// Adds to a counter and returns the sum. An absent counter counts as 0. An integer in decimal
@@ -353,7 +353,7 @@ impl Table {
     /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
         let (table, key) = (self.id, key.as_ref());
-        sum_outcome(self.one(Operation::Increment { table, key, delta }).await)
+        sum_outcome(self.run(Operation::Increment { table, key, delta }).await)
     }
 
     /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
@@ -377,7 +377,7 @@ impl Table {
             delta,
             ttl,
         };
-        sum_outcome(self.one(operation).await)
+        sum_outcome(self.run(operation).await)
     }
 
     /// Reads many keys, batched per server. The results are in the order of the keys. They are not
@@ -400,8 +400,8 @@ impl Table {
             table,
             key: keys[index].as_ref(),
         };
-        let results = many(
-            &self.lane,
+        let results = run_batch(
+            &self.shard,
             keys.len(),
             operation,
             read_outcome,
@@ -426,8 +426,8 @@ impl Table {
             value: items[index].1.as_ref(),
             reject: Reject::never(),
         };
-        many(
-            &self.lane,
+        run_batch(
+            &self.shard,
             items.len(),
             operation,
             written_outcome,
@@ -451,8 +451,8 @@ impl Table {
             object: items[index].1,
             reject: Reject::never(),
         };
-        many(
-            &self.lane,
+        run_batch(
+            &self.shard,
             items.len(),
             operation,
             written_outcome,
@@ -487,8 +487,8 @@ impl Table {
             key: items[index].0.as_ref(),
             object: items[index].1,
         };
-        many(
-            &self.lane,
+        run_batch(
+            &self.shard,
             items.len(),
             operation,
             written_outcome,
@@ -511,8 +511,8 @@ impl Table {
             key: keys[index].as_ref(),
             reject: Reject::never(),
         };
-        many(
-            &self.lane,
+        run_batch(
+            &self.shard,
             keys.len(),
             operation,
             removed_outcome,
@@ -525,15 +525,15 @@ impl Table {
     /// once. An object that is written or removed meanwhile may or may not be returned.
     pub fn scan(&self) -> Scan {
         let from = ScanPosition::default();
-        Scan::new(self.shared.clone(), self.id, self.deadline, from)
+        Scan::new(self.shards.clone(), self.id, self.deadline, from)
     }
 
     /// A partial scan that starts at a position derived from `key`. It returns half of the objects
     /// on average.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
-        let hash = self.lane.key_hasher().hash(self.id, key.as_ref());
+        let hash = self.shard.key_hasher().hash(self.id, key.as_ref());
         let from = ScanPosition::sample(hash, hash.spot());
-        Scan::new(self.shared.clone(), self.id, self.deadline, from)
+        Scan::new(self.shards.clone(), self.id, self.deadline, from)
     }
 
     async fn set_ttl(
@@ -549,17 +549,17 @@ impl Table {
             ttl,
             reject,
         };
-        match self.one(operation).await? {
+        match self.run(operation).await? {
             Outcome::TtlSet(version) => Ok(version),
             other => Err(unexpected(&other)),
         }
     }
 
-    fn one<'a>(
+    fn run<'a>(
         &'a self,
         operation: impl Into<AnyOperation<'a>>,
     ) -> impl Future<Output = Result<Outcome, Error>> {
-        one(&self.lane, operation.into(), self.deadline)
+        run_single(&self.shard, operation.into(), self.deadline)
     }
 }
 

@@ -13,7 +13,7 @@ use ramkeep_wire::TableId;
 
 use crate::error::Error;
 use crate::position::ScanPosition;
-use crate::shell::{ClientState, one, unexpected};
+use crate::shell::{Shards, run_single, unexpected};
 use crate::types::{Object, Operation, Outcome, Page};
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
@@ -24,7 +24,7 @@ type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 /// The table's deadline applies to each page separately.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
-    client: Arc<ClientState>,
+    shards: Arc<Shards>,
     table: TableId,
     deadline: Duration,
     ready: VecDeque<(Bytes, Object)>,
@@ -35,13 +35,13 @@ pub struct Scan {
 
 impl Scan {
     pub(crate) fn new(
-        client: Arc<ClientState>,
+        shards: Arc<Shards>,
         table: TableId,
         deadline: Duration,
         from: ScanPosition,
     ) -> Self {
         Self {
-            client,
+            shards,
             table,
             deadline,
             ready: VecDeque::new(),
@@ -59,10 +59,10 @@ impl Scan {
     }
 
     fn fetch(&self, from: ScanPosition) -> NextPage {
-        let (lane, table, deadline) = (self.client.next_lane(), self.table, self.deadline);
+        let (shard, table, deadline) = (self.shards.next(), self.table, self.deadline);
         Box::pin(async move {
-            match one(
-                &lane,
+            match run_single(
+                &shard,
                 Operation::Scan { table, from: &from }.into(),
                 deadline,
             )

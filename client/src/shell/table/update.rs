@@ -12,13 +12,13 @@ use ramkeep_wire::{TableId, Version};
 use crate::error::Error;
 use crate::limits::{CONFLICT_DOUBLINGS, CONFLICT_LAST};
 use crate::operations::AnyOperation;
-use crate::shell::call::{one, unexpected};
-use crate::shell::shard::Lane;
+use crate::shell::call::{run_single, unexpected};
+use crate::shell::shard::Shard;
 use crate::types::{NewValue, Object, Operation, Outcome, Reject};
 
 /// See [`Table::update`](crate::Table::update).
 pub(crate) async fn update<V: AsRef<[u8]>>(
-    lane: &Lane,
+    shard: &Shard,
     (table, key): (TableId, &[u8]),
     mut change: impl FnMut(Option<&Object>) -> Option<V>,
     time: Duration,
@@ -28,15 +28,16 @@ pub(crate) async fn update<V: AsRef<[u8]>>(
     let (mut pause, mut conflicts) = (Duration::ZERO, 0);
     loop {
         let began = clock::now() + pause;
-        let old = match one(lane, AnyOperation::ReadLater { table, key, pause }, left()).await? {
-            Outcome::Read(old) => old,
-            other => return Err(unexpected(&other)),
-        };
+        let old =
+            match run_single(shard, AnyOperation::ReadLater { table, key, pause }, left()).await? {
+                Outcome::Read(old) => old,
+                other => return Err(unexpected(&other)),
+            };
         let Some(value) = change(old.as_ref()) else {
             return Ok(None);
         };
         let swap = swap(table, key, old.as_ref(), value.as_ref())?;
-        match one(lane, swap, left()).await {
+        match run_single(shard, swap, left()).await {
             Ok(Outcome::Written(version)) => return Ok(Some(version)),
             Ok(other) => return Err(unexpected(&other)),
             Err(Error::Rejected { .. }) => {}
