@@ -54,8 +54,8 @@
 //! call's future, so a program may leave futures unpolled, as `buffered` and `select!` do.
 //!
 //! # Inside
-//! [`session`] is a pure state machine, which the simulator also runs. The rest of the crate drives
-//! it with sockets and a clock.
+//! [`session`] is a pure state machine, which the simulator also runs. The private module `shell`
+//! drives it with sockets and a clock.
 #![forbid(unsafe_code)]
 
 mod error;

@@ -23,12 +23,10 @@ use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
-use super::client::{Builder, Client, TableInfo};
-use super::table::Scan;
-use super::table::Table;
+use super::park::block_on;
+use super::{Builder, Client, Scan, Table, TableInfo};
 use crate::error::Error;
 use crate::operations::RestoredObject;
-use crate::shell::block_on;
 use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
@@ -183,17 +181,23 @@ impl Iterator for BlockingScan {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     #[test]
     fn every_method_of_a_table_has_a_blocking_form() {
-        for line in include_str!("table/mod.rs").lines() {
-            if let Some(("    pub" | "    pub async", rest)) = line.split_once(" fn ") {
-                let name = rest.split(['(', '<']).next().unwrap();
-                assert!(
-                    include_str!("blocking.rs").contains(&format!("fn {name}("))
-                        || include_str!("blocking.rs").contains(&format!("fn {name}<")),
-                    "{name}"
-                );
-            }
+        let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/shell/table")).unwrap();
+        let source: String = files
+            .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
+            .collect();
+        let name = |line| match str::split_once(line, " fn ")? {
+            ("    pub" | "    pub async", rest) => rest.split(['(', '<']).next(),
+            _ => None,
+        };
+        let names: Vec<&str> = source.lines().filter_map(name).collect();
+        assert!(names.contains(&"read") && names.contains(&"multi_read"));
+        for name in names {
+            let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
+            assert!(is_there('(') || is_there('<'), "{name}");
         }
     }
 }

@@ -194,7 +194,7 @@ impl Future for SingleCall<'_> {
 }
 
 /// Runs one operation.
-pub(crate) fn run_single<'a>(
+pub(super) fn run_single<'a>(
     shard: &'a Shard,
     operation: AnyOperation<'a>,
     time: Duration,
@@ -203,10 +203,10 @@ pub(crate) fn run_single<'a>(
 }
 
 /// Runs one request to the coordinators.
-pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Result<Answer, Error> {
+pub(super) async fn ask(shard: &Shard, request: Request, time: Duration) -> Result<Answer, Error> {
     match SingleCall::new(shard, CallSubject::Control(&request), time).await? {
         Outcome::Answer(answer) => Ok(*answer),
-        other => Err(Error::Protocol(format!("{other:?} is no answer"))),
+        other => Err(unexpected(&other)),
     }
 }
 
@@ -282,7 +282,7 @@ impl BatchCall<'_> {
 }
 
 /// Runs many operations. The results are in the order of the operations, each as `convert` gives it.
-pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
+pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
     shard: &Shard,
     count: usize,
     operation: impl Fn(usize) -> O,
@@ -311,7 +311,7 @@ pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
 }
 
 /// Waits until the refresh of this number was answered.
-pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
+pub(super) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
     let (deadline, mut yields) = (clock::now() + time, 0);
     poll_fn(|cx| {
         let mut state = shard.lock();
@@ -332,6 +332,6 @@ pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> 
     .await
 }
 
-pub(crate) fn unexpected(outcome: &Outcome) -> Error {
+pub(super) fn unexpected(outcome: &Outcome) -> Error {
     Error::Protocol(format!("an outcome of another operation: {outcome:?}"))
 }

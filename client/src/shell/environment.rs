@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 use ramkeep_rpc::Address;
 
-use super::client::Builder;
+use super::builder::Builder;
 use crate::error::Error;
 use crate::limits::MAX_COORDINATORS;
 
@@ -29,7 +29,7 @@ const LOCAL_COORDINATORS: &str = "127.0.0.1:7100,127.0.0.1:7101,127.0.0.1:7102";
 type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// See [`Builder::from_env`].
-pub(crate) fn builder(variables: Variables<'_>) -> Result<Builder, Error> {
+pub(super) fn builder(variables: Variables<'_>) -> Result<Builder, Error> {
     let mut builder = credentials(variables)?.coordinators(coordinators(variables)?);
     if let Some(text) = text(variables, DEADLINE)? {
         let advice = |why| format!("write a duration as 200ms, 10s or 5min, not `{text}` ({why})");
@@ -102,7 +102,9 @@ fn text(variables: Variables<'_>, name: &str) -> Result<Option<String>, Error> {
 
 fn path(variables: Variables<'_>, name: &str) -> Result<Option<OsString>, Error> {
     match variables(name) {
-        Some(path) if path.is_empty() => Err(wrong(name, "it is empty; give a path, or unset it")),
+        Some(path) if path.is_empty() => {
+            Err(wrong(name, "the value is empty; give a path, or unset it"))
+        }
         path => Ok(path),
     }
 }
@@ -127,7 +129,7 @@ mod tests {
     use ramkeep_rpc::Transport;
 
     use super::*;
-    use crate::shell::block_on;
+    use crate::shell::park::block_on;
 
     fn read(set: &[(&str, &str)]) -> Result<Builder, Error> {
         builder(&|name| Some(set.iter().find(|(one, _)| *one == name)?.1.into()))

@@ -15,10 +15,11 @@
 //! 4. A driver that its runtime does not run while callers wait is replaced by the watchdog.
 
 pub mod blocking;
+mod builder;
 mod call;
 mod client;
 mod driver;
-pub(crate) mod environment;
+mod environment;
 mod park;
 mod queue;
 mod restored;
@@ -29,10 +30,6 @@ mod table;
 mod turn;
 mod watchdog;
 
-pub(crate) use call::{ask, run_batch, run_single, unexpected, wait_for_map};
-pub use client::{Builder, Client, TableInfo};
-pub(crate) use park::block_on;
-pub(crate) use shard::Shard;
-pub(crate) use shards::Shards;
+pub use builder::Builder;
+pub use client::{Client, TableInfo};
 pub use table::{Scan, Table};
-pub(crate) use watchdog::drive;

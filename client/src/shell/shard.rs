@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
-use ramkeep_wire::coordinator::MappedTable;
-use ramkeep_wire::{KeyHasher, Micros, TableId};
+use ramkeep_wire::Micros;
 
 use super::queue::RoomQueue;
 use super::spin::PollWindow;
@@ -182,14 +181,14 @@ impl ShardState {
 }
 
 /// A session and all that drives it.
-pub(crate) struct Shard {
+pub(super) struct Shard {
     state: Mutex<ShardState>,
     pub(super) identity: Identity,
     pub(super) mode: PollMode,
 }
 
 impl Shard {
-    pub(crate) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
+    pub(super) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
         let state = ShardState {
             session,
             queue: RoomQueue::default(),
@@ -241,32 +240,8 @@ impl Shard {
         let _ = SPARE_WAKES.try_with(|spare| spare.set(wakes));
     }
 
-    /// Asks for the map anew; returns the number to wait for.
-    pub(crate) fn refresh_map(&self) -> u64 {
-        let mut state = self.lock();
-        let number = state.session.refresh_map();
-        Self::release(state);
-        number
-    }
-
-    /// The id of the table with this name in the latest map.
-    #[must_use]
-    pub(crate) fn table_named(&self, name: &str) -> Option<TableId> {
-        self.lock().session.table_named(name)
-    }
-
-    /// Looks at the tables of the map.
-    pub(crate) fn with_tables<T>(&self, look: impl FnOnce(&[MappedTable]) -> T) -> T {
-        look(self.lock().session.tables())
-    }
-
-    /// How keys are hashed, by the map.
-    pub(crate) fn key_hasher(&self) -> KeyHasher {
-        *self.lock().session.key_hasher()
-    }
-
     /// Returns the lease, closes the connections and stops the driver.
-    pub(crate) fn shut(&self) {
+    pub(super) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
         let close_request = state.session.close_request();

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::shard::Shard;
 
 /// What the clones of a client share.
-pub(crate) struct Shards {
-    pub(crate) all: Vec<Arc<Shard>>,
+pub(super) struct Shards {
+    pub(super) all: Vec<Arc<Shard>>,
     next: AtomicUsize,
 }
 
@@ -18,13 +18,13 @@ impl Drop for Shards {
 }
 
 impl Shards {
-    pub(crate) fn new(all: Vec<Arc<Shard>>) -> Self {
+    pub(super) fn new(all: Vec<Arc<Shard>>) -> Self {
         let next = AtomicUsize::new(0);
         Self { all, next }
     }
 
     /// Returns the shards round-robin.
-    pub(crate) fn next(&self) -> Arc<Shard> {
+    pub(super) fn next(&self) -> Arc<Shard> {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         self.all[next % self.all.len()].clone()
     }

@@ -36,7 +36,7 @@ struct WatchedShard {
 
 /// Starts a shard's driver on the current runtime, under watch. Outside of a runtime the driver gets
 /// a thread at once.
-pub(crate) fn drive(shard: &Arc<Shard>) -> io::Result<()> {
+pub(super) fn drive(shard: &Arc<Shard>) -> io::Result<()> {
     let Ok(runtime) = Handle::try_current() else {
         return drive_on_thread(shard);
     };
@@ -80,7 +80,9 @@ impl WatchedShard {
         }
         let moved = drive_on_thread(&shard);
         match &moved {
-            Ok(()) => tracing::info!("the client's runtime does not run it; it moves to a thread"),
+            Ok(()) => tracing::info!(
+                "the runtime does not run the client's driver; the driver moves to a thread"
+            ),
             Err(error) => tracing::warn!(%error, "cannot start a thread for the client"),
         }
         moved.is_err()

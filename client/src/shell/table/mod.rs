@@ -1,5 +1,6 @@
-//! A table: reading, writing, removing, counting, many at a time, and scanning.
+//! A table, and its operations on one key.
 
+mod batches;
 mod scan;
 mod update;
 
@@ -9,11 +10,11 @@ use std::time::Duration;
 use ramkeep_wire::{TableId, Version};
 
 pub use self::scan::Scan;
-use self::update::update;
+use super::call::{run_single, unexpected};
+use super::shard::Shard;
+use super::shards::Shards;
 use crate::error::Error;
-use crate::operations::{AnyOperation, RestoredObject};
-use crate::position::ScanPosition;
-use crate::shell::{Shard, Shards, run_batch, run_single, unexpected};
+use crate::operations::AnyOperation;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
@@ -47,7 +48,7 @@ impl std::fmt::Debug for Table {
 }
 
 impl Table {
-    pub(crate) fn new(
+    pub(super) fn new(
         shards: Arc<Shards>,
         id: TableId,
         name: Arc<str>,
@@ -241,36 +242,6 @@ impl Table {
         written_outcome(self.run(operation).await)
     }
 
-    /// Replaces a key's value by what `change` makes of its object, atomically, and returns the new
-    /// version. The time to live stays. `change` gets `None` if there is no object. If it returns
-    /// `None`, nothing is written or removed, and the call returns `None`.
-    ///
-    /// If another client changes the object first, `change` runs again after a short random pause,
-    /// so it should have no side effects. The deadline covers all tries.
-    ///
-    /// ```
-    /// # async fn append(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
-    /// let version = table.update("stops", |old| {
-    ///     let stops = old.map_or(&[][..], |old| &old.value);
-    ///     Some([stops, b"FRA,"].concat())
-    /// }).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`Table::write`]. [`Error::IsACounter`] if `change` returns a value for a counter.
-    /// [`Error::NeedsUpgrade`] only if the object has a time to live.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
-    pub async fn update<V: AsRef<[u8]>>(
-        &self,
-        key: impl AsRef<[u8]>,
-        change: impl FnMut(Option<&Object>) -> Option<V>,
-    ) -> Result<Option<Version>, Error> {
-        update(&self.shard, (self.id, key.as_ref()), change, self.deadline).await
-    }
-
     /// Lets an object expire after `ttl`. Returns its new version; `None` if there is no object.
     ///
     /// # Errors
@@ -378,162 +349,6 @@ impl Table {
             ttl,
         };
         sum_outcome(self.run(operation).await)
-    }
-
-    /// Reads many keys, batched per server. The results are in the order of the keys. They are not
-    /// a snapshot: each key is read separately.
-    ///
-    /// All keys have one type, and byte literals of different lengths do not. Write `&["k", "key"]`
-    /// or `&[&b"k"[..], b"key"]`.
-    ///
-    /// # Errors
-    /// The first error of any read.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: the call changes nothing.
-    pub async fn multi_read<K: AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-    ) -> Result<Vec<Option<Object>>, Error> {
-        let table = self.id;
-        let operation = |index: usize| Operation::Read {
-            table,
-            key: keys[index].as_ref(),
-        };
-        let results = run_batch(
-            &self.shard,
-            keys.len(),
-            operation,
-            read_outcome,
-            self.deadline,
-        );
-        results.await.into_iter().collect()
-    }
-
-    /// Writes many objects, batched per server, and returns one result for each, in order. Not
-    /// atomic: each write may fail separately. Writes to the same key are applied in any order.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
-    pub async fn multi_write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
-        &self,
-        items: &[(K, V)],
-    ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
-        let operation = |index: usize| Operation::Write {
-            table,
-            key: items[index].0.as_ref(),
-            value: items[index].1.as_ref(),
-            reject: Reject::never(),
-        };
-        run_batch(
-            &self.shard,
-            items.len(),
-            operation,
-            written_outcome,
-            self.deadline,
-        )
-        .await
-    }
-
-    /// Like [`Table::multi_write`], with a kind and a time to live for each object.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
-    pub async fn multi_put<K: AsRef<[u8]>>(
-        &self,
-        items: &[(K, NewObject<'_>)],
-    ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
-        let operation = |index: usize| Operation::Put {
-            table,
-            key: items[index].0.as_ref(),
-            object: items[index].1,
-            reject: Reject::never(),
-        };
-        run_batch(
-            &self.shard,
-            items.len(),
-            operation,
-            written_outcome,
-            self.deadline,
-        )
-        .await
-    }
-
-    /// Like [`Table::multi_put`], but each object keeps the version and deadline that it brings.
-    /// Only operators may restore. Keys that a master creates later get higher versions.
-    ///
-    /// An item is written only if its key has not reached its version, so a restore that was
-    /// interrupted can be repeated.
-    ///
-    /// # Errors
-    /// For each item, those of [`Table::write`] and [`Error::NeedsUpgrade`], and:
-    /// - [`Error::Rejected`]: the key has reached the version already. It has the version in the
-    ///   error, or its object was removed.
-    /// - [`Error::BelowRemoval`]: the key is absent, and it is not known whether it has reached the
-    ///   version. This does not happen in a table from which nothing was removed or overwritten.
-    /// - [`Error::InvalidVersion`].
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
-    pub async fn multi_restore<K: AsRef<[u8]>>(
-        &self,
-        items: &[(K, RestoredObject<'_>)],
-    ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
-        let operation = |index: usize| AnyOperation::Restore {
-            table,
-            key: items[index].0.as_ref(),
-            object: items[index].1,
-        };
-        run_batch(
-            &self.shard,
-            items.len(),
-            operation,
-            written_outcome,
-            self.deadline,
-        )
-        .await
-    }
-
-    /// Removes many objects, batched per server: one result for each, in order.
-    ///
-    /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
-    pub async fn multi_remove<K: AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-    ) -> Vec<Result<Option<Version>, Error>> {
-        let table = self.id;
-        let operation = |index: usize| Operation::Remove {
-            table,
-            key: keys[index].as_ref(),
-            reject: Reject::never(),
-        };
-        run_batch(
-            &self.shard,
-            keys.len(),
-            operation,
-            removed_outcome,
-            self.deadline,
-        )
-        .await
-    }
-
-    /// All objects, in no particular order. An object that exists during the whole scan is returned
-    /// once. An object that is written or removed meanwhile may or may not be returned.
-    pub fn scan(&self) -> Scan {
-        let from = ScanPosition::default();
-        Scan::new(self.shards.clone(), self.id, self.deadline, from)
-    }
-
-    /// A partial scan that starts at a position derived from `key`. It returns half of the objects
-    /// on average.
-    pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
-        let hash = self.shard.key_hasher().hash(self.id, key.as_ref());
-        let from = ScanPosition::sample(hash, hash.spot());
-        Scan::new(self.shards.clone(), self.id, self.deadline, from)
     }
 
     async fn set_ttl(

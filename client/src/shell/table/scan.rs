@@ -11,9 +11,11 @@ use bytes::Bytes;
 use futures_core::Stream;
 use ramkeep_wire::TableId;
 
+use super::Table;
 use crate::error::Error;
 use crate::position::ScanPosition;
-use crate::shell::{Shards, run_single, unexpected};
+use crate::shell::call::{run_single, unexpected};
+use crate::shell::shards::Shards;
 use crate::types::{Object, Operation, Outcome, Page};
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
@@ -33,23 +35,34 @@ pub struct Scan {
     fetching: Option<NextPage>,
 }
 
-impl Scan {
-    pub(crate) fn new(
-        shards: Arc<Shards>,
-        table: TableId,
-        deadline: Duration,
-        from: ScanPosition,
-    ) -> Self {
-        Self {
-            shards,
-            table,
-            deadline,
+impl Table {
+    /// All objects, in no particular order. An object that exists during the whole scan is returned
+    /// once. An object that is written or removed meanwhile may or may not be returned.
+    pub fn scan(&self) -> Scan {
+        self.scan_from(ScanPosition::default())
+    }
+
+    /// A partial scan that starts at a position derived from `key`. It returns half of the objects
+    /// on average.
+    pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
+        let hasher = *self.shard.lock().session.key_hasher();
+        let hash = hasher.hash(self.id, key.as_ref());
+        self.scan_from(ScanPosition::sample(hash, hash.spot()))
+    }
+
+    fn scan_from(&self, from: ScanPosition) -> Scan {
+        Scan {
+            shards: self.shards.clone(),
+            table: self.id,
+            deadline: self.deadline,
             ready: VecDeque::new(),
             next: Some(from),
             fetching: None,
         }
     }
+}
 
+impl Scan {
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
     ///
     /// # Cancel safety
@@ -61,13 +74,8 @@ impl Scan {
     fn fetch(&self, from: ScanPosition) -> NextPage {
         let (shard, table, deadline) = (self.shards.next(), self.table, self.deadline);
         Box::pin(async move {
-            match run_single(
-                &shard,
-                Operation::Scan { table, from: &from }.into(),
-                deadline,
-            )
-            .await?
-            {
+            let operation = Operation::Scan { table, from: &from };
+            match run_single(&shard, operation.into(), deadline).await? {
                 Outcome::Page(page) => Ok(*page),
                 other => Err(unexpected(&other)),
             }

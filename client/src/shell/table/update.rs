@@ -9,42 +9,59 @@ use std::time::Duration;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{TableId, Version};
 
+use super::{Table, read_outcome, written_outcome};
 use crate::error::Error;
 use crate::limits::{CONFLICT_DOUBLINGS, CONFLICT_LAST};
 use crate::operations::AnyOperation;
-use crate::shell::call::{run_single, unexpected};
-use crate::shell::shard::Shard;
-use crate::types::{NewValue, Object, Operation, Outcome, Reject};
+use crate::shell::call::run_single;
+use crate::types::{NewValue, Object, Operation, Reject};
 
-/// See [`Table::update`](crate::Table::update).
-pub(crate) async fn update<V: AsRef<[u8]>>(
-    shard: &Shard,
-    (table, key): (TableId, &[u8]),
-    mut change: impl FnMut(Option<&Object>) -> Option<V>,
-    time: Duration,
-) -> Result<Option<Version>, Error> {
-    let deadline = clock::now() + time;
-    let left = || deadline.since(clock::now());
-    let (mut pause, mut conflicts) = (Duration::ZERO, 0);
-    loop {
-        let began = clock::now() + pause;
-        let old =
-            match run_single(shard, AnyOperation::ReadLater { table, key, pause }, left()).await? {
-                Outcome::Read(old) => old,
-                other => return Err(unexpected(&other)),
+impl Table {
+    /// Replaces a key's value by what `change` makes of its object, atomically, and returns the new
+    /// version. The time to live stays. `change` gets `None` if there is no object. If it returns
+    /// `None`, nothing is written or removed, and the call returns `None`.
+    ///
+    /// If another client changes the object first, `change` runs again after a short random pause,
+    /// so it should have no side effects. The deadline covers all tries.
+    ///
+    /// ```
+    /// # async fn append(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let version = table.update("stops", |old| {
+    ///     let stops = old.map_or(&[][..], |old| &old.value);
+    ///     Some([stops, b"FRA,"].concat())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Table::write`]. [`Error::IsACounter`] if `change` returns a value for a counter.
+    /// [`Error::NeedsUpgrade`] only if the object has a time to live.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<&Object>) -> Option<V>,
+    ) -> Result<Option<Version>, Error> {
+        let (table, key, deadline) = (self.id, key.as_ref(), clock::now() + self.deadline);
+        let left = || deadline.since(clock::now());
+        let (mut pause, mut conflicts) = (Duration::ZERO, 0);
+        loop {
+            let began = clock::now() + pause;
+            let read = AnyOperation::ReadLater { table, key, pause };
+            let old = read_outcome(run_single(&self.shard, read, left()).await)?;
+            let Some(value) = change(old.as_ref()) else {
+                return Ok(None);
             };
-        let Some(value) = change(old.as_ref()) else {
-            return Ok(None);
-        };
-        let swap = swap(table, key, old.as_ref(), value.as_ref())?;
-        match run_single(shard, swap, left()).await {
-            Ok(Outcome::Written(version)) => return Ok(Some(version)),
-            Ok(other) => return Err(unexpected(&other)),
-            Err(Error::Rejected { .. }) => {}
-            Err(error) => return Err(error),
+            let swap = swap(table, key, old.as_ref(), value.as_ref())?;
+            match written_outcome(run_single(&self.shard, swap, left()).await) {
+                Err(Error::Rejected { .. }) => {}
+                written => return written.map(Some),
+            }
+            pause = random_pause(clock::now().since(began), conflicts).min(left() / 2);
+            conflicts += 1;
         }
-        pause = random_pause(clock::now().since(began), conflicts).min(left() / 2);
-        conflicts += 1;
     }
 }
 

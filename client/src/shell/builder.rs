@@ -1,0 +1,260 @@
+//! The settings of a client, and connecting with them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_rpc::{Address, Identity, PollMode, Transport};
+
+use super::call::wait_for_map;
+use super::client::Client;
+use super::environment;
+use super::shard::Shard;
+use super::shards::Shards;
+use super::watchdog::drive;
+use crate::error::Error;
+use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
+use crate::session::ClientSession;
+
+/// How to connect.
+///
+/// ```
+/// use std::time::Duration;
+/// use ramkeep_client::{Client, PollMode};
+///
+/// let builder = Client::builder()
+///     .coordinators(["127.0.0.1:7100", "127.0.0.1:7101"])
+///     .key_file("/etc/ramkeep/key")
+///     .deadline(Duration::from_secs(3))
+///     .poll_mode(PollMode::Adaptive)
+///     .connections(2);
+/// // builder.connect().await?
+/// # drop(builder);
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Builder {
+    coordinators: Vec<String>,
+    key_file: Option<PathBuf>,
+    certificate: Option<PathBuf>,
+    /// The environment variable that asked for the key, the certificate or encryption.
+    pub(super) credentials_from: Option<&'static str>,
+    encrypt_everywhere: bool,
+    insecure: bool,
+    deadline: Duration,
+    poll_mode: PollMode,
+    transport: Transport,
+    connections: usize,
+}
+
+impl Default for Builder {
+    fn default() -> Self {
+        Self {
+            coordinators: Vec::new(),
+            key_file: None,
+            certificate: None,
+            credentials_from: None,
+            encrypt_everywhere: false,
+            insecure: false,
+            deadline: DEFAULT_DEADLINE,
+            poll_mode: PollMode::default(),
+            transport: Transport::default(),
+            connections: 1,
+        }
+    }
+}
+
+impl Builder {
+    /// The settings that these environment variables give the command line:
+    ///
+    /// | variable | method | if it is not set |
+    /// |---|---|---|
+    /// | `RAMKEEP_COORDINATORS`, as `a:7100,b:7100` | [`coordinators`](Self::coordinators) | `127.0.0.1:7100` to `7102` |
+    /// | `RAMKEEP_KEY_FILE` | [`key_file`](Self::key_file) | none |
+    /// | `RAMKEEP_CERTIFICATE` | [`certificate`](Self::certificate) | none |
+    /// | `RAMKEEP_ENCRYPT`, `true` or `false` | [`encrypt_everywhere`](Self::encrypt_everywhere) | `false` |
+    /// | `RAMKEEP_INSECURE`, `true` or `false` | [`insecure`](Self::insecure) | `false` |
+    /// | `RAMKEEP_DEADLINE`, as `200ms` | [`deadline`](Self::deadline) | `10s` |
+    /// | `RAMKEEP_TRANSPORT`: `tcp`, `unix` or `shm` | [`transport`](Self::transport) | `shm` |
+    ///
+    /// The file of `RAMKEEP_CONFIG` is not read. If that variable is set, `RAMKEEP_COORDINATORS`
+    /// must be set too, so that a program does not miss the cluster that the file names.
+    ///
+    /// # Errors
+    /// [`Error::Config`] names a variable with a wrong value, or two that exclude each other.
+    pub fn from_env() -> Result<Self, Error> {
+        environment::builder(&|name| std::env::var_os(name))
+    }
+
+    /// The coordinators' addresses, as `host:port` or `unix:/path`. One running coordinator is
+    /// enough to find the others.
+    ///
+    /// An element may list several with commas: `["a:7100,b:7100"]`. A socket's path may have commas
+    /// too. It stays whole if the socket exists, or if one of the parts is no address.
+    pub fn coordinators<I>(mut self, addresses: I) -> Self
+    where
+        I: IntoIterator,
+        I::Item: Into<String>,
+    {
+        self.coordinators = addresses.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// The file with the cluster's shared key. Without it, and without a certificate, only
+    /// processes of the same user on this machine can be talked to.
+    pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
+        (self.key_file, self.credentials_from) = (Some(path.into()), None);
+        self
+    }
+
+    /// The directory with a client's certificate, as `ramkeep cert client` makes it.
+    pub fn certificate(mut self, directory: impl Into<PathBuf>) -> Self {
+        (self.certificate, self.credentials_from) = (Some(directory.into()), None);
+        self
+    }
+
+    /// Whether to also encrypt connections to processes of the same user on the same machine.
+    pub fn encrypt_everywhere(mut self, yes: bool) -> Self {
+        self.encrypt_everywhere = yes;
+        self
+    }
+
+    /// Whether to connect without authentication or encryption. Works only with a cluster that runs
+    /// with `--insecure`. Anybody on the network path can read and change everything. Cannot be
+    /// combined with a key or a certificate.
+    pub fn insecure(mut self, yes: bool) -> Self {
+        self.insecure = yes;
+        self
+    }
+
+    /// How long an operation may take, with all its retries. 10 s unless set.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    /// How answers are waited for. Adaptive unless set.
+    pub fn poll_mode(mut self, mode: PollMode) -> Self {
+        self.poll_mode = mode;
+        self
+    }
+
+    /// The fastest transport to servers of the same user on this machine. Shared memory unless set.
+    pub fn transport(mut self, transport: Transport) -> Self {
+        self.transport = transport;
+        self
+    }
+
+    /// The number of connections to each server; 1 unless set. Clones of the client and of its
+    /// tables use them round-robin. Many tasks can share one; more help when many threads use one
+    /// client.
+    pub fn connections(mut self, count: usize) -> Self {
+        self.connections = count.clamp(1, MAX_CONNECTIONS_PER_SERVER);
+        self
+    }
+
+    /// Connects: returns when a coordinator has answered with the tablet map.
+    ///
+    /// # Errors
+    /// [`Error::Config`], [`Error::KeyFile`], and [`Error::Unavailable`] when no coordinator
+    /// answers within the deadline or they refuse the key.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: dropping the future closes the connections opened so far.
+    pub async fn connect(self) -> Result<Client, Error> {
+        let unavailable = |reason: String| Error::Unavailable { reason };
+        let listed = self.coordinators.iter().flat_map(|list| addresses_in(list));
+        let coordinators: Vec<String> = listed.map(str::to_owned).collect();
+        check_coordinators(&coordinators)?;
+        let identity = Identity::from_files(
+            self.key_file.as_deref(),
+            self.certificate.as_deref(),
+            self.encrypt_everywhere,
+            self.insecure,
+        )
+        .map_err(|error| match self.credentials_from {
+            Some(variable) => Error::KeyFile(format!("{error}; see the variable {variable}")),
+            None => Error::KeyFile(error.to_string()),
+        })?
+        .with_transport(self.transport);
+        let mut shards = Vec::with_capacity(self.connections);
+        for _ in 0..self.connections {
+            let mut nonce = [0; 16];
+            getrandom::fill(&mut nonce).map_err(|error| unavailable(error.to_string()))?;
+            let session = ClientSession::new(identity.clone(), coordinators.clone(), nonce);
+            let shard = Shard::new(session, identity.clone(), self.poll_mode);
+            shards.push(Arc::new(shard));
+        }
+        let shards = Arc::new(Shards::new(shards));
+        for shard in &shards.all {
+            drive(shard).map_err(|error| unavailable(format!("cannot start a thread: {error}")))?;
+        }
+        for shard in &shards.all {
+            wait_for_map(shard, 1, self.deadline).await?;
+        }
+        let deadline = self.deadline;
+        Ok(Client { shards, deadline })
+    }
+}
+
+/// The addresses in a text that may list several with commas.
+fn addresses_in(list: &str) -> Vec<&str> {
+    let parts = list.split(',').map(str::trim);
+    let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
+    let is_one_path = |path: &str| {
+        let is_no_address = |part: &&str| part.parse::<Address>().is_err();
+        parts.len() == 1 || parts.iter().any(is_no_address) || Path::new(path).exists()
+    };
+    match parts.is_empty() || list.strip_prefix("unix:").is_some_and(is_one_path) {
+        true => vec![list],
+        false => parts,
+    }
+}
+
+/// Refuses a list through which no cluster can ever be reached.
+fn check_coordinators(addresses: &[String]) -> Result<(), Error> {
+    let count = addresses.len();
+    if !(1..=MAX_COORDINATORS).contains(&count) {
+        let what = format!("expected 1 to {MAX_COORDINATORS} coordinators, got {count}");
+        return Err(Error::Config(what));
+    }
+    let parsed = addresses.iter().map(|text| text.parse::<Address>());
+    match parsed.reduce(Result::or) {
+        Some(Err(error)) => Err(Error::Config(error.to_string())),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_split_at_its_commas_and_a_path_is_not() {
+        for (list, addresses) in [
+            ("a:1,b:2", &["a:1", "b:2"][..]),
+            ("a:1, [::1]:2,\n", &["a:1", "[::1]:2"]),
+            ("a:1,unix:/b", &["a:1", "unix:/b"]),
+            (
+                "unix:/none/a,unix:/b,c:3",
+                &["unix:/none/a", "unix:/b", "c:3"],
+            ),
+        ] {
+            assert_eq!(addresses_in(list), addresses);
+        }
+        for whole in ["a:1", "", ",", "unix:/a,b/c", "unix:/a,", "unix:/a "] {
+            assert_eq!(addresses_in(whole), [whole]);
+        }
+    }
+
+    #[test]
+    fn a_path_that_looks_like_a_list_stays_whole_if_it_exists() {
+        let path = std::env::temp_dir().join(format!("socket-{},b:2", std::process::id()));
+        let list = format!("unix:{}", path.display());
+        assert_eq!(addresses_in(&list).len(), 2);
+        std::fs::write(&path, "").unwrap();
+        let addresses = addresses_in(&list);
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(addresses, [&list]);
+    }
+}
