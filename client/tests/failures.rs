@@ -91,7 +91,7 @@ async fn a_server_that_stopped_between_two_operations_does_not_spoil_the_next() 
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_ends_the_connection_and_not_the_client() {
+async fn a_malformed_answer_ends_the_connection_and_not_the_client() {
     let cluster = Cluster::start(1);
     let table = table(&cluster).await;
     cluster.order(&[Fault::Babble]);
@@ -100,7 +100,7 @@ async fn what_cannot_be_read_ends_the_connection_and_not_the_client() {
 }
 
 #[tokio::test]
-async fn the_deadline_ends_what_is_not_answered() {
+async fn the_deadline_ends_an_unanswered_operation() {
     let cluster = Cluster::start(1);
     let patient = table(&cluster).await;
     let hasty = patient.with_deadline(Duration::from_millis(50));
@@ -130,7 +130,7 @@ async fn operations_given_up_do_not_disturb_others() {
 }
 
 #[tokio::test]
-async fn no_coordinator_at_all_is_said_with_its_address() {
+async fn the_error_names_the_address_of_an_unreachable_coordinator() {
     let builder = Client::builder().deadline(Duration::from_millis(100));
     let nobody = "127.0.0.1:1";
     let error = builder.coordinators([nobody]).connect().await;

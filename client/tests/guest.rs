@@ -144,7 +144,7 @@ fn timers_fire_beside_a_loop_of_reads() {
 }
 
 #[tokio::test]
-async fn what_a_deadline_cuts_off_is_not_sent_and_says_so() {
+async fn operations_that_a_deadline_cuts_off_are_not_sent_and_say_so() {
     let cluster = Cluster::start(1);
     let table = table(&cluster, PollMode::Adaptive).await;
     let items: Vec<_> = (0..1_000_000_u32).map(|n| (n.to_le_bytes(), "v")).collect();
@@ -226,7 +226,7 @@ async fn calls_fail_at_once_when_another_cluster_has_taken_the_addresses() {
 }
 
 #[tokio::test]
-async fn the_address_of_a_server_is_said_to_be_no_coordinator() {
+async fn the_error_says_that_a_servers_address_is_no_coordinator() {
     let cluster = Cluster::start(1);
     let builder = Client::builder().coordinators([cluster.address(1)]);
     let connect = tokio::time::timeout(PATIENCE / 4, builder.deadline(PATIENCE).connect());

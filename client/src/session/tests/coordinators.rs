@@ -53,7 +53,7 @@ fn once(request: &Request) -> Once {
 }
 
 #[test]
-fn one_coordinator_that_refuses_for_good_keeps_nobody_out() {
+fn a_client_gives_up_only_when_all_coordinators_refuse_it() {
     let peers = vec!["a".to_owned(), "b".to_owned()];
     let mut session = ClientSession::<u64>::new(Identity::new(None), peers, [1; 16]);
     let mut now = Micros(1);
@@ -148,7 +148,7 @@ fn mutations_wait_for_the_client_lease_and_are_numbered() {
 }
 
 #[test]
-fn a_drop_is_sent_again_as_the_same_and_believes_what_is_answered() {
+fn a_table_drop_is_sent_again_unchanged_and_returns_the_answer() {
     let mut bench = leased(1);
     let op = drop_table(&mut bench);
     let (_, _, first) = bench.asked().pop().unwrap();

@@ -63,7 +63,7 @@ fn retry_later_is_tried_again_at_growing_distances() {
 }
 
 #[test]
-fn a_tablet_nobody_serves_is_waited_for() {
+fn an_operation_waits_for_a_tablet_without_a_server() {
     let mut bench = Bench::fresh(1);
     let mut down = map(1, ONE, TWO);
     down.tables[0].tablets[0].state = TabletState::Down;
@@ -109,7 +109,7 @@ fn a_tablet_in_recovery_is_waited_for_and_asked_about_often() {
 }
 
 #[test]
-fn what_waited_for_a_recovery_in_vain_says_so() {
+fn an_operation_that_waited_for_a_recovery_in_vain_says_so() {
     let mut bench = Bench::fresh(1);
     bench.answer_map(crashed(2, TabletState::Recovering));
     let key = key(false, 0);
@@ -125,7 +125,7 @@ fn what_waited_for_a_recovery_in_vain_says_so() {
 }
 
 #[test]
-fn what_began_before_the_first_map_goes_to_the_owner_of_its_key() {
+fn an_operation_begun_before_the_first_map_goes_to_the_owner_of_its_key() {
     let mut bench = Bench::fresh(1);
     let keys: Vec<_> = (0..8).map(|n| key(n % 2 == 1, n)).collect();
     for key in &keys {
@@ -157,7 +157,7 @@ fn an_unknown_table_is_not_found_only_by_a_map_asked_for_since() {
 }
 
 #[test]
-fn a_mutation_whose_connection_broke_is_sent_again_as_the_same_call() {
+fn a_mutation_whose_connection_broke_is_sent_again_with_the_same_rpc_id() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let op = bench.start(write(&key, b"v"));
@@ -172,7 +172,7 @@ fn a_mutation_whose_connection_broke_is_sent_again_as_the_same_call() {
 }
 
 #[test]
-fn a_call_follows_its_tablet_through_a_recovery() {
+fn a_mutation_follows_its_tablet_through_a_recovery() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let op = bench.start(write(&key, b"v"));
@@ -203,7 +203,7 @@ fn nothing_is_written_without_a_lease_and_the_caller_is_told_why() {
 }
 
 #[test]
-fn a_retried_call_that_is_not_answered_in_time_may_have_been_applied() {
+fn a_retried_mutation_that_is_not_answered_in_time_may_have_been_applied() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let op = bench.start_within(write(&key, b"v"), Duration::from_secs(1));
@@ -217,7 +217,7 @@ fn a_retried_call_that_is_not_answered_in_time_may_have_been_applied() {
 }
 
 #[test]
-fn a_call_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run() {
+fn a_write_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run() {
     let mut bench = Bench::new();
     let (low, high) = (key(false, 0), key(true, 0));
     let surely_not = bench.start(write(&low, b"v"));
@@ -241,7 +241,7 @@ fn a_call_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run(
 }
 
 #[test]
-fn reads_and_what_was_never_sent_go_out_again_after_a_broken_connection() {
+fn reads_and_unsent_operations_go_out_again_after_a_broken_connection() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let reading = bench.start(read(&key));
@@ -274,7 +274,7 @@ fn reads_and_what_was_never_sent_go_out_again_after_a_broken_connection() {
 }
 
 #[test]
-fn what_waits_for_a_dead_server_moves_with_the_map() {
+fn an_operation_that_waits_for_a_dead_server_moves_with_the_map() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     bench.break_link(Target::Server(ONE));

@@ -184,7 +184,7 @@ fn items_over_the_connection_s_limit_wait_for_answers() {
 }
 
 #[test]
-fn there_is_a_most_of_operations_under_way() {
+fn the_operations_under_way_are_limited() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let deadline = bench.now + Duration::from_secs(1);
@@ -248,7 +248,7 @@ fn a_client_that_reconnects_sends_again_and_reports_no_error() {
 }
 
 #[test]
-fn answers_nobody_waits_for_are_ignored() {
+fn answers_that_no_call_waits_for_are_ignored() {
     let mut bench = Bench::new();
     let key = key(false, 0);
     let op = bench.start(read(&key));
