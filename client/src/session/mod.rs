@@ -4,8 +4,8 @@
 //!
 //! Pure: no clock, no sockets; a connection is a handle `L` that the driver understands.
 //!
-//! A *call* in this crate is what one caller waits for: one operation or many, under one [`CallId`].
-//! It is not what masters name a call, which is one mutation with its rpc id.
+//! A *call* in this crate is what one caller waits for: one operation or many, with a [`CallId`].
+//! On a master, a call is something else: one mutation with its rpc id.
 //!
 //! A caller opens a call, begins operations in it, and takes their results once it is over. The
 //! driver, after any of that:

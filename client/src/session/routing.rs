@@ -68,7 +68,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// Installs a page of the map, and routes what waited for it. `None`: the cached map is current.
+    /// Installs a page of the map, and routes what waited for it. `None`: the map is unchanged.
     pub(super) fn handle_map(&mut self, now: Micros, map: Option<TabletMap>) {
         let mut owners = None;
         if let Some(mut map) = map {
@@ -179,7 +179,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// Closes the connections to servers that left the map, and routes their unanswered operations again.
+    /// Forgets the servers that left the map, and routes their unanswered operations again.
     fn retire(&mut self, now: Micros) {
         let gone: Vec<_> = (self.servers.iter())
             .filter(|(_, known)| known.addresses.is_empty())
