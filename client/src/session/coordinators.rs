@@ -98,7 +98,7 @@ impl<L: Clone> ClientSession<L> {
     /// Why the coordinators can't be reached, if they can't: what each of them said.
     #[must_use]
     pub fn last_error(&self) -> Option<&str> {
-        self.conversation.trouble()
+        self.conversation.last_error()
     }
 
     #[doc(hidden)]
@@ -227,7 +227,7 @@ impl<L: Clone> ClientSession<L> {
             _ => "the coordinator's answer has none".to_owned(),
         };
         self.conversation
-            .set_trouble(format!("no client lease: {why}"));
+            .set_last_error(format!("no client lease: {why}"));
         self.lease.refused(now);
     }
 }
