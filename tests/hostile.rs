@@ -238,7 +238,7 @@ fn assert_nonsense(refusal: &Option<Refusal>, kind: Kind, from: Party, what: &st
 }
 
 #[test]
-fn who_does_not_say_hello_properly_is_told_so_and_let_go() {
+fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
     let target = Target::start();
     let mut noise = Noise(0x5eed);
     for member in target.members() {
@@ -310,7 +310,7 @@ fn who_does_not_say_hello_properly_is_told_so_and_let_go() {
 }
 
 #[test]
-fn who_says_hello_and_then_nonsense_is_refused() {
+fn a_peer_that_sends_nonsense_after_its_hello_is_refused() {
     let target = Target::start();
     let mut noise = Noise(0xbad);
     for member in target.members() {
@@ -490,7 +490,7 @@ fn nobody_acts_in_the_name_of_another_client() {
 }
 
 #[test]
-fn who_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
+fn a_client_that_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
     let target = Target::start();
     let from = Party::client(ClientId(900));
     let table = TableId(1);
@@ -523,7 +523,7 @@ fn who_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
 }
 
 #[test]
-fn many_who_read_nothing_cost_little_more_than_a_few() {
+fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let target = Target::start();
     let from = Party::client(ClientId(900));
     let ask = |server: &Member| {
@@ -730,7 +730,7 @@ fn lies_about_entries(ballot: Ballot, group: Group, entries: &[Entry]) -> Vec<Bo
 }
 
 #[test]
-fn who_lies_as_a_coordinator_is_refused_or_not_heard() {
+fn a_lying_coordinator_is_refused_or_not_heard() {
     let target = Target::start();
     for member in target.cluster.of_role("coordinator") {
         let me = u32::try_from(member.id).unwrap();

@@ -72,26 +72,22 @@ fn is_open(stream: &TcpStream) -> bool {
     looked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-/// How many connections this process may have open, up to [`CROWD`].
-fn allowed() -> usize {
+/// Lets this process have [`CROWD`] connections open.
+fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
+    let needed = CROWD as u64 + FILES_BESIDE;
+    let is_enough = maximum.is_none_or(|files| files >= needed);
+    assert!(is_enough, "this test needs `ulimit -Hn` of {needed}");
     let current = maximum;
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).unwrap();
-    let files = maximum.map_or(CROWD as u64, |most| most.saturating_sub(FILES_BESIDE));
-    let allowed = CROWD.min(usize::try_from(files).unwrap());
-    if allowed < CROWD {
-        eprintln!(
-            "{allowed} connections instead of {CROWD}: the hard limit of open files allows no more"
-        );
-    }
-    allowed
 }
 
 #[test]
-fn ten_thousand_who_never_say_who_they_are_keep_nobody_out() {
+fn ten_thousand_silent_connections_keep_nobody_out() {
     let cluster = Cluster::start(&["--servers", "2", "--replicas", "1"]);
     assert_eq!(cluster.run(&["table", "create", "t"]).code(), 0);
-    let each = allowed() / 2;
+    raise_file_limit();
+    let each = CROWD / 2;
     let leader = cluster.json(&["status"])["leader"].as_u64();
     let coordinators = cluster.of_role("coordinator");
     let leads = coordinators.iter().find(|one| Some(one.id) == leader);

@@ -177,7 +177,7 @@ fn a_coordinator_that_lost_its_disk_votes_only_after_it_is_a_new_member() {
 }
 
 #[test]
-fn nobody_is_taken_for_dead_under_load_but_who_is_killed() {
+fn under_load_only_the_killed_server_is_declared_crashed() {
     let report = drill(&["load", "--for", "3s", "--clients", "2", "--kill"]);
     assert_eq!(report["drill"], "load");
     assert_none(&report, &["servers_declared_dead", "leader_changes"]);
@@ -242,8 +242,8 @@ fn while_many_clients_are_connected_servers_come_and_die_and_the_status_is_told(
     }
 }
 
-/// Without permission to create network namespaces the drill only reports that it was skipped.
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_link_that_was_cut_for_a_second_is_used_again() {
     let flags = [
         "drill", "cut", "--for", "1s", "--way", "both", "--size", "2MiB",
@@ -251,11 +251,7 @@ fn a_link_that_was_cut_for_a_second_is_used_again() {
     let done = run(&[&flags[..], &["--json"]].concat());
     assert_eq!(done.code(), 0, "{done:?}");
     let report = done.json();
-    if report["skipped"].is_string() {
-        assert_eq!(report["drill"], "cut");
-        return;
-    }
-    assert_eq!(report["passed"], true);
+    assert_eq!(report["passed"], true, "{report}");
     assert_none(
         &report,
         &["lost_writes", "failed_operations", "sides_stuck"],

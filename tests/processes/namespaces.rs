@@ -20,21 +20,14 @@ fn isolated(test: fn()) {
         shell("ip link set lo up");
         return test();
     }
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--mount", "--net"]);
-        command
-    };
-    let may = unshare()
-        .arg("true")
-        .status()
-        .is_ok_and(|end| end.success());
-    if !may && std::env::var_os("CI").is_none() {
-        return eprintln!("skipped: needs the right to make namespaces");
-    }
-    let mut again = unshare();
+    let mut again = Command::new("unshare");
+    again.args(["--map-root-user", "--mount", "--net"]);
     again.arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
-    again.args(["--exact", std::thread::current().name().unwrap()]);
+    again.args([
+        "--ignored",
+        "--exact",
+        std::thread::current().name().unwrap(),
+    ]);
     let done = Done(again.output().unwrap());
     assert!(
         done.stdout().contains("1 passed"),
@@ -69,6 +62,7 @@ impl Drop for Container {
 }
 
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn clients_and_servers_in_pid_namespaces_reach_each_other() {
     isolated(|| {
         shell("mount -t tmpfs none /mnt");
@@ -100,6 +94,7 @@ fn clients_and_servers_in_pid_namespaces_reach_each_other() {
 }
 
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_cluster_runs_on_ramfs() {
     isolated(|| {
         shell("mount -t ramfs none /dev/shm");
@@ -161,6 +156,7 @@ fn answer(query: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_slow_resolver_only_delays_clients_and_servers() {
     isolated(|| {
         serve_names();
@@ -188,6 +184,7 @@ fn a_slow_resolver_only_delays_clients_and_servers() {
 }
 
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn an_address_that_drops_packets_is_passed_over() {
     isolated(|| {
         serve_names();
@@ -203,6 +200,7 @@ fn an_address_that_drops_packets_is_passed_over() {
 }
 
 #[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_command_ends_by_its_deadline_and_names_the_lookup() {
     isolated(|| {
         serve_names();

@@ -134,7 +134,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
 }
 
 #[test]
-fn who_is_blocked_can_do_nothing_any_more() {
+fn a_blocked_user_can_do_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());
     guarded.may("alice", "table create orders");
@@ -164,7 +164,7 @@ fn who_is_blocked_can_do_nothing_any_more() {
 }
 
 #[test]
-fn who_changed_what_is_written_down() {
+fn the_audit_log_says_who_changed_what() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
     let to_log = Stdio::from(File::create(&log).unwrap());
@@ -204,17 +204,40 @@ fn who_changed_what_is_written_down() {
 #[test]
 fn a_cluster_with_certificates_starts_again_from_its_files() {
     let directory = tempfile::tempdir().unwrap();
-    certify(directory.path(), &[]);
+    let users = [("client", "alice"), ("client", "bob"), ("operator", "olga")];
+    certify(directory.path(), &users);
     let [authority, data] = ["authority", "data"].map(|name| directory.path().join(name));
-    let flags = ["--servers", "1", "--replicas", "0", "--authority"];
+    let flags = [
+        "--servers",
+        "2",
+        "--replicas",
+        "1",
+        "--encrypt",
+        "--authority",
+    ];
     let files = [
         authority.to_str().unwrap(),
         "--data",
         data.to_str().unwrap(),
     ];
-    for _ in 0..2 {
-        Cluster::start(&[&flags[..], &files].concat()).end(Signal::TERM);
-    }
+    let flags = [&flags[..], &files].concat();
+    let start = || Guarded {
+        cluster: Cluster::start(&flags),
+        directory: directory.path(),
+    };
+    let mut first = start();
+    first.may("alice", "table create orders");
+    first.may("alice", "put orders k before");
+    first.may("olga", "revoke write --everyone --all-tables");
+    first.cluster.end(Signal::TERM);
+
+    let second = start();
+    assert_eq!(second.run("alice", "get orders k").stdout(), "before");
+    second.may_not("bob", "put orders k after");
+    second.may("olga", "grant write --user bob --table orders");
+    second.may("bob", "put orders k after");
+    assert_eq!(second.run("alice", "get orders k").stdout(), "after");
+    assert_ne!(second.cluster.run(&["table", "list"]).code(), 0);
 }
 
 #[test]

@@ -247,12 +247,10 @@ fn a_limit_on_the_size_of_files_is_named() {
 }
 
 #[test]
+#[ignore = "needs the right to make namespaces"]
 fn a_server_says_at_its_start_what_is_wrong_with_its_container() {
     const UNSHARE: &str = "unshare --map-root-user --mount";
     let shop = Workshop::new();
-    if shop.run(&format!("{UNSHARE} true")).code() != 0 && std::env::var_os("CI").is_none() {
-        return eprintln!("skipped: needs the right to make namespaces");
-    }
     let _server = shop.start(&format!(
         "{UNSHARE} sh -ec 'mkdir small; mount -t tmpfs -o size=64m none small
          mount -t tmpfs none /sys/fs/cgroup; echo 104857600 >/sys/fs/cgroup/memory.max
