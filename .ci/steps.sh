@@ -1,0 +1,45 @@
+# shellcheck shell=bash
+# What .ci/run and .ci/soak share. A step is a function named step_NAME.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export CARGO_TERM_COLOR=never
+
+# need COMMAND PACKAGE: installs the Debian package if the command is missing.
+need() {
+    command -v "$1" >/dev/null && return
+    if ! command -v apt-get >/dev/null; then
+        echo "$1 is missing: please install $2" >&2
+        exit 1
+    fi
+    as_root apt-get update -qq
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$2" >/dev/null
+}
+
+as_root() {
+    if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
+}
+
+# Builds the optimised simulators and their tests, with faults that can be planted, and runs those tests.
+simulator_tests() {
+    cargo test -q -p paxos-fuzz -p sim --profile simulators --locked --features paxos-fuzz/mutants,sim/mutants \
+        --test mutants --test crash_points "$@"
+}
+
+# Runs the steps with these names, and prints how long each took.
+run_steps() {
+    local name began times=""
+    for name in "$@"; do
+        if ! declare -F "step_$name" >/dev/null; then
+            echo "there is no step \"$name\"; the steps are: $(compgen -A function step_ | cut -c6- | xargs)" >&2
+            exit 2
+        fi
+    done
+    need cc gcc
+    for name in "$@"; do
+        printf '\n== %s\n' "$name"
+        began=$SECONDS
+        "step_$name"
+        times+=$(printf '%6s s  %s' $((SECONDS - began)) "$name")$'\n'
+    done
+    printf '\n%s%6s s  passed\n' "$times" "$SECONDS"
+}

@@ -1,0 +1,35 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change gets a quick verdict and a full one. The soak runs weekly, and on request.
+        script: ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["run quick", "run"]' || '["soak"]') }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade step builds released commits.
+          fetch-depth: 0
+      - name: Install the toolchain of Cargo.toml
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+          rustup default "$version"
+      - name: Allow user namespaces
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: bash .ci/${{ matrix.script }}
