@@ -12,6 +12,7 @@
 //! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
 //! 6. An evicted connection takes no more requests, and waits for held replies only while its peer
 //!    reads.
+//! 7. A client whose connection waits for its turn does not count as one that does not read.
 
 use std::io;
 use std::sync::Arc;
@@ -252,6 +253,11 @@ impl Connection {
         }
     }
 
+    /// Until its next turn the connection waits for the worker, and not for its peer.
+    fn wait_for_turn(&self) {
+        self.unread.as_ref().inspect(|unread| unread.excuse());
+    }
+
     fn may_read(&mut self) -> bool {
         if let Some(unread) = &self.unread {
             self.out.limit(unread.most());
@@ -317,6 +323,10 @@ impl EventSource for Connection {
         self.unread.is_some()
     }
 
+    fn note_room(&mut self) {
+        self.wait_for_turn();
+    }
+
     fn receive(&mut self) -> Option<usize> {
         if self.unseen || self.dispatch.left() || !self.socket.may_have_bytes() || !self.may_read()
         {
@@ -359,6 +369,7 @@ impl EventSource for Connection {
         let (reads, left) = (self.may_read(), self.dispatch.left());
         // Sessions may have stopped for lack of room.
         if (reads && self.unseen) || (moved && (left || (had_replies && self.dispatch.holds()))) {
+            self.wait_for_turn();
             return NextTurn::Soon;
         }
         NextTurn::When {

@@ -138,6 +138,12 @@ impl Unread {
         self.bytes = bytes;
     }
 
+    /// Spares this client from eviction for not reading, until the next [`Self::set`]. A round over
+    /// hundreds of clients can outlast [`STALLED_AT_WORST`], and would evict them all in turn.
+    pub(super) fn excuse(&self) {
+        self.used.unread.store(0, Ordering::Relaxed);
+    }
+
     /// The bytes that one client may leave unread now. Never zero, so that a client that reads
     /// always makes progress.
     #[inline]

@@ -42,7 +42,7 @@ pub(super) struct SlotId(u64);
 pub(super) struct SlotUsage {
     /// When something was last sent or received.
     pub(super) at: AtomicU64,
-    /// Bytes of unsent replies; 0 for servers and coordinators.
+    /// Bytes of replies that wait for the peer to read; 0 for servers and coordinators.
     pub(super) unread: AtomicUsize,
     /// Bytes of buffer that incomplete or waiting requests pin.
     pub(super) unhandled: AtomicUsize,

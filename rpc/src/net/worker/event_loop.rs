@@ -291,6 +291,9 @@ impl EventLoop {
             entry.empty_looks += 1;
             entry.is_polled = !sleeps && entry.empty_looks < MAX_EMPTY_LOOKS;
             if entry.look_at_rings(!entry.is_polled) {
+                if matches!(entry.next, NextTurn::When { room: true, .. }) {
+                    entry.source.note_room();
+                }
                 entry.make_ready(key, &mut self.ready);
             }
             entry.is_polled
@@ -345,6 +348,9 @@ impl EventLoop {
                 continue;
             };
             entry.has_ended |= !(EventFlags::IN | EventFlags::OUT).contains(flags);
+            if flags.contains(EventFlags::OUT) {
+                entry.source.note_room();
+            }
             entry.make_ready(key, &mut self.ready);
             if !entry.has_rings {
                 entry.has_event = true;

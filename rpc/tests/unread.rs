@@ -1,0 +1,111 @@
+//! Replies that clients leave unread: which client is evicted for them, and which is not.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod common;
+
+use std::io::{self, Read, Write};
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
+
+use common::{PATIENCE, Raw, Server, enveloped};
+use ramkeep_rpc::{Batch, Peer, PollMode, Router, Session, Wake};
+use ramkeep_wire::Micros;
+use ramkeep_wire::envelope::{self, HEADER_LEN, Kind};
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::limits::MAX_UNREAD;
+
+const MIB: usize = 1 << 20;
+/// MiB of replies that exceed the listener's limit twice, whatever the sockets take.
+const TOO_MANY: u8 = (2 * MAX_UNREAD / MIB + 32) as u8;
+/// Longer than a client may read nothing at that point.
+const STALL: Duration = Duration::from_millis(300);
+
+/// Answers a request `[n]` with n MiB. The request `[0]` keeps the worker until the barrier is
+/// passed twice.
+struct Generous(Arc<Barrier>);
+
+impl Session for Generous {
+    fn handle_batch(
+        &mut self,
+        _now: Micros,
+        batch: &mut Batch<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        for request in batch {
+            let header = request.header.reply(Kind::StatusResponse);
+            for _ in 0..request.payload[0] {
+                envelope::append(out, header, &vec![0; MIB]);
+            }
+            if request.payload == [0] {
+                self.0.wait();
+                self.0.wait();
+            }
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    fn holds(&self) -> bool {
+        false
+    }
+}
+
+fn ask(client: &mut Raw, mebibytes: u8) {
+    let request = enveloped(Kind::StatusRequest, &[mebibytes]);
+    client.0.write_all(&request).unwrap();
+}
+
+/// Reads up to `most` bytes, until the connection ends or is silent for `silence`.
+fn read(client: &mut Raw, most: u64, silence: Duration) -> u64 {
+    client.0.set_read_timeout(Some(silence)).unwrap();
+    let mut rest = (&client.0).take(most);
+    drop(io::copy(&mut rest, &mut io::sink()));
+    most - rest.limit()
+}
+
+/// A client asks for too much. Then the worker is busy for long, and another client asks for more.
+/// Returns whether the first client gets all its replies.
+fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
+    let barrier = Arc::new(Barrier::new(2));
+    let shared = barrier.clone();
+    let service = Arc::new(move |_: &Peer, _: Wake| -> Box<dyn Session> {
+        Box::new(Generous(shared.clone()))
+    });
+    let router = Router::new().route(&[Kind::StatusRequest], service);
+    let server = Server::routed(PollMode::Never, router);
+    let [mut first, mut slow, mut second] = [(); 3].map(|()| {
+        let mut client = Raw::open(&server.address);
+        ask(&mut client, 1);
+        client.receive().unwrap();
+        client
+    });
+    let mut left = u64::from(TOO_MANY) * (HEADER_LEN + MIB) as u64;
+    ask(&mut first, TOO_MANY);
+    left -= read(&mut first, 1, PATIENCE);
+    // The sockets fill up.
+    std::thread::sleep(STALL);
+    ask(&mut slow, 0);
+    barrier.wait();
+    ask(&mut second, 32);
+    match reads_meanwhile {
+        true => left -= read(&mut first, left, STALL),
+        false => std::thread::sleep(STALL),
+    }
+    barrier.wait();
+    // The turn that sends this answer is the one that evicts.
+    second.receive().unwrap();
+    read(&mut first, left, PATIENCE) == left
+}
+
+#[test]
+fn a_client_that_reads_is_not_evicted_while_it_waits_for_its_turn() {
+    assert!(gets_all_after_a_long_round(true));
+}
+
+#[test]
+fn a_client_that_reads_nothing_is_evicted_when_another_needs_the_memory() {
+    assert!(!gets_all_after_a_long_round(false));
+}
