@@ -18,8 +18,8 @@ const CORES: [&str; 8] = [
     "control",
     "server",
 ];
-/// Folders of other crates in which the same holds.
-const PURE_FOLDERS: [&str; 2] = ["rpc/src/hello/", "rpc/src/outbound/"];
+/// The folder of `rpc` in which the same holds.
+const PURE_FOLDER: &str = "rpc/src/protocol/";
 /// Names that a core must not use: clocks, sockets, files, threads, randomness, random maps.
 const IMPURE: [&str; 12] = [
     "std::time::Instant",
@@ -35,8 +35,6 @@ const IMPURE: [&str; 12] = [
     "std::collections::HashMap",
     "std::collections::HashSet",
 ];
-/// Files outside a shell folder that are compiled with the shell only.
-const SHELL_FILES: [&str; 1] = ["client/src/client.rs"];
 /// The one crate with `unsafe` in it.
 const UNSAFE_CRATE: &str = "memory";
 /// The crates that programs may use. `tests/interface/` holds their public items.
@@ -97,7 +95,7 @@ fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 fn is_core(path: &str) -> bool {
-    if PURE_FOLDERS.iter().any(|folder| path.starts_with(folder)) {
+    if path.starts_with(PURE_FOLDER) {
         return true;
     }
     let Some((folder, rest)) = path.split_once('/') else {
@@ -108,7 +106,7 @@ fn is_core(path: &str) -> bool {
     };
     let shell = inside.starts_with("shell/");
     let tests = inside.ends_with("tests.rs") || inside.contains("tests/");
-    CORES.contains(&folder) && !shell && !tests && !SHELL_FILES.contains(&path)
+    CORES.contains(&folder) && !shell && !tests
 }
 
 #[test]
@@ -192,7 +190,7 @@ fn no_match_over_entry_types_would_skip_a_new_one() {
     ];
     let mut findings = BTreeSet::new();
     for source in sources().iter().filter(|one| !one.path.contains("tests")) {
-        let is_definition = source.path == "wire/src/entry.rs";
+        let is_definition = source.path.starts_with("wire/src/entry/");
         let name = if is_definition { "Self" } else { "Entry" };
         let lines: Vec<(usize, &str)> = code(&source.text).collect();
         for (at, (_, line)) in lines.iter().enumerate() {
@@ -339,30 +337,78 @@ fn pages(folders: &[&str]) -> Vec<(PathBuf, String)> {
         .collect()
 }
 
+const PAGE_FOLDERS: [&str; 3] = [".", "docs", "docs/design"];
+
 #[test]
-fn design_records_are_numbered_in_order_and_have_one_form() {
-    const FORM: [&str; 5] = [
-        "Goals",
-        "Non-goals",
-        "The choice",
-        "Alternatives",
-        "What would change our mind",
-    ];
-    let mut records = pages(&["docs/design"]);
-    records.retain(|(path, _)| !path.ends_with("README.md"));
-    records.sort();
-    for (number, (path, text)) in (1..).zip(&records) {
-        assert!(text.starts_with(&format!("# {number:03}: ")), "{path:?}");
-        let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
-        assert!(headings.take(FORM.len()).eq(FORM), "{path:?}");
+fn design_pages_end_with_their_alternatives_and_limits() {
+    let mut findings = Vec::new();
+    for (path, text) in pages(&["docs/design"]) {
+        let headings: Vec<&str> = text.lines().filter_map(|l| l.strip_prefix("## ")).collect();
+        if !path.ends_with("README.md") && !headings.ends_with(&["Alternatives", "Limits"]) {
+            findings.push(path.display().to_string());
+        }
     }
+    assert_none("a design page ends with these two sections", &findings);
+}
+
+/// The anchor that a forge gives to a heading.
+fn anchor(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase();
+    let is_kept = |c: &char| c.is_alphanumeric() || "-_".contains(*c);
+    words.replace(' ', "-").chars().filter(is_kept).collect()
+}
+
+#[test]
+fn every_link_of_a_page_leads_to_a_file_or_heading() {
+    let mut findings = Vec::new();
+    for (path, text) in pages(&PAGE_FOLDERS) {
+        let links = text.split("](").skip(1);
+        for link in links.filter_map(|rest| Some(rest.split_once(')')?.0)) {
+            let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => path.clone(),
+                _ => path.with_file_name(file),
+            };
+            let has_heading = |page: String| {
+                let mut headings = page.lines().filter(|line| line.starts_with('#'));
+                headings.any(|heading| anchor(heading) == wanted)
+            };
+            let is_there = match wanted {
+                "" => target.exists(),
+                _ => fs::read_to_string(target).is_ok_and(has_heading),
+            };
+            if !is_there && !link.contains("://") {
+                findings.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert_none("links lead somewhere", &findings);
+}
+
+#[test]
+fn every_page_that_a_source_file_names_exists() {
+    let mut findings = Vec::new();
+    for source in sources() {
+        let rests = source.text.split("docs/").skip(1);
+        let names = rests.filter_map(|rest| Some(rest.split_once(".md")?.0));
+        let is_name = |name: &&str| {
+            name.chars()
+                .all(|c| c.is_alphanumeric() || "-/".contains(c))
+        };
+        for page in names.filter(is_name).map(|name| format!("docs/{name}.md")) {
+            if !Path::new(&page).exists() {
+                findings.push(format!("{}: {page}", source.path));
+            }
+        }
+    }
+    assert_none("sources name pages that exist", &findings);
 }
 
 #[test]
 fn every_source_file_that_a_page_names_exists() {
     let all = sources();
     let mut findings = Vec::new();
-    for (path, text) in pages(&[".", "docs", "docs/design"]) {
+    for (path, text) in pages(&PAGE_FOLDERS) {
         let names = text.split('`');
         for name in names.filter(|name| name.ends_with(".rs") && !name.contains(' ')) {
             if !all.iter().any(|s| Path::new(&s.path).ends_with(name)) {
