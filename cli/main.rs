@@ -15,9 +15,7 @@ mod settings;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::spool;
+use ramkeep_cli_support::{Failure, Printer, spool};
 
 use crate::commands::{Cli, CliCommand};
 use crate::process::trace;

@@ -8,18 +8,29 @@
 
 pub mod authority;
 pub mod cluster;
-pub mod columns;
+mod columns;
 pub mod connect;
 pub mod coordinators;
-pub mod credentials;
+mod credentials;
 mod diagnosis;
-pub mod failure;
-pub mod global;
+mod failure;
+mod global;
 pub mod machine;
 pub mod output;
 pub mod runtime;
 pub mod save;
 pub mod servers;
-pub mod signals;
+mod signals;
 pub mod spool;
 pub mod units;
+
+pub use cluster::args::UpArgs;
+pub use columns::Columns;
+pub use connect::ConnectArgs;
+pub use coordinators::CoordinatorClient;
+pub use credentials::CredentialArgs;
+pub use failure::{Failure, FailureKind, one_line};
+pub use global::Global;
+pub use output::Printer;
+pub use signals::StopSignals;
+pub use units::Size;

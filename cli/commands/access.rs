@@ -1,11 +1,7 @@
 //! `ramkeep grant`, `revoke` and `user`: the rights of clients on tables, and blocked names.
 
 use clap::{Args, Subcommand};
-use ramkeep_cli_support::columns::Columns;
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::CoordinatorClient;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{ListVersion, TableId};

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::authority::{CLIENTS_KEY_FILE, Issuer, StagedFiles, make_authority};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{Failure, Printer};
 use ramkeep_rpc::tls::KEY_FILE;
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::MAX_NAME;

@@ -5,11 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use ramkeep_cli_support::cluster::plan;
-use ramkeep_cli_support::columns::Columns;
-use ramkeep_cli_support::connect::{self, ConnectArgs};
-use ramkeep_cli_support::coordinators::CoordinatorClient;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer, connect};
 use serde_json::json;
 
 use super::CliCommand;

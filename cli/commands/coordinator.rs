@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::{CoordinatorClient, refusal};
-use ramkeep_cli_support::credentials::CredentialArgs;
-use ramkeep_cli_support::failure::{Failure, FailureKind};
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::coordinators::refusal;
 use ramkeep_cli_support::runtime::block_on;
-use ramkeep_cli_support::signals::StopSignals;
-use ramkeep_cli_support::{machine, units};
+use ramkeep_cli_support::{
+    ConnectArgs, CoordinatorClient, CredentialArgs, Failure, FailureKind, Printer, StopSignals,
+    machine, units,
+};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};

@@ -18,11 +18,8 @@ mod up;
 mod upgrade;
 
 use clap::{Parser, Subcommand};
-use ramkeep_cli_support::cluster::args::UpArgs;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::global::Global;
-use ramkeep_cli_support::output::Printer;
 use ramkeep_cli_support::runtime::block_on;
+use ramkeep_cli_support::{Failure, Global, Printer, UpArgs};
 use ramkeep_drills::DrillArgs;
 use ramkeep_loadgen::BenchArgs;
 

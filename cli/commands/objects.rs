@@ -6,13 +6,13 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use ramkeep_cli_support::connect::{ConnectArgs, operation_failed};
+use ramkeep_cli_support::connect::operation_failed;
 use ramkeep_cli_support::coordinators::write_failed;
-use ramkeep_cli_support::failure::{Failure, FailureKind};
 use ramkeep_cli_support::output::{
-    Printer, counter_json, escaped, object_json, put_bytes, ttl_ms, value_text,
+    counter_json, escaped, object_json, put_bytes, ttl_ms, value_text,
 };
 use ramkeep_cli_support::units::time_to_live;
+use ramkeep_cli_support::{ConnectArgs, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, NewObject, NewValue, Reject, Table, Version};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};

@@ -4,12 +4,9 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use clap::Args;
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::{CoordinatorClient, status};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::coordinators::status;
 use ramkeep_cli_support::servers::ask_all;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, Size};
 use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;

@@ -5,10 +5,7 @@
 //!    (SAFETY 19).
 
 use clap::{Args, Subcommand};
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::CoordinatorClient;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_monitor::recoveries::{accepted_json, losses, recovery};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, ClusterStatus, Loss, Request};
 use ramkeep_wire::limits::SEGMENT_SIZE;

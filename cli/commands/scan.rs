@@ -7,12 +7,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_cli_support::connect::{ConnectArgs, operation_failed};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::{
-    Printer, StandardOutput, json_text, object_json, shown, value_text,
-};
+use ramkeep_cli_support::connect::operation_failed;
+use ramkeep_cli_support::output::{StandardOutput, json_text, object_json, shown, value_text};
 use ramkeep_cli_support::save::PartialFile;
+use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_client::{Object, Table};
 use serde_json::json;
 

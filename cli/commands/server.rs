@@ -13,12 +13,9 @@ use clap::Args;
 use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
 use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
-use ramkeep_cli_support::credentials::CredentialArgs;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::signals::StopSignals;
-use ramkeep_cli_support::units::{self, Size};
-use ramkeep_cli_support::{machine, runtime, spool};
+use ramkeep_cli_support::{
+    CredentialArgs, Failure, Printer, Size, StopSignals, machine, runtime, spool, units,
+};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_server::core::ServerEnd;

@@ -1,11 +1,9 @@
 //! `ramkeep table`: make, drop and list tables.
 
 use clap::{Args, Subcommand};
-use ramkeep_cli_support::columns::Columns;
-use ramkeep_cli_support::connect::{ConnectArgs, operation_failed};
+use ramkeep_cli_support::connect::operation_failed;
 use ramkeep_cli_support::coordinators::with_shortage;
-use ramkeep_cli_support::failure::{Failure, FailureKind};
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{Columns, ConnectArgs, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, TableInfo};
 use serde_json::{Value, json};
 

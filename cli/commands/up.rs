@@ -1,12 +1,7 @@
 //! `ramkeep up`: a whole cluster of real processes on loopback.
 
-use ramkeep_cli_support::cluster::args::UpArgs;
 use ramkeep_cli_support::cluster::plan::plan_cluster;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::global::Global;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::runtime;
-use ramkeep_cli_support::signals::StopSignals;
+use ramkeep_cli_support::{Failure, Global, Printer, StopSignals, UpArgs, runtime};
 use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
 use rustix::process::Signal;
 use serde_json::json;

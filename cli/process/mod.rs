@@ -8,7 +8,7 @@ pub(crate) mod trace;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 use ramkeep_cli_support::machine::raise_file_limit;
 use ramkeep_cluster::PARENT_REPORTS;
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};

@@ -2,8 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use ramkeep_cli_support::failure::one_line;
-use ramkeep_cli_support::spool;
+use ramkeep_cli_support::{one_line, spool};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 use toml::{Table, Value};
 
 /// The file's values by dotted name: `port`, `up.port`, `table.create.deadline`.

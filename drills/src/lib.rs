@@ -20,10 +20,7 @@ mod drills;
 mod harness;
 
 use clap::Subcommand;
-use ramkeep_cli_support::failure::{Failure, FailureKind};
-use ramkeep_cli_support::global::Global;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::runtime;
+use ramkeep_cli_support::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
     all, churn, clients, cold, coordinator, corrupt, crash, cut, expiry, load, outage, pause,

@@ -20,15 +20,11 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use ramkeep_cli_support::cluster::args::UpArgs;
 use ramkeep_cli_support::cluster::plan::plan_cluster;
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::failure::{Failure, FailureKind};
-use ramkeep_cli_support::global::Global;
 use ramkeep_cli_support::machine::raise_file_limit;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::units::{self, Size};
-use ramkeep_cli_support::{runtime, spool};
+use ramkeep_cli_support::{
+    ConnectArgs, Failure, FailureKind, Global, Printer, Size, UpArgs, runtime, spool, units,
+};
 use ramkeep_client::{Error, PollMode};
 use ramkeep_cluster::{ChildProcess, Cluster, cpu_time};
 use ramkeep_wire::limits::MAX_VALUE;

@@ -9,8 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::runtime;
+use ramkeep_cli_support::{Failure, runtime};
 use ramkeep_client::{Error, PollMode, Table};
 use ramkeep_wire::limits::HANDSHAKE_CONNECTIONS;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};

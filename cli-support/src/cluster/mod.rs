@@ -1,4 +1,4 @@
 //! Turns the flags of `up` into a plan that `ramkeep-cluster` starts.
 
-pub mod args;
+pub(crate) mod args;
 pub mod plan;

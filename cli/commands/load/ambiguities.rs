@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::Printer;
 
 /// The first ambiguity of each kind. Clones share them.
 #[derive(Clone, Default)]

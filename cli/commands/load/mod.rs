@@ -22,9 +22,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use serde_json::json;
 
 use ambiguities::Ambiguities;

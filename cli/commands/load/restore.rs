@@ -10,10 +10,9 @@ use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
 use indicatif::ProgressBar;
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::{CoordinatorClient, write_failed};
-use ramkeep_cli_support::failure::{Failure, FailureKind};
-use ramkeep_cli_support::output::{Printer, escaped};
+use ramkeep_cli_support::coordinators::write_failed;
+use ramkeep_cli_support::output::escaped;
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, NewObject, Object, RestoredObject, Table};
 use ramkeep_wire::ProtocolVersion;
 use serde_json::json;

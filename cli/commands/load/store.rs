@@ -8,9 +8,8 @@ use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
 
 use indicatif::ProgressBar;
-use ramkeep_cli_support::connect::ConnectArgs;
 use ramkeep_cli_support::coordinators::write_failed;
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::{ConnectArgs, Failure};
 use ramkeep_client::Table;
 
 use super::row::Row;

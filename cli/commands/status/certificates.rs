@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use ramkeep_cli_support::connect::link_to_server;
-use ramkeep_cli_support::credentials::CredentialArgs;
-use ramkeep_cli_support::failure::Failure;
 use ramkeep_cli_support::output::printable;
+use ramkeep_cli_support::{CredentialArgs, Failure};
 use ramkeep_monitor::Process;
 use ramkeep_rpc::Address;
 use ramkeep_rpc::tls::CertificateExpiry;

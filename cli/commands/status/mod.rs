@@ -7,11 +7,7 @@ mod server;
 mod text;
 
 use clap::Args;
-use ramkeep_cli_support::connect::ConnectArgs;
-use ramkeep_cli_support::coordinators::CoordinatorClient;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::servers;
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
 use ramkeep_monitor::{Process, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;

@@ -1,6 +1,6 @@
 //! Recoveries and losses as text, for `status` and `recovery`.
 
-use ramkeep_cli_support::columns::Columns;
+use ramkeep_cli_support::Columns;
 use ramkeep_monitor::recoveries::accept_command;
 use ramkeep_wire::coordinator::{ClusterStatus, Loss};
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use ramkeep_cli_support::columns::Columns;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{Columns, Size};
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
 use ramkeep_wire::coordinator::{

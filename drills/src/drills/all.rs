@@ -4,9 +4,7 @@
 //! 1. After a failed drill the others still run, and `drill all` fails at the end.
 
 use clap::{Args, Parser};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{Failure, Printer, Size};
 use serde_json::Value;
 
 use super::{cold, corrupt, crash};

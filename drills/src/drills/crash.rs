@@ -4,8 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{Failure, Size};
 use ramkeep_client::{Client, PollMode};
 use ramkeep_wire::limits::MAX_TABLES;
 

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::runtime;
+use ramkeep_cli_support::{Failure, runtime};
 use ramkeep_cluster::watch::PATIENCE;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use ramkeep_cli_support::units::{self, Size};
+use ramkeep_cli_support::{Size, units};
 
 /// Flags of every drill.
 #[derive(Clone, Debug, Args)]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use ramkeep_cli_support::Failure;
 use ramkeep_cli_support::connect::parse;
-use ramkeep_cli_support::failure::Failure;
 use ramkeep_client::{Client, Error, TableId};
 use ramkeep_control::shell::Coordinators;
 use ramkeep_rpc::Identity;

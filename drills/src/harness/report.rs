@@ -2,10 +2,7 @@
 
 use std::borrow::Borrow;
 
-use ramkeep_cli_support::columns::Columns;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{Columns, Failure, Printer, Size};
 use serde_json::{Map, Value, json};
 
 /// Facts that a table shows of each round.

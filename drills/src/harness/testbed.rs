@@ -4,11 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use paxos::rng::SplitMix;
-use ramkeep_cli_support::cluster::args::UpArgs;
 use ramkeep_cli_support::cluster::plan::{Host, plan_cluster};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::global::Global;
-use ramkeep_cli_support::units::Size;
+use ramkeep_cli_support::{Failure, Global, Size, UpArgs};
 use ramkeep_cluster::Cluster;
 
 use super::counts::{Tally, ms};

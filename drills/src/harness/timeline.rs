@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::output::Printer;
+use ramkeep_cli_support::{Failure, Printer};
 use serde_json::Value;
 
 use super::counts::ms;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use paxos::rng::SplitMix;
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};

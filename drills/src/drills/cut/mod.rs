@@ -6,8 +6,7 @@ mod sides;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use ramkeep_cli_support::failure::Failure;
-use ramkeep_cli_support::{authority, units};
+use ramkeep_cli_support::{Failure, authority, units};
 use ramkeep_cluster::ClusterDirectory;
 use ramkeep_cluster::watch::PATIENCE;
 use serde_json::{Value, json};

@@ -12,8 +12,8 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ramkeep_cli_support::Failure;
 use ramkeep_cli_support::cluster::plan::Host;
-use ramkeep_cli_support::failure::Failure;
 use ramkeep_cluster::Namespace;
 
 use crate::harness::background::until;

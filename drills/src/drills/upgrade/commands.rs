@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 use serde_json::Value;
 
 use super::binary::{Binary, CommandEnd};

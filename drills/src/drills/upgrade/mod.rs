@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 
 use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;

@@ -14,7 +14,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 
 use axes::{LEFT, LOWER, RIGHT, Scale, TimeAxis, UPPER, ticks};
 pub(crate) use scene::{Mark, Part, Scene};

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_cli_support::credentials::CredentialArgs;
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::{CredentialArgs, Failure};
 use ramkeep_client::Client;
 use ramkeep_cluster::Namespace;
 use ramkeep_cluster::watch::PATIENCE;

@@ -17,7 +17,7 @@ mod tasks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_cli_support::failure::Failure;
+use ramkeep_cli_support::Failure;
 
 use super::background::{Background, until};
 use super::samples::Samples;
