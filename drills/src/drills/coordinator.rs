@@ -73,7 +73,7 @@ async fn replace_leader(testbed: &mut Testbed) -> Result<Duration, Failure> {
     timeline.note(killed, format_args!("leader {leader} killed"));
     let Some(new) = cluster.leader_within(PATIENCE, Some(leader)).await? else {
         return Err(Failure::new(format_args!(
-            "without coordinator {leader} no other leads for {PATIENCE:?}"
+            "without coordinator {leader} no leader is elected for {PATIENCE:?}"
         )));
     };
     let what = format!("{} leads: under {}", new.status.leader, new.ballot);

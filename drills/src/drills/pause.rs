@@ -22,7 +22,7 @@ use crate::harness::workload::KeyGroup;
 /// Masters get memory for this many seconds of writes.
 const SECONDS: u64 = 120;
 /// Pairs of requests that wait for the paused server.
-const QUESTIONS: u32 = 20;
+const REQUEST_PAIRS: u32 = 20;
 /// How long the resumed server gets further requests.
 const ASKED_FOR: Duration = Duration::from_secs(2);
 /// Pause between these requests.
@@ -48,7 +48,7 @@ impl PauseArgs {
         let timeline = testbed.timeline;
         let victim = ServerId(testbed.cluster.servers[0].announcement.id);
         let elsewhere = |group: &KeyGroup| group.owner != victim;
-        let mut old = old_map(&testbed, victim).await?;
+        let mut old = stale_client(&testbed, victim).await?;
 
         let known = newest_list(&testbed.cluster.leader().await?.status);
         let stopped = Instant::now();
@@ -58,15 +58,15 @@ impl PauseArgs {
         let detected = stopped.elapsed();
         timeline.note(Instant::now(), "declared crashed");
         until_fenced(&testbed.cluster, known).await?;
-        let what = "fenced: every backup refuses it, and its leases have run out";
+        let what = "fenced: every backup refuses its writes, and its leases have run out";
         timeline.note(Instant::now(), what);
-        (0..QUESTIONS).for_each(|_| old.ask());
+        (0..REQUEST_PAIRS).for_each(|_| old.ask());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
         testbed.workload.progress(elsewhere).await?;
 
         testbed.cluster.servers[0].signal(Signal::CONT)?;
-        let waiting = 2 * QUESTIONS;
-        let what = format!("woken: {waiting} questions of an old map wait for it");
+        let waiting = 2 * REQUEST_PAIRS;
+        let what = format!("woken: {waiting} requests of a stale client wait for the server");
         timeline.note(Instant::now(), what);
         let answers = keep_asking(&mut old).await;
         let back = come_back(&testbed.cluster, victim).await?;
@@ -100,10 +100,11 @@ impl PauseArgs {
     }
 }
 
-async fn old_map(testbed: &Testbed, victim: ServerId) -> Result<StaleClient, Failure> {
+async fn stale_client(testbed: &Testbed, victim: ServerId) -> Result<StaleClient, Failure> {
     let shared = &testbed.workload.shared;
     let own = shared.of(victim.0);
-    let own = own.ok_or_else(|| Failure::new("the server owns no key; load more with --size"))?;
+    let own =
+        own.ok_or_else(|| Failure::new("the server to pause owns no key; load more with --size"))?;
     let address = testbed.cluster.servers[0].address();
     let probe = own.probes.first().map_or("", String::as_str);
     StaleClient::connect(&address, victim, (shared.table(), probe)).await
