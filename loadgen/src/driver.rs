@@ -174,7 +174,7 @@ impl SessionDriver {
 
 impl Drop for SessionDriver {
     fn drop(&mut self) {
-        if let Some((link, bytes)) = self.session.farewell() {
+        if let Some((link, bytes)) = self.session.close_request() {
             // If the message is lost, the lease expires.
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }

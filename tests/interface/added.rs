@@ -148,3 +148,10 @@ fn any_operations<L: Clone>(session: &mut ClientSession<L>, call: CallId, table:
     let _: Result<OpId, NotStarted> = ClientSession::begin_any(session, now, call, all[0], now);
     ClientSession::begin_many_any(session, now, call, all.into_iter(), now, &mut begun);
 }
+
+fn plain_names<L: Clone>(session: &mut ClientSession<L>) {
+    let _: Option<(L, Vec<u8>)> = ClientSession::close_request(session);
+    let _: Option<&str> = ClientSession::last_error(session);
+    let _: bool = ClientSession::has_connect_requests(session);
+    let _: Option<CallId> = ClientSession::choose_poller(session);
+}
