@@ -19,7 +19,7 @@ const RELEASE_RETRY: Duration = Duration::from_millis(10);
 /// The types of the file systems in memory, as `statfs` reports them: tmpfs and ramfs.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Repeats `take` while its error `is_held`, for at most [`RELEASE_PATIENCE`]. A killed process
+/// Repeats `take` while its error `is_held`, for at most `RELEASE_PATIENCE`. A killed process
 /// keeps its locks and ports until the kernel has freed its memory.
 pub fn once_released<T, E: std::fmt::Display>(
     mut take: impl FnMut() -> Result<T, E>,

@@ -78,7 +78,7 @@ pub(crate) fn announce(line: &str) {
     });
 }
 
-/// Waits until the queued lines are written, for at most [`FLUSH_PATIENCE`].
+/// Waits until the queued lines are written, for at most `FLUSH_PATIENCE`.
 pub fn flush() {
     let until = Instant::now() + FLUSH_PATIENCE;
     STDOUT.wait_until_written(until);
