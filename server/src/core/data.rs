@@ -4,7 +4,7 @@
 //! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
-//! 3. A connection that holds replies is registered to be woken, or asks for another turn.
+//! 3. A connection that holds replies is registered to be woken, or wakes itself.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,35 +19,42 @@ use ramkeep_wire::{KeyHash, Micros};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 
-/// The data operations of one connection.
+/// A client's connection to this server. Its [`DataSession`] runs the operations on the store. The
+/// connection adds what the store does not know: replication, the master lease and wakes.
 #[derive(Debug)]
-pub struct DataLine<C> {
+pub struct DataConnection<C> {
     plane: Arc<DataPlane<C>>,
-    data: DataSession,
+    session: DataSession,
     wake: Wake,
+    timer: Wake,
     /// The plane's wake count when `wake` was registered. The registration holds until that count
     /// changes.
     registered: Option<u64>,
-    wants_a_turn: bool,
     /// The key whose bucket was prefetched.
     coming: Option<KeyHash>,
 }
 
-impl<C: LinkCarrier> DataLine<C> {
-    /// A new connection of `peer`. `wake` is called when held replies may be ready.
-    pub(super) fn new(plane: Arc<DataPlane<C>>, peer: &Proved, wake: Wake) -> Self {
+impl<C: LinkCarrier> DataConnection<C> {
+    /// See [`ServerCore::open_data`](super::ServerCore::open_data).
+    pub(super) fn new(plane: Arc<DataPlane<C>>, peer: &Proved, wake: Wake, timer: Wake) -> Self {
         Self {
             plane,
-            data: DataSession::of(peer.user()),
+            session: DataSession::of(peer.user()),
             wake,
+            timer,
             registered: None,
-            wants_a_turn: false,
             coming: None,
         }
     }
 
+    /// The session, which holds the replies that wait.
+    #[must_use]
+    pub fn session(&self) -> &DataSession {
+        &self.session
+    }
+
     /// See [`ramkeep_rpc::Session::prefetch`].
-    pub fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
+    pub fn prefetch_key(&mut self, step: PrefetchStep, received: &[u8]) {
         let store = self.plane.master().store();
         if step == PrefetchStep::Index {
             let payload = received.get(HEADER_LEN..);
@@ -70,43 +77,35 @@ impl<C: LinkCarrier> DataLine<C> {
         wall: WallClock<'_>,
     ) -> Result<(), Refusal> {
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
-        let room = batch.room();
-        self.data.limit(room);
-        while !self.data.full() && out.len() <= room && batch.peek() == Some(Kind::DataRequest) {
-            let run = run(self.plane.master(), &mut self.data, batch, out, clock, wall)?;
+        let (room, rested) = (batch.room(), self.plane.master().rests());
+        self.session.limit(room);
+        while !self.session.full() && out.len() <= room && batch.peek() == Some(Kind::DataRequest) {
+            let run = run(
+                self.plane.master(),
+                &mut self.session,
+                batch,
+                out,
+                clock,
+                wall,
+            )?;
             mutated |= run.mutated;
             ended = run.ended;
             owes += run.owes;
         }
-        if self.data.take_scan_removals() || mutated {
+        if self.session.take_scan_removals() || mutated {
             self.plane.send_writes(ended);
         }
         // Help the cleaner while the backups store the writes.
         if owes > 0 && self.plane.master().help(owes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
-        if self.data.holds() {
+        if self.session.holds() {
             self.release(out, clock, wall);
         }
+        if rested {
+            self.timer.wake();
+        }
         Ok(())
-    }
-
-    /// Whether replies are held: [`DataLine::release`] is to be called again.
-    #[must_use]
-    pub fn holds(&self) -> bool {
-        self.data.holds()
-    }
-
-    /// Bytes of the replies that are held.
-    #[must_use]
-    pub fn held(&self) -> usize {
-        self.data.held()
-    }
-
-    /// Whether the connection has more work, such as a scan, for which no wake will come.
-    #[must_use]
-    pub fn wants_a_turn(&self) -> bool {
-        self.wants_a_turn
     }
 
     /// Appends the held replies that are ready, and returns whether there were any. If replies
@@ -118,7 +117,7 @@ impl<C: LinkCarrier> DataLine<C> {
         wall: WallClock<'_>,
     ) -> bool {
         let released = self.release_ready(out, clock, wall);
-        if self.data.take_scan_removals() {
+        if self.session.take_scan_removals() {
             self.plane.pump(clock());
         }
         released
@@ -130,8 +129,7 @@ impl<C: LinkCarrier> DataLine<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> bool {
-        self.wants_a_turn = false;
-        let (plane, data) = (&self.plane, &mut self.data);
+        let (plane, session) = (&self.plane, &mut self.session);
         let (master, store) = (plane.master(), plane.master().store());
         // Another worker may renew the lease between two looks, and then wakes nobody.
         let lacked = Cell::new(false);
@@ -140,14 +138,14 @@ impl<C: LinkCarrier> DataLine<C> {
             lacked.set(lacked.get() || judged != MasterLease::Held);
             judged
         };
-        let mut released = data.release(store, wall, lease, out);
-        if !data.holds() {
+        let mut released = session.release(store, wall, lease, out);
+        if !session.holds() {
             return released;
         }
         if self.registered != Some(plane.wakes()) {
             self.registered = Some(plane.hold(&self.wake));
             // More may have become durable before the registration.
-            released |= data.release(store, wall, lease, out);
+            released |= session.release(store, wall, lease, out);
         }
         if lease() != MasterLease::Held || lacked.get() {
             plane.wait_for_lease();
@@ -156,9 +154,12 @@ impl<C: LinkCarrier> DataLine<C> {
                 plane.pump(clock());
             }
             // The lease may have been renewed or given up before the wait was announced.
-            released |= data.release(store, wall, lease, out);
+            released |= session.release(store, wall, lease, out);
         }
-        self.wants_a_turn = data.works(out.len()) && lease() == MasterLease::Held;
+        // Nothing else wakes a connection that scans. The worker's other tasks run first.
+        if session.works(out.len()) && lease() == MasterLease::Held {
+            self.wake.wake();
+        }
         released
     }
 }
@@ -176,7 +177,7 @@ struct DataTurn {
 /// Runs the data envelopes at the front of a batch.
 fn run(
     master: &Master,
-    data: &mut DataSession,
+    session: &mut DataSession,
     batch: &mut Batch<'_>,
     out: &mut Vec<u8>,
     clock: &impl Fn() -> Micros,
@@ -186,20 +187,20 @@ fn run(
     let send = batch
         .direct()
         .map(|to| |out: &mut _, value: &_| to.send(out, value));
-    let mut session = data.begin(master.store(), wall, out);
+    let mut operations = session.begin(master.store(), wall, out);
     if let Some(send) = &send {
-        session.send_directly(DirectReplies { lease, send });
+        operations.send_directly(DirectReplies { lease, send });
     }
     let mut outcome = Ok(());
-    while outcome.is_ok() && !session.full() && batch.peek() == Some(Kind::DataRequest) {
+    while outcome.is_ok() && !operations.full() && batch.peek() == Some(Kind::DataRequest) {
         let Some(envelope) = batch.next() else { break };
-        outcome = session
+        outcome = operations
             .envelope(&envelope.header, envelope.payload)
             .map_err(|error| Refusal::Malformed(error.to_string()));
     }
-    let owes = session.owes_help();
+    let owes = operations.owes_help();
     let mut ended = Micros(0);
-    session.end(|| {
+    operations.end(|| {
         ended = clock();
         master.lease(ended)
     });

@@ -20,7 +20,7 @@ pub const RECONNECT: Duration = Duration::from_millis(50);
 /// checked every two minutes.
 pub const SCRUB_EVERY: Duration = Duration::from_millis(50);
 
-/// Kinds of envelopes for [`DataLine::handle`](super::DataLine::handle).
+/// Kinds of envelopes for [`DataConnection::handle`](super::DataConnection::handle).
 pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
 /// Kinds of envelopes for [`ServerCore::handle_requests`](super::ServerCore::handle_requests).
 pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe, Kind::Extract];

@@ -27,7 +27,7 @@ mod prober;
 mod probes;
 mod server;
 
-pub use data::DataLine;
+pub use data::DataConnection;
 pub use interface::{
     CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd,
     ServerOutput, serves,

@@ -13,7 +13,7 @@ use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 
-use super::data::DataLine;
+use super::data::DataConnection;
 use super::enlisted::Enlisted;
 use super::interface::{
     OutboundPurpose, Outlet, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup,
@@ -222,20 +222,30 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.enlisted()?.plane.as_ref()
     }
 
-    /// Opens a connection for data requests of `peer`. `wake` is called when held replies may be
-    /// ready.
+    /// Opens a connection for data requests of `peer`. `wake` is raised when held replies may be
+    /// ready. `timer` is raised when a request may have moved [`ServerCore::next_timeout`].
     ///
     /// # Errors
     /// If the server has no master, has ended, or is not enlisted yet. In the last case the client
     /// retries.
-    pub fn open_line(&self, peer: &Proved, wake: Wake) -> Result<DataLine<C>, Refusal> {
+    pub fn open_data(
+        &self,
+        peer: &Proved,
+        wake: Wake,
+        timer: Wake,
+    ) -> Result<DataConnection<C>, Refusal> {
         let plane = match &self.life {
             Life::Unborn | Life::Joining(_) => return Err(Refusal::Party(Party::NONE)),
             Life::Ended(_) => return Err(Refusal::Stopping),
             Life::Enlisted(enlisted) => enlisted.plane.clone(),
         };
         let none = || Refusal::Malformed("a data request, and there is no master here".into());
-        Ok(DataLine::new(plane.ok_or_else(none)?, peer, wake))
+        Ok(DataConnection::new(
+            plane.ok_or_else(none)?,
+            peer,
+            wake,
+            timer,
+        ))
     }
 
     /// Its master.

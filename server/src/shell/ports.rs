@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use ramkeep_master::store::WallClock;
-use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Proved, Router, Service, Session, Wake, clock};
+use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
 use super::server::ServerShell;
-use crate::core::{CONTROL_KINDS, DATA_KINDS, DataLine};
+use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
 /// Answers [`crate::core::DATA_KINDS`].
 #[derive(Debug)]
@@ -35,76 +35,60 @@ impl ServerShell {
 
 impl Service for DataService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
-        Box::new(DataPort {
-            shell: self.0.clone(),
-            peer: peer.proved.clone(),
-            line: None,
-            wake,
-        })
+        match self.0.open_data(&peer.proved, wake) {
+            Ok(connection) => Box::new(connection),
+            Err(refusal) => Box::new(RefusingSession(refusal)),
+        }
     }
 }
 
-struct DataPort {
-    shell: Arc<ServerShell>,
-    peer: Proved,
-    /// Opened by the first request that finds a master.
-    line: Option<DataLine<Link>>,
-    wake: Wake,
-}
-
-impl Session for DataPort {
+/// Gives the connection the real clocks.
+impl Session for DataConnection<Link> {
     fn handle_batch(
         &mut self,
         _: Micros,
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let line = match &mut self.line {
-            Some(line) => line,
-            none => none.insert(self.shell.open_line(&self.peer, &self.wake)?),
-        };
-        let rested = self
-            .shell
-            .plane()
-            .is_some_and(|plane| plane.master().rests());
-        line.handle(batch, out, &clock::now, WallClock(&clock::wall))?;
-        if rested {
-            self.shell.wake_timer();
-        }
-        self.nudge();
-        Ok(())
+        self.handle(batch, out, &clock::now, WallClock(&clock::wall))
     }
 
     fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
-        if let Some(line) = &mut self.line {
-            line.prefetch(step, received);
-        }
+        self.prefetch_key(step, received);
     }
 
     fn poll(&mut self, _: Micros, out: &mut Vec<u8>) -> bool {
-        let Some(line) = &mut self.line else {
-            return false;
-        };
-        let released = line.release(out, &clock::now, WallClock(&clock::wall));
-        self.nudge();
-        released
+        self.release(out, &clock::now, WallClock(&clock::wall))
     }
 
     fn holds(&self) -> bool {
-        self.line.as_ref().is_some_and(DataLine::holds)
+        self.session().holds()
     }
 
     fn held(&self) -> usize {
-        self.line.as_ref().map_or(0, DataLine::held)
+        self.session().held()
     }
 }
 
-impl DataPort {
-    /// If the connection has more work, wakes it after the worker's other tasks have run.
-    fn nudge(&self) {
-        if self.line.as_ref().is_some_and(DataLine::wants_a_turn) {
-            self.wake.wake();
-        }
+/// Refuses the first request, which closes the connection.
+struct RefusingSession(Refusal);
+
+impl Session for RefusingSession {
+    fn handle_batch(
+        &mut self,
+        _: Micros,
+        _: &mut Batch<'_>,
+        _: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        Err(self.0.clone())
+    }
+
+    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    fn holds(&self) -> bool {
+        false
     }
 }
 

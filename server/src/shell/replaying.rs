@@ -62,7 +62,7 @@ fn replay(
         match driven {
             Driven::Worked => {}
             Driven::Told => {
-                shell.wake_timer();
+                shell.timer.wake();
                 // Prepare memory for the next segment.
                 shell.populating.unpark();
             }
@@ -77,11 +77,11 @@ fn replay(
                 spent.add(|spent| &mut spent.fetching);
             }
             Driven::Finished(_) => {
-                shell.wake_timer();
+                shell.timer.wake();
                 plane.unsent().wake();
                 return spent.log();
             }
-            Driven::Ended => return shell.wake_timer(),
+            Driven::Ended => return shell.timer.wake(),
         }
     }
 }

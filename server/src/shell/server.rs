@@ -23,7 +23,7 @@ use tokio::sync::{SetOnce, mpsc};
 use super::threads::{Background, Threads};
 use super::{cleaning, memory};
 use crate::core::{
-    DataLine, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig,
+    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig,
     ServerCore, ServerEnd, ServerOutput,
 };
 
@@ -72,7 +72,7 @@ pub struct ServerShell {
     pub(super) populating: Arc<Threads>,
     prefault: bool,
     /// Wakes the timer early.
-    timer: Wake,
+    pub(super) timer: Wake,
     /// When the timer will wake; 0 while it is awake.
     sleeps_until: AtomicU64,
     /// Whether acknowledgements have arrived that still need a pump.
@@ -206,8 +206,12 @@ impl ServerShell {
         self.plane.get()
     }
 
-    pub(super) fn open_line(&self, peer: &Proved, wake: &Wake) -> Result<DataLine<Link>, Refusal> {
-        self.core.lock().open_line(peer, wake.clone())
+    pub(super) fn open_data(
+        &self,
+        peer: &Proved,
+        wake: Wake,
+    ) -> Result<DataConnection<Link>, Refusal> {
+        self.core.lock().open_data(peer, wake, self.timer.clone())
     }
 
     /// Calls `act` under the core's lock, then performs the core's outputs.
@@ -224,7 +228,7 @@ impl ServerShell {
             }
             let due = core.next_timeout();
             if due.is_some_and(|due| due.0 < self.sleeps_until.load(Ordering::Acquire)) {
-                self.wake_timer();
+                self.timer.wake();
             }
             result
         };
@@ -263,7 +267,7 @@ impl ServerShell {
             ServerOutput::Pump => return true,
             ServerOutput::End(end) => {
                 *self.ended.lock() = Some(end);
-                self.wake_timer();
+                self.timer.wake();
             }
         }
         false
@@ -292,11 +296,6 @@ impl ServerShell {
         );
         // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));
-    }
-
-    /// Wakes the timer, which ticks the core.
-    pub(super) fn wake_timer(&self) {
-        self.timer.wake();
     }
 }
 

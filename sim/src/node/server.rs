@@ -18,8 +18,8 @@ use ramkeep_master::store::{Cleaned, WallClock};
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{Batch, Identity, Proved, Wake};
 use ramkeep_server::core::{
-    CONTROL_KINDS, DATA_KINDS, DataLine, OutboundPurpose, ServerConfig, ServerCore, ServerEnd,
-    ServerOutput, serves,
+    CONTROL_KINDS, DATA_KINDS, DataConnection, OutboundPurpose, ServerConfig, ServerCore,
+    ServerEnd, ServerOutput, serves,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -42,13 +42,6 @@ const EXPIRY_LAG: u32 = 100;
 const GROUP_COMMIT: Duration = Duration::from_micros(200);
 /// A replica is read back every so many milliseconds.
 const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
-
-/// A connection with data requests.
-#[derive(Debug)]
-struct DataConnection {
-    data: DataLine<OutboundCarrier>,
-    wake: Wake,
-}
 
 /// The running replayers and their pace.
 #[derive(Debug)]
@@ -81,7 +74,8 @@ pub struct ServerNode {
     /// The server itself.
     pub core: ServerCore<MemoryStore, OutboundCarrier>,
     connections: Connections,
-    lines: BTreeMap<ConnectionId, DataConnection>,
+    /// The connections of clients, each with its wake.
+    clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
     replays: ReplayThreads,
     cleaning: Cleaning,
     /// When the search for overdue objects goes on.
@@ -134,7 +128,7 @@ impl ServerNode {
             address,
             core,
             connections: Connections::new(identity, serves),
-            lines: BTreeMap::new(),
+            clients: BTreeMap::new(),
             replays,
             cleaning,
             expires_at: now,
@@ -234,7 +228,7 @@ impl ServerNode {
     }
 
     fn gone(&mut self, inbound: ConnectionId) {
-        self.lines.remove(&inbound);
+        self.clients.remove(&inbound);
         self.watch.gone(inbound);
     }
 
@@ -314,17 +308,17 @@ impl ServerNode {
         bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let line = match self.lines.entry(inbound) {
+        let (client, _) = match self.clients.entry(inbound) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let wake = Wake::new();
-                let data = self.core.open_line(&Proved::Trusted, wake.clone())?;
-                new.insert(DataConnection { data, wake })
+                // The world reads the next timeout after each event, so the timer needs no wake.
+                let (wake, timer) = (Wake::new(), Wake::new());
+                let client = self.core.open_data(&Proved::Trusted, wake.clone(), timer)?;
+                new.insert((client, wake))
             }
         };
         let wall = WallClock(&|| context.wall());
-        line.data
-            .handle(&mut Batch::new(bytes), out, &|| context.now, wall)
+        client.handle(&mut Batch::new(bytes), out, &|| context.now, wall)
     }
 
     /// Runs background work, then performs the core's outputs until none are left.
@@ -476,17 +470,15 @@ impl ServerNode {
         }
     }
 
-    /// Releases held replies on the connections that were woken or want a turn.
+    /// Releases held replies on the connections that were woken.
     fn release(&mut self, context: &mut Context<'_>) {
         let now = context.now;
-        for (inbound, line) in &mut self.lines {
-            let woken = line.wake.take() || line.data.wants_a_turn();
-            if !woken || !line.data.holds() {
+        for (inbound, (client, wake)) in &mut self.clients {
+            if !wake.take() || !client.session().holds() {
                 continue;
             }
             let mut out = Vec::new();
-            line.data
-                .release(&mut out, &|| now, WallClock(&|| context.wall()));
+            client.release(&mut out, &|| now, WallClock(&|| context.wall()));
             self.watch.told(*inbound, &out);
             self.connections.send_inbound(context, *inbound, &out);
         }
