@@ -31,8 +31,8 @@ const NOT_FILLED: u64 = 32;
 
 /// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
 #[inline]
-pub(super) fn stays(key: usize, entry: usize) -> u64 {
-    entry.max(tombstone_len(key)) as u64
+pub(super) fn stays(key_len: usize, entry_len: usize) -> u64 {
+    entry_len.max(tombstone_len(key_len)) as u64
 }
 
 /// Figures of one master's memory. Bytes, unless said otherwise.
@@ -101,19 +101,19 @@ impl Account {
 
     /// Counts a new object.
     #[inline]
-    pub(super) fn added(&mut self, key: usize, value: usize, entry: usize) {
-        self.reserved += stays(key, entry) - entry as u64;
-        self.live += entry as u64;
-        self.payload += (key + value) as u64;
+    pub(super) fn added(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+        self.reserved += stays(key_len, entry_len) - entry_len as u64;
+        self.live += entry_len as u64;
+        self.payload += (key_len + value_len) as u64;
         self.objects += 1;
     }
 
     /// Stops counting an object.
     #[inline]
-    pub(super) fn removed(&mut self, key: usize, value: usize, entry: usize) {
-        self.reserved -= stays(key, entry) - entry as u64;
-        self.live -= entry as u64;
-        self.payload -= (key + value) as u64;
+    pub(super) fn removed(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+        self.reserved -= stays(key_len, entry_len) - entry_len as u64;
+        self.live -= entry_len as u64;
+        self.payload -= (key_len + value_len) as u64;
         self.objects -= 1;
     }
 }

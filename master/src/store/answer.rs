@@ -53,11 +53,11 @@ impl MutationAnswer {
     pub(super) fn refused(status: Status) -> Self {
         Self::new(status, Version(0), Ok(Durable::of_nothing()))
     }
+}
 
-    pub(super) fn with_counter(self, counter: i64) -> Self {
-        Self {
-            counter: Some(counter),
-            ..self
-        }
+impl From<RefusedOp> for MutationAnswer {
+    #[inline]
+    fn from(RefusedOp(status): RefusedOp) -> Self {
+        Self::refused(status)
     }
 }

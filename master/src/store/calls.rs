@@ -6,29 +6,29 @@
 //!    for the master lease (SAFETY 1).
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{Item, Op, Status};
+use ramkeep_wire::data::{Item, Status};
 use ramkeep_wire::{ClientId, RpcId};
 
-use super::answer::{MutationAnswer, RefusedOp};
-use super::completions::{CallAdmission, Fresh};
+use super::answer::MutationAnswer;
+use super::completions::CallAdmission;
 use super::deadlines::WallClock;
 use super::tablets::Owned;
-use super::writer::{ObjectContent, Writer};
+use super::writer::Writer;
 
 /// The client that sent an envelope.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CallingClient {
+pub(super) struct CallingClient {
     /// The client's id; 0 turns off exactly-once tracking.
-    pub client: ClientId,
+    pub(super) client: ClientId,
     /// All its calls up to this one are over.
-    pub ack: RpcId,
+    pub(super) ack: RpcId,
 }
 
 impl Writer {
     /// Runs a mutation. A repeated call gets its saved result instead, which counts as a read
     /// (SAFETY 1). If `gate` is set, new calls are refused with that status.
     #[inline]
-    pub fn call(
+    pub(super) fn call(
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
@@ -53,7 +53,9 @@ impl Writer {
         };
         let mut answer = match gate {
             Some(status) => MutationAnswer::refused(status),
-            None => self.run(call, guard, owned, item, wall),
+            None => self
+                .mutate(call, guard, owned, item, wall)
+                .unwrap_or_else(MutationAnswer::from),
         };
         // Overdue objects give their room back soon. A table over its quota does not wait for
         // that, because those objects may be of other tables.
@@ -70,41 +72,5 @@ impl Writer {
             self.completions.save(call, owned, &answer, head);
         }
         answer
-    }
-
-    #[inline]
-    fn run(
-        &mut self,
-        call: Option<Fresh>,
-        guard: &Guard,
-        owned: Owned<'_>,
-        item: &Item<'_>,
-        wall: WallClock<'_>,
-    ) -> MutationAnswer {
-        let current = match self.living(guard, owned, wall) {
-            Ok(current) => current,
-            Err(RefusedOp(status)) => return MutationAnswer::refused(status),
-        };
-        let (value, rules) = (item.value, item.rules);
-        let expiry = item.attributes.ttl.map(|ttl| wall.now() + ttl);
-        let content = |expiry| ObjectContent {
-            value,
-            counter: item.attributes.counter,
-            expiry,
-            version: None,
-        };
-        match item.op {
-            _ if !item.attributes.fit(value) => MutationAnswer::refused(Status::Invalid),
-            Op::Write => self.write_as(call, guard, owned, current, content(expiry), rules),
-            Op::WriteKeepingTtl => match self.kept_deadline(guard, current) {
-                Ok(kept) => self.write_as(call, guard, owned, current, content(kept), rules),
-                Err(RefusedOp(status)) => MutationAnswer::refused(status),
-            },
-            Op::Remove => self.remove_as(call, owned, current, rules),
-            Op::Increment => self.increment_as(call, guard, owned, current, (value, expiry), rules),
-            Op::Expire | Op::Touch => self.expire_as(call, guard, owned, current, expiry, rules),
-            Op::Restore => self.restore_as(call, guard, owned, current, item),
-            Op::Read | Op::Scan => MutationAnswer::refused(Status::Invalid),
-        }
     }
 }

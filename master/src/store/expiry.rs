@@ -1,5 +1,5 @@
 //! Removes overdue objects: those that an operation meets, and the rest in rounds through the
-//! index (`docs/design/012-expiry.md`).
+//! index (`docs/design/expiry.md`).
 //!
 //! # Invariants
 //! 1. An object is absent only when its tombstone is in the log (SAFETY 35). The clock only tells
@@ -8,16 +8,15 @@
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::{Version, WallTime, entry};
+use ramkeep_wire::data::Status;
+use ramkeep_wire::{WallTime, entry};
 
 use super::Store;
-use super::answer::{MutationAnswer, RefusedOp};
-use super::completions::Fresh;
+use super::answer::RefusedOp;
 use super::deadlines::WallClock;
 use super::entries::Entries;
 use super::tablets::{Owned, Tablets};
-use super::writer::{CurrentObject, ObjectContent, Writer};
+use super::writer::{CurrentObject, Writer};
 use crate::index::{EntryHashes, Reference};
 use crate::mutants;
 
@@ -25,9 +24,6 @@ use crate::mutants;
 const EXPIRY_BUCKETS: usize = 64;
 /// A step that removes this many objects is worth another one at once.
 const MANY_OVERDUE: u64 = EXPIRY_BUCKETS as u64 / 2;
-/// Bytes that one batch may copy to change deadlines. Without this limit a few bytes of requests
-/// could hold the writer's lock for longer than a lease.
-const MAX_REWRITTEN: usize = 1 << 20;
 
 /// How a step of a round went.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +85,7 @@ impl Writer {
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
                 self.verify(guard, old.reference)?;
-                let _ = self.kill(None, owned, &old)?;
+                let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.freed += old.len as u64;
                 Ok(None)
             }
@@ -117,53 +113,6 @@ impl Writer {
             return Err(RefusedOp(Status::RetryLater));
         }
         self.living(guard, owned, wall).map(drop)
-    }
-
-    /// Writes an object again with another deadline, unless `rules` refuse.
-    pub(super) fn expire_as(
-        &mut self,
-        call: Option<Fresh>,
-        guard: &Guard,
-        owned: Owned<'_>,
-        current: Option<CurrentObject>,
-        expiry: Option<WallTime>,
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        if let Some(rejected) = self.rejected(current, rules) {
-            return rejected;
-        }
-        let Some(old) = current else {
-            return MutationAnswer::new(Status::Absent, Version(0), self.log.durability().miss());
-        };
-        if self.rewritten >= MAX_REWRITTEN {
-            return MutationAnswer::refused(Status::RetryLater);
-        }
-        self.rewritten += old.len;
-        if let Err(RefusedOp(status)) = self.verify(guard, old.reference) {
-            return MutationAnswer::refused(status);
-        }
-        let (hasher, memory) = (self.hasher, self.log.memory().clone());
-        let object = Entries::new(&hasher, &memory, guard).object(old.reference);
-        let object = object.expect("it was found under this guard");
-        let content = ObjectContent {
-            value: object.value,
-            counter: object.counter,
-            expiry,
-            version: None,
-        };
-        self.write_as(call, guard, owned, current, content, rules)
-    }
-
-    /// The deadline of an object, to be copied into its next version.
-    pub(super) fn kept_deadline(
-        &mut self,
-        guard: &Guard,
-        current: Option<CurrentObject>,
-    ) -> Result<Option<WallTime>, RefusedOp> {
-        let Some(old) = current.filter(|old| old.expiry.is_some()) else {
-            return Ok(None);
-        };
-        self.verify(guard, old.reference).map(|()| old.expiry)
     }
 
     /// Removes an object that a round has reached, or notes its deadline for the next round.

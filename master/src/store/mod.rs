@@ -1,7 +1,7 @@
 //! The store: log, index and tablets of a master, and the operations on them.
 //!
-//! Readers hold a guard and take no lock. Every change goes through the [`Writer`]. Each operation
-//! needs an [`Owned`], and each reply needs a [`Durable`].
+//! Readers hold a guard and take no lock. Every change goes through the [`Writer`], and each
+//! mutation has a file in `ops/`. Each operation needs an [`Owned`], and each reply needs a [`Durable`].
 
 mod account;
 mod answer;
@@ -14,13 +14,13 @@ mod entries;
 mod expiry;
 pub mod log;
 mod need;
+mod ops;
 mod peer;
 mod quotas;
 mod read;
 mod removals;
 pub mod replay;
 mod replies;
-mod restore;
 mod scan;
 mod session;
 #[allow(clippy::module_inception, reason = "a private module, re-exported")]
@@ -32,7 +32,6 @@ mod writer;
 
 pub use crate::lease::MasterLease;
 pub use answer::{MutationAnswer, Shown};
-pub use calls::CallingClient;
 pub use cleaner::Cleaned;
 pub use completions::{MAX_CLIENTS, MAX_SAVED};
 pub use deadlines::WallClock;

@@ -312,20 +312,15 @@ impl<'s> OperationBatch<'s> {
                 self.output.refuse(reply, item.id, Status::Denied);
             }
             Op::Read => self.read(reply, item, hash),
-            Op::Write
-            | Op::Remove
-            | Op::Increment
-            | Op::Expire
-            | Op::WriteKeepingTtl
-            | Op::Restore => {
-                let answer = self.mutate(item, hash);
-                self.answer(reply, item.id, &answer);
-            }
             Op::Touch => self.touch(reply, item, hash),
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
                     self.output.refuse(reply, item.id, status);
                 }
+            }
+            _ => {
+                let answer = self.mutate(item, hash);
+                self.answer(reply, item.id, &answer);
             }
         }
     }

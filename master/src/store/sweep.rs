@@ -108,7 +108,7 @@ impl Writer {
             let is_swept = self.sweep.is_pending(&TabletGrant { table, first, last });
             if is_swept {
                 let found = LocatedObject { object, reference };
-                self.forget(hash, object.key.len(), &CurrentObject::of(&found));
+                self.discard_object(hash, object.key.len(), &CurrentObject::of(&found));
                 any = true;
             }
         }

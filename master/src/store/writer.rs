@@ -2,29 +2,22 @@
 //!
 //! # Invariants
 //! 1. An object is in the log before the index shows it; a tombstone before the index forgets.
-//! 2. A version of a key is never used twice: an overwrite takes the next, a new key takes the safe
-//!    version, and a removal raises the safe version above what it removed. A restore brings its
-//!    own version, which `restore.rs` checks.
-//! 3. A mutation that is refused has changed nothing, but it may have removed an overdue object.
-//! 4. What a call changes stands in one entry group with its completion.
-//! 5. Clients cannot add a key to an index chain that is crowded with collisions. Overwrites,
-//!    removals, relocation and replay still work there.
+//! 2. A removal raises the safe version above what it removed.
+//! 3. What a call changes stands in one entry group with its completion.
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::coordinator::MasterStats;
-use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
-use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Tombstone, tombstone_len};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version, WallTime};
 
 use super::account::{self, Account};
-use super::answer::{MutationAnswer, RefusedOp, Shown};
+use super::answer::{RefusedOp, Shown};
 use super::completions::{Completions, Fresh};
 use super::deadlines::Deadlines;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
-use super::log::{AppendError, Appended, FrameBudget, Log, MAX_GROUP_ENTRIES};
+use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
 use super::need::Need;
 use super::quotas::Quotas;
 use super::removals::Removals;
@@ -51,29 +44,19 @@ pub struct Writer {
     pub(super) completions: Completions,
 }
 
-/// What a mutation gives an object. See [`Object`] for the fields.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ObjectContent<'v> {
-    pub(super) value: &'v [u8],
-    pub(super) counter: bool,
-    pub(super) expiry: Option<WallTime>,
-    /// `None`: the key's next version.
-    pub(super) version: Option<Version>,
-}
-
 /// The existing object of a key that is being mutated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CurrentObject {
     table: TableId,
     pub(super) reference: Reference,
     pub(super) version: Version,
-    /// See [`Object::lasting_len`].
+    /// See [`Object::lasting_len`](ramkeep_wire::entry::Object::lasting_len).
     pub(super) len: usize,
-    value_len: usize,
+    pub(super) value_len: usize,
     pub(super) expiry: Option<WallTime>,
-    /// See [`Object::replaces`].
+    /// See [`Object::replaces`](ramkeep_wire::entry::Object::replaces).
     replaces: Option<SegmentId>,
-    end: u32,
+    pub(super) end: u32,
 }
 
 impl CurrentObject {
@@ -103,120 +86,6 @@ impl Writer {
     /// The log, for replication to move its durable position on.
     pub fn log_mut(&mut self) -> &mut Log {
         &mut self.log
-    }
-
-    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking or expiry.
-    #[inline]
-    pub fn write(
-        &mut self,
-        guard: &Guard,
-        owned: Owned<'_>,
-        value: &[u8],
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        let current = self.current(guard, owned);
-        let content = ObjectContent {
-            value,
-            ..ObjectContent::default()
-        };
-        self.write_as(None, guard, owned, current, content, rules)
-    }
-
-    #[inline]
-    pub(super) fn write_as(
-        &mut self,
-        call: Option<Fresh>,
-        guard: &Guard,
-        owned: Owned<'_>,
-        current: Option<CurrentObject>,
-        content: ObjectContent<'_>,
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        if !(MIN_KEY..=MAX_KEY).contains(&owned.key().len()) || content.value.len() > MAX_VALUE {
-            return MutationAnswer::refused(Status::TooLarge);
-        }
-        if let Some(rejected) = self.rejected(current, rules) {
-            return rejected;
-        }
-        match self.put(guard, owned, content, current, (call, None)) {
-            Ok((version, shown)) => MutationAnswer::appended(version, shown),
-            Err(RefusedOp(status)) => MutationAnswer::refused(status),
-        }
-    }
-
-    /// Removes a key's object, unless `rules` refuse. Removing an absent key succeeds with version
-    /// 0. Runs without exactly-once tracking or expiry.
-    #[inline]
-    pub fn remove(
-        &mut self,
-        guard: &Guard,
-        owned: Owned<'_>,
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        self.remove_as(None, owned, self.current(guard, owned), rules)
-    }
-
-    #[inline]
-    pub(super) fn remove_as(
-        &mut self,
-        call: Option<Fresh>,
-        owned: Owned<'_>,
-        current: Option<CurrentObject>,
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        if let Some(rejected) = self.rejected(current, rules) {
-            return rejected;
-        }
-        let Some(current) = current else {
-            return MutationAnswer::new(Status::Ok, Version(0), self.log.durability().miss());
-        };
-        match self.kill(call, owned, &current) {
-            Ok(shown) => MutationAnswer::appended(current.version, shown),
-            Err(RefusedOp(status)) => MutationAnswer::refused(status),
-        }
-    }
-
-    /// Adds `operand` (8 bytes, little-endian, two's complement) to a counter, unless `rules`
-    /// refuse; an absent one counts as 0. A sum that does not fit in 64 bits changes
-    /// nothing ([`Status::Overflow`]), nor does an operand of another length ([`Status::Invalid`]).
-    /// A counter without a deadline gets `expiry`.
-    pub(super) fn increment_as(
-        &mut self,
-        call: Option<Fresh>,
-        guard: &Guard,
-        owned: Owned<'_>,
-        current: Option<CurrentObject>,
-        (operand, expiry): (&[u8], Option<WallTime>),
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        let Ok(operand) = operand.try_into().map(i64::from_le_bytes) else {
-            return MutationAnswer::refused(Status::Invalid);
-        };
-        if let Some(rejected) = self.rejected(current, rules) {
-            return rejected;
-        }
-        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
-        let counter = current.map_or(Some(0), |old| number(&entries.object(old.reference)?));
-        let version = current.map_or(Version(0), |old| old.version);
-        let Some(counter) = counter else {
-            return MutationAnswer::new(Status::NotACounter, version, self.seen(current.as_ref()));
-        };
-        if let Some(Err(RefusedOp(status))) = current.map(|old| self.verify(guard, old.reference)) {
-            return MutationAnswer::refused(status);
-        }
-        let Some(sum) = counter.checked_add(operand) else {
-            return MutationAnswer::new(Status::Overflow, version, self.seen(current.as_ref()));
-        };
-        let content = ObjectContent {
-            value: &sum.to_le_bytes(),
-            counter: true,
-            expiry: current.and_then(|old| old.expiry).or(expiry),
-            version: None,
-        };
-        match self.put(guard, owned, content, current, (call, Some(sum))) {
-            Ok((version, shown)) => MutationAnswer::appended(version, shown).with_counter(sum),
-            Err(RefusedOp(status)) => MutationAnswer::refused(status),
-        }
     }
 
     /// What this master reports of its memory.
@@ -256,99 +125,25 @@ impl Writer {
             .map(|found| CurrentObject::of(&found))
     }
 
-    /// The answer to an operation that its rules refuse: a read, for it appends nothing (SAFETY 1).
-    #[inline]
-    pub(super) fn rejected(
-        &self,
-        current: Option<CurrentObject>,
-        rules: RejectRules,
-    ) -> Option<MutationAnswer> {
-        let version = current.map(|current| current.version);
-        rules.reject(version).then(|| {
-            let shown = self.seen(current.as_ref());
-            MutationAnswer::new(Status::Rejected, version.unwrap_or_default(), shown)
-        })
-    }
-
-    /// When a client may see an answer that reveals `current` or its absence.
-    pub(super) fn seen(&self, current: Option<&CurrentObject>) -> Shown {
-        let durability = self.log.durability();
-        match current {
-            Some(current) => durability.entry(current.reference.slot(), current.end),
-            None => durability.miss(),
-        }
-    }
-
-    /// Writes a key's next version with the call's completion, which includes `counter`.
-    #[inline]
-    fn put(
-        &mut self,
-        guard: &Guard,
-        owned: Owned<'_>,
-        content: ObjectContent<'_>,
-        current: Option<CurrentObject>,
-        (call, counter): (Option<Fresh>, Option<i64>),
-    ) -> Result<(Version, Shown), RefusedOp> {
-        let value = content.value;
-        let grows = current.is_none_or(|old| value.len() > old.value_len);
-        if let FrameBudget::Full { recovering, .. } = self.log.frames
-            && grows
-        {
-            return Err(RefusedOp(match recovering {
-                true => Status::RetryLater,
-                false => Status::OutOfMemory,
-            }));
-        }
-        let had = current.map_or(0, |old| owned.key().len() + old.value_len);
-        let more = (owned.key().len() + value.len()).saturating_sub(had);
-        if more > 0
-            && !self
-                .quotas
-                .allow(owned.table(), more, self.replays.ranges())
-        {
-            return Err(self.over_quota(owned.table()));
-        }
-        if current.is_none() && self.index.is_crowded(owned.hash()) {
-            return Err(RefusedOp(Status::Crowded));
-        }
-        let next = current.map_or_else(|| self.first_version(), |old| old.version.next());
-        let version = content.version.unwrap_or(next);
-        if current.is_some_and(|old| old.version == version) {
-            return Err(RefusedOp(Status::Overflow));
-        }
-        let object = NewEntry::Object(Object {
-            table: owned.table(),
-            version,
-            expiry: content.expiry,
-            counter: content.counter,
-            replaces: current.map(|old| self.log.segment_of(old.reference)),
-            key: owned.key(),
-            value,
-        });
-        let completion = call.map(|call| call.completion(owned, version, counter));
-        let end = self.place(guard, owned, object, value.len(), current, completion)?;
-        self.deadlines.note(content.expiry);
-        Ok((version, self.appended(end)))
-    }
-
-    /// Appends an object with a value of `value` bytes and its completion, and updates the index.
+    /// Appends an object with its completion, and updates the index.
     /// Adds a tombstone for `current`, unless the object's entry acts as one.
     #[inline]
-    pub(super) fn place(
+    pub(super) fn append_object(
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
         object: NewEntry<'_>,
-        value: usize,
+        value_len: usize,
         current: Option<CurrentObject>,
         completion: Option<NewEntry<'_>>,
     ) -> Result<LogPosition, RefusedOp> {
-        let key = owned.key();
+        let key_len = owned.key().len();
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
-        let frees = current.map_or(0, |old| account::stays(key.len(), old.len));
-        // The object is last in its group.
-        let (mut group, mut first) = ([object; MAX_GROUP_ENTRIES], 2);
+        let frees = current.map_or(0, |old| account::stays(key_len, old.len));
+        // The object is last in its group, so the whole group is durable when the object is.
+        let mut group = [object; MAX_GROUP_ENTRIES];
+        let mut first = group.len() - 1;
         if let Some(old) = current.filter(|_| !replaces) {
             first -= 1;
             group[first] = self.tombstone(owned, &old);
@@ -357,8 +152,7 @@ impl Writer {
             first -= 1;
             group[first] = completion;
         }
-        let appended = self.append(&group[first..], account::stays(key.len(), len), frees)?;
-        // So the whole group is durable when the object is.
+        let appended = self.append(&group[first..], account::stays(key_len, len), frees)?;
         let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
         let entries = Entries::new(&self.hasher, self.log.memory(), guard);
@@ -373,15 +167,15 @@ impl Writer {
                 assert!(replaced, "the index lost the object that was found in it");
                 let takes = match replaces {
                     true => OPTIONAL_LEN,
-                    false => tombstone_len(key.len()),
+                    false => tombstone_len(key_len),
                 };
-                self.killed(owned, &old, reference, takes);
+                self.account_removal(owned, &old, reference, takes);
             }
         }
-        self.account.added(key.len(), value, len);
-        let had = current.map_or(0, |old| key.len() + old.value_len);
-        if had != key.len() + value {
-            self.quotas.changed(owned.table(), had, key.len() + value);
+        self.account.added(key_len, value_len, len);
+        let had = current.map_or(0, |old| key_len + old.value_len);
+        if had != key_len + value_len {
+            self.quotas.changed(owned.table(), had, key_len + value_len);
         }
         Ok(appended.end)
     }
@@ -397,21 +191,21 @@ impl Writer {
     /// Appends the tombstone of an object with the completion of the call, and takes the object out
     /// of the index.
     #[inline]
-    pub(super) fn kill(
+    pub(super) fn remove_object(
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
         old: &CurrentObject,
     ) -> Result<Shown, RefusedOp> {
         if mutants::LOSE_TOMBSTONE.is_planted() {
-            self.forget(owned.hash(), owned.key().len(), old);
+            self.discard_object(owned.hash(), owned.key().len(), old);
             return Ok(self.appended(self.log.appended_position()));
         }
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
         self.removals.note(owned, old.version);
         self.log.durability().removed(appended.end);
-        self.take_out(owned, old, appended.last);
+        self.unlink_object(owned, old, appended.last);
         Ok(self.appended(appended.end))
     }
 
@@ -431,37 +225,48 @@ impl Writer {
 
     /// Takes an object, whose tombstone is in the log, out of index and account.
     #[inline]
-    pub(super) fn take_out(&mut self, owned: Owned<'_>, old: &CurrentObject, tombstone: Reference) {
+    pub(super) fn unlink_object(
+        &mut self,
+        owned: Owned<'_>,
+        old: &CurrentObject,
+        tombstone_at: Reference,
+    ) {
         let removed = self.index.remove(owned.hash(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
-        let key = owned.key().len();
-        self.killed(owned, old, tombstone, tombstone_len(key));
-        self.quotas.changed(old.table, key + old.value_len, 0);
+        let key_len = owned.key().len();
+        self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
+        self.quotas.changed(old.table, key_len + old.value_len, 0);
     }
 
-    /// Accounts for an object that has left the index. Its tombstone is at `told` and has `takes`
+    /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has `takes`
     /// live bytes. The dead entry still acts as the tombstone of its own previous version.
     #[inline]
-    fn killed(&mut self, owned: Owned<'_>, old: &CurrentObject, told: Reference, takes: usize) {
-        let (key, slot) = (owned.key().len(), old.reference.slot());
+    fn account_removal(
+        &mut self,
+        owned: Owned<'_>,
+        old: &CurrentObject,
+        tombstone_at: Reference,
+        takes: usize,
+    ) {
+        let (key_len, slot) = (owned.key().len(), old.reference.slot());
         let before = old.replaces.and_then(|segment| self.log.slot_of(segment));
         let usage = self.log.usage_mut();
         usage.remove_object(slot, old.len);
-        usage.add_tombstone(told.slot(), slot, takes);
+        usage.add_tombstone(tombstone_at.slot(), slot, takes);
         if let Some(victim) = before {
-            usage.add_tombstone(slot, victim, tombstone_len(key) - OPTIONAL_LEN);
+            usage.add_tombstone(slot, victim, tombstone_len(key_len) - OPTIONAL_LEN);
         }
-        self.account.removed(key, old.value_len, old.len);
+        self.account.removed(key_len, old.value_len, old.len);
     }
 
-    /// Takes an object out of index and account; the log keeps it as a dead entry.
-    pub(super) fn forget(&mut self, hash: KeyHash, key: usize, old: &CurrentObject) {
+    /// Takes an object out of index and account without a tombstone. The log keeps its entry.
+    pub(super) fn discard_object(&mut self, hash: KeyHash, key_len: usize, old: &CurrentObject) {
         let removed = self.index.remove(hash, old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let usage = self.log.usage_mut();
         usage.remove_object(old.reference.slot(), old.len);
-        self.account.removed(key, old.value_len, old.len);
-        self.quotas.changed(old.table, key + old.value_len, 0);
+        self.account.removed(key_len, old.value_len, old.len);
+        self.quotas.changed(old.table, key_len + old.value_len, 0);
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
@@ -509,18 +314,6 @@ impl Writer {
             true => Status::RetryLater,
             false => Status::OutOfMemory,
         })
-    }
-
-    /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
-    #[cold]
-    fn over_quota(&self, table: TableId) -> RefusedOp {
-        let (first, last) = (KeyHash(0), KeyHash(u64::MAX));
-        RefusedOp(
-            match self.sweep.is_pending(&TabletGrant { table, first, last }) {
-                true => Status::RetryLater,
-                false => Status::QuotaExceeded,
-            },
-        )
     }
 
     /// Log bytes left for objects, if the next object has `next` bytes.
@@ -593,17 +386,9 @@ impl Writer {
         self.log.frames.update(are_short, recovers, segments);
     }
 
-    fn first_version(&self) -> Version {
-        if mutants::REUSE_VERSION.is_planted() {
-            Version(1)
-        } else {
-            self.log.safe_version()
-        }
-    }
-
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
-    fn appended(&self, end: LogPosition) -> Shown {
+    pub(super) fn appended(&self, end: LogPosition) -> Shown {
         if mutants::ACK_EARLY.is_planted() {
             return Ok(Durable::planted());
         }
@@ -611,21 +396,8 @@ impl Writer {
     }
 }
 
-/// The number of a counter, or of text that is just what printing an `i64` gives.
-fn number(object: &Object<'_>) -> Option<i64> {
-    if object.counter {
-        return object.value.try_into().ok().map(i64::from_le_bytes);
-    }
-    match object.value {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
-            str::from_utf8(object.value).ok()?.parse().ok()
-        }
-        _ => None,
-    }
-}
-
 #[cold]
-pub(super) fn refusal(error: AppendError) -> RefusedOp {
+fn refusal(error: AppendError) -> RefusedOp {
     RefusedOp(match error {
         // The account has accepted the group, so the cleaner or the backups will make room.
         AppendError::Full | AppendError::Rolling => Status::RetryLater,

@@ -185,7 +185,7 @@ impl Writer {
             return Ok(false);
         }
         let entry = deadlines::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
-        self.place(guard, owned, entry, object.value.len(), current, None)?;
+        self.append_object(guard, owned, entry, object.value.len(), current, None)?;
         self.deadlines.note(object.expiry);
         if dead.is_some() {
             tombstones.forget(owned);
@@ -207,10 +207,10 @@ impl Writer {
             Some(newer) if newer.version > version => return Ok(()),
             Some(dead) => {
                 if mutants::REPLAY_LEAVES_NO_TOMBSTONE.is_planted() {
-                    self.forget(owned.hash(), owned.key().len(), &dead);
+                    self.discard_object(owned.hash(), owned.key().len(), &dead);
                 } else {
                     let appended = self.append_tombstone(None, owned, &dead)?;
-                    self.take_out(owned, &dead, appended.last);
+                    self.unlink_object(owned, &dead, appended.last);
                 }
             }
             None => {}
