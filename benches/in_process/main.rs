@@ -195,7 +195,7 @@ impl<'s> BufferedSession<'s> {
         let mut batch = self
             .session
             .begin(self.store, WallClock::STOPPED, &mut self.out);
-        batch.envelope(&header, &self.request).unwrap();
+        batch.run_envelope(&header, &self.request).unwrap();
         batch.end(|| MasterLease::Held);
         assert!(self.out.len() as u64 > BATCH * 20 && !self.session.holds());
     }

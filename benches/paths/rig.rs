@@ -104,7 +104,7 @@ impl MasterRig {
         let mut operations = session.begin(store, WallClock::STOPPED, out);
         while batch.peek().is_some() {
             let next = batch.next().unwrap();
-            operations.envelope(&next.header, next.payload).unwrap();
+            operations.run_envelope(&next.header, next.payload).unwrap();
         }
         let mutated = operations.owes_help().is_some();
         operations.end(|| MasterLease::Held);

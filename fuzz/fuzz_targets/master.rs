@@ -231,7 +231,7 @@ impl StoreRun {
             }
             data::set_count(&mut payload, start, asks.len() as u32);
             batch
-                .envelope(&header, &payload)
+                .run_envelope(&header, &payload)
                 .expect("written by this build");
         }
         batch.end(|| lease);
@@ -493,7 +493,7 @@ fn raw(bytes: &[u8]) {
     let header = Header::new(Kind::DataRequest, 7, Party::NONE, Party::NONE);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     // Refused or not: what was answered is whole.
-    let _ = batch.envelope(&header, bytes);
+    let _ = batch.run_envelope(&header, bytes);
     batch.end(|| MasterLease::Held);
     while session.holds() {
         session.release(&store, WallClock::STOPPED, || MasterLease::Held, &mut out);

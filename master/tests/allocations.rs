@@ -77,7 +77,7 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
     out.clear();
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
     let mut batch = session.begin(store, WallClock::STOPPED, out);
-    batch.envelope(&header, request).unwrap();
+    batch.run_envelope(&header, request).unwrap();
     batch.end(|| MasterLease::Held);
     {
         let mut writer = store.writer();

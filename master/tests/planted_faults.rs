@@ -57,7 +57,7 @@ fn answer(store: &Store, op: Op, value: &[u8], lease: impl FnOnce() -> MasterLea
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
     let (mut session, mut out) = (DataSession::new(), Vec::new());
     let mut batch = session.begin(store, WallClock::STOPPED, &mut out);
-    batch.envelope(&header, &request).unwrap();
+    batch.run_envelope(&header, &request).unwrap();
     batch.end(lease);
     let (reply, _) = envelope::parse(&out).unwrap().unwrap();
     let item = ResponseItem::read(&mut Reader(reply.payload));

@@ -47,7 +47,7 @@ pub struct DataSession {
     lease: ClientLease,
     held: HeldReplies,
     scans: Scans,
-    /// See [`DataSession::limit`].
+    /// See [`DataSession::set_room`].
     room: OutputRoom,
 }
 
@@ -103,7 +103,7 @@ impl DataSession {
     }
 
     /// From now on operations are refused while more than `room` bytes are in the output.
-    pub fn limit(&mut self, room: usize) {
+    pub fn set_room(&mut self, room: usize) {
         self.room = OutputRoom(room);
     }
 
@@ -185,8 +185,8 @@ impl DataSession {
     /// Whether another [`release`](Self::release) would advance a scan, with `unsent` bytes in the
     /// output.
     #[must_use]
-    pub fn works(&self, unsent: usize) -> bool {
-        !self.scans.is_empty() && unsent <= self.room.0 && !self.full()
+    pub fn can_scan(&self, unsent: usize) -> bool {
+        !self.scans.is_empty() && unsent <= self.room.0 && !self.is_full()
     }
 
     /// Bytes of the replies that wait.
@@ -197,7 +197,7 @@ impl DataSession {
 
     /// Whether so much waits that nothing more should be read from the connection.
     #[must_use]
-    pub fn full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.held.is_full(self.room.0)
     }
 }
@@ -208,11 +208,11 @@ impl<'s> OperationBatch<'s> {
         self.direct = Some(direct);
     }
 
-    /// Does what an envelope asks for, item by item, in order.
+    /// Runs the items of an envelope, in order.
     ///
     /// # Errors
     /// If the payload can't be read. Some items before were done; the connection should be closed.
-    pub fn envelope(&mut self, header: &Header, payload: &[u8]) -> Result<(), DataError> {
+    pub fn run_envelope(&mut self, header: &Header, payload: &[u8]) -> Result<(), DataError> {
         let reply = header.reply(Kind::DataResponse);
         let mut items = Items::read(payload)?;
         if items.lease != *self.lease {
@@ -224,11 +224,11 @@ impl<'s> OperationBatch<'s> {
             ack: items.ack,
         };
         if items.remaining() > 1 {
-            return self.many(&reply, &mut items);
+            return self.run_in_windows(&reply, &mut items);
         }
         while let Some(item) = items.next_into(&mut None)? {
             let hash = self.store.hasher().hash(item.table, item.key);
-            self.item(&reply, item, hash);
+            self.run_item(&reply, item, hash);
             self.unlock();
         }
         Ok(())
@@ -259,7 +259,7 @@ impl<'s> OperationBatch<'s> {
 
     /// Whether so much waits that nothing more should be read from the connection.
     #[must_use]
-    pub fn full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.output.is_over()
     }
 
@@ -270,8 +270,12 @@ impl<'s> OperationBatch<'s> {
         self.owes
     }
 
-    /// Does items in windows, so that the memory of all items in one is fetched at the same time.
-    fn many<'a>(&mut self, reply: &Header, items: &mut Items<'a>) -> Result<(), DataError> {
+    /// Runs items in windows, so that the memory of all items in one is fetched at the same time.
+    fn run_in_windows<'a>(
+        &mut self,
+        reply: &Header,
+        items: &mut Items<'a>,
+    ) -> Result<(), DataError> {
         let mut window: [Option<Item<'a>>; WINDOW] = [const { None }; WINDOW];
         let (mut hashes, mut likely) = ([KeyHash(0); WINDOW], [None; WINDOW]);
         loop {
@@ -294,7 +298,7 @@ impl<'s> OperationBatch<'s> {
                 if let Some(Some(next)) = likely[..filled].get(at + AHEAD) {
                     self.store.entries(&self.guard).prefetch(*next);
                 }
-                self.item(reply, item, hashes[at]);
+                self.run_item(reply, item, hashes[at]);
                 if at >= last_mutation {
                     self.unlock();
                 }
@@ -303,7 +307,7 @@ impl<'s> OperationBatch<'s> {
     }
 
     #[inline]
-    fn item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+    fn run_item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         if self.output.is_over() {
             return self.output.refuse(reply, item.id, Status::RetryLater);
         }
@@ -320,7 +324,7 @@ impl<'s> OperationBatch<'s> {
             }
             _ => {
                 let answer = self.mutate(item, hash);
-                self.answer(reply, item.id, &answer);
+                self.answer_mutation(reply, item.id, &answer);
             }
         }
     }
@@ -330,7 +334,7 @@ impl<'s> OperationBatch<'s> {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return self.output.refuse(reply, item.id, Status::WrongServer);
         };
-        if !self.show(reply, item.id, owned, self.wall) {
+        if !self.answer_read(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
         }
     }
@@ -341,7 +345,7 @@ impl<'s> OperationBatch<'s> {
     fn touch(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let answer = self.mutate(item, hash);
         if answer.status != Status::Ok {
-            return self.answer(reply, item.id, &answer);
+            return self.answer_mutation(reply, item.id, &answer);
         }
         // The saved result may be that of any call, so it proves no right.
         if !self.peer.may(Op::Read, item.table) {
@@ -368,7 +372,13 @@ impl<'s> OperationBatch<'s> {
 
     /// Answers a read. Returns false instead if the object is overdue.
     #[inline(always)]
-    fn show(&mut self, reply: &Header, id: u32, owned: Owned<'_>, wall: WallClock<'_>) -> bool {
+    fn answer_read(
+        &mut self,
+        reply: &Header,
+        id: u32,
+        owned: Owned<'_>,
+        wall: WallClock<'_>,
+    ) -> bool {
         let read = self.store.read(&self.guard, owned);
         let item = match read.object.map(|object| (object, wall.attributes(&object))) {
             Some((object, Some(attributes))) => ResponseItem {
@@ -417,7 +427,7 @@ impl<'s> OperationBatch<'s> {
         let wall = WallClock(&|| now);
         match writer.expire_for_reader(self.store, &self.guard, owned, wall) {
             Ok(()) => {
-                let is_answered = self.show(reply, id, owned, wall);
+                let is_answered = self.answer_read(reply, id, owned, wall);
                 assert!(is_answered, "neither the object nor the time has changed");
             }
             Err(RefusedOp(status)) => self.output.refuse(reply, id, status),
@@ -458,7 +468,7 @@ impl<'s> OperationBatch<'s> {
     }
 
     #[inline]
-    fn answer(&mut self, reply: &Header, id: u32, answer: &MutationAnswer) {
+    fn answer_mutation(&mut self, reply: &Header, id: u32, answer: &MutationAnswer) {
         let counter = answer.counter.map(i64::to_le_bytes);
         let value = counter.as_ref().map_or(&[][..], |bytes| &bytes[..]);
         let item = ResponseItem {

@@ -50,7 +50,7 @@ fn read(store: &Store, looks: usize, most: usize) -> (Connection, usize) {
     let Connection { session, out, .. } = &mut connection;
     let mut batch = session.begin(store, WallClock::STOPPED, out);
     batch.send_directly(DirectReplies { lease, send });
-    batch.envelope(&header(), &payload).unwrap();
+    batch.run_envelope(&header(), &payload).unwrap();
     batch.end(lease);
     out.splice(..0, sent.borrow().concat());
     (connection, sent.take().len())

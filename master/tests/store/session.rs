@@ -23,7 +23,7 @@ fn nobody_writes_with_the_lease_of_another() {
         data::set_count(&mut request, start, 0);
         let (mut session, mut out) = (DataSession::of(user), Vec::new());
         let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
-        let taken = batch.envelope(&header(), &request);
+        let taken = batch.run_envelope(&header(), &request);
         let refused = Err(DataError::Lease(ClientId(3)));
         assert_eq!(taken, if may { Ok(()) } else { refused }, "{user:?}");
         batch.end(|| MasterLease::Held);
@@ -117,7 +117,7 @@ fn held_answers_are_bounded_and_a_connection_with_so_many_is_full() {
     let store = store(true, 1 << 20, 8);
     let mut connection = Connection::default();
     let asks: Vec<_> = (0..MAX_ITEMS).map(|_| ask(Op::Write, b"k", b"v")).collect();
-    while !connection.session.full() {
+    while !connection.session.is_full() {
         connection.send(&store, &asks);
     }
     assert!(connection.replies().is_empty());
@@ -132,7 +132,7 @@ fn held_answers_are_bounded_and_a_connection_with_so_many_is_full() {
     make_durable(&store);
     connection.release(&store);
     assert_eq!(connection.replies().len(), MAX_IN_FLIGHT_ITEMS);
-    assert!(!connection.session.full() && !connection.session.holds());
+    assert!(!connection.session.is_full() && !connection.session.holds());
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
             .session
             .begin(&store, WallClock::STOPPED, &mut connection.out);
         batch
-            .envelope(&header(), &payload[..cut])
+            .run_envelope(&header(), &payload[..cut])
             .expect_err("cut short");
         drop(batch);
         let replies = connection.replies();
@@ -252,7 +252,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
     let (mut session, mut out) = (DataSession::new(), Vec::new());
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert_eq!(
-        batch.envelope(&header(), &payload),
+        batch.run_envelope(&header(), &payload),
         Err(DataError::Trailing)
     );
 }
@@ -278,8 +278,8 @@ fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     data::set_count(&mut payload, start, 1);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert!(batch.owes_help().is_none());
-    batch.envelope(&header(), &payload).unwrap();
-    batch.envelope(&header(), &payload).unwrap();
+    batch.run_envelope(&header(), &payload).unwrap();
+    batch.run_envelope(&header(), &payload).unwrap();
     assert!(batch.owes_help().is_some());
     assert_eq!(store.stats().objects, 1, "the lock is free again");
     batch.end(|| MasterLease::Held);

@@ -125,7 +125,7 @@ impl Connection {
         let (payload, ids) = self.request(asks);
         let wall = WallClock(&|| self.wall);
         let mut batch = self.session.begin(store, wall, &mut self.out);
-        batch.envelope(&header(), &payload).unwrap();
+        batch.run_envelope(&header(), &payload).unwrap();
         batch.end(|| lease);
         ids
     }

@@ -78,8 +78,11 @@ impl<C: LinkCarrier> DataConnection<C> {
     ) -> Result<(), Refusal> {
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
         let (room, rested) = (batch.room(), self.plane.master().rests());
-        self.session.limit(room);
-        while !self.session.full() && out.len() <= room && batch.peek() == Some(Kind::DataRequest) {
+        self.session.set_room(room);
+        while !self.session.is_full()
+            && out.len() <= room
+            && batch.peek() == Some(Kind::DataRequest)
+        {
             let run = run(
                 self.plane.master(),
                 &mut self.session,
@@ -157,7 +160,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             released |= session.release(store, wall, lease, out);
         }
         // Nothing else wakes a connection that scans. The worker's other tasks run first.
-        if session.works(out.len()) && lease() == MasterLease::Held {
+        if session.can_scan(out.len()) && lease() == MasterLease::Held {
             self.wake.wake();
         }
         released
@@ -192,10 +195,10 @@ fn run(
         operations.send_directly(DirectReplies { lease, send });
     }
     let mut outcome = Ok(());
-    while outcome.is_ok() && !operations.full() && batch.peek() == Some(Kind::DataRequest) {
+    while outcome.is_ok() && !operations.is_full() && batch.peek() == Some(Kind::DataRequest) {
         let Some(envelope) = batch.next() else { break };
         outcome = operations
-            .envelope(&envelope.header, envelope.payload)
+            .run_envelope(&envelope.header, envelope.payload)
             .map_err(|error| Refusal::Malformed(error.to_string()));
     }
     let owes = operations.owes_help();

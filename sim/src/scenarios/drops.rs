@@ -113,7 +113,7 @@ fn work(
     let (mut session, mut out) = (DataSession::new(), Vec::new());
     let mut batch = session.begin(master.store(), WallClock(&wall), &mut out);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-    let done = batch.envelope(&header, &request);
+    let done = batch.run_envelope(&header, &request);
     done.map_err(|error| error.to_string())?;
     batch.end(|| MasterLease::Held);
     stall.into_inner().1.ok_or("the worker never stalled")??;
