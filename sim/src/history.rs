@@ -62,12 +62,36 @@ impl Invocation {
         Self::Remove { rules }
     }
 
+    /// What it does if it succeeds, and the conditions that reject it. The checkers read this
+    /// table, except for the exact model in `check/wgl.rs`.
+    fn definition(&self) -> (Effect<'_>, RejectRules) {
+        let never = RejectRules::default();
+        match self {
+            Self::Read => (Effect::Reads, never),
+            Self::Write { value, rules } => (Effect::Sets(value), *rules),
+            Self::Remove { rules } => (Effect::Removes, *rules),
+            Self::Increment { by } => (Effect::Adds(*by), never),
+            Self::Expire { rules } => (Effect::Copies, *rules),
+            Self::Restore { value, .. } => (Effect::Sets(value), never),
+        }
+    }
+
+    /// What it does if it succeeds.
+    pub(crate) fn effect(&self) -> Effect<'_> {
+        self.definition().0
+    }
+
+    /// The conditions that reject it.
+    pub(crate) fn rules(&self) -> RejectRules {
+        self.definition().1
+    }
+
     /// The value that it writes.
     #[must_use]
     pub fn value(&self) -> Option<&Vec<u8>> {
-        match self {
-            Self::Write { value, .. } | Self::Restore { value, .. } => Some(value),
-            Self::Read | Self::Remove { .. } | Self::Increment { .. } | Self::Expire { .. } => None,
+        match self.effect() {
+            Effect::Sets(value) => Some(value),
+            _ => None,
         }
     }
 
@@ -76,19 +100,29 @@ impl Invocation {
     #[must_use]
     pub fn rejects(&self, current: Option<Version>) -> bool {
         match self {
-            Self::Write { rules, .. } | Self::Remove { rules } | Self::Expire { rules } => {
-                rules.reject(current)
-            }
             Self::Restore { version, .. } => current.is_none_or(|current| current >= *version),
-            Self::Read | Self::Increment { .. } => false,
+            _ => self.rules().reject(current),
         }
     }
 
     /// Whether it may change the object.
     #[must_use]
     pub fn mutates(&self) -> bool {
-        !matches!(self, Self::Read)
+        self.effect() != Effect::Reads
     }
+}
+
+/// What an operation does to an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect<'a> {
+    Reads,
+    /// The new version has this value.
+    Sets(&'a Vec<u8>),
+    /// The new version is a counter that has grown by this amount.
+    Adds(i64),
+    /// The new version has the value of the version before.
+    Copies,
+    Removes,
 }
 
 /// The outcome that the client saw.

@@ -13,7 +13,7 @@ use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{LogPosition, Version};
 
 use super::zones::KeyState;
-use crate::history::{Invocation, Observed, RecordedOp, TableKey};
+use crate::history::{Effect, Observed, RecordedOp, TableKey};
 use crate::lifetimes;
 
 /// The result of replaying a log.
@@ -208,15 +208,14 @@ pub fn check_key(
     };
     let mut explained = false;
     for operation in operations {
-        let known = match (&operation.action, &operation.outcome) {
-            (
-                Invocation::Write { value, .. } | Invocation::Restore { value, .. },
-                Observed::Written { version: made },
-            ) => (*made == version).then_some(value == &replayed.keys[place].1),
-            (Invocation::Expire { .. }, Observed::Written { version: made }) => {
+        let known = match (operation.action.effect(), &operation.outcome) {
+            (Effect::Sets(value), Observed::Written { version: made }) => {
+                (*made == version).then_some(value == &replayed.keys[place].1)
+            }
+            (Effect::Copies, Observed::Written { version: made }) => {
                 (*made == version).then(is_written)
             }
-            (Invocation::Expire { .. }, Observed::Unknown) => is_written().then_some(true),
+            (Effect::Copies, Observed::Unknown) => is_written().then_some(true),
             (
                 _,
                 Observed::Found {
@@ -251,7 +250,7 @@ pub fn check_key(
 /// hold neither the object nor its tombstone.
 fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed) -> bool {
     let removes = |operation: &RecordedOp| {
-        operation.is_open() && matches!(operation.action, Invocation::Remove { .. })
+        operation.is_open() && operation.action.effect() == Effect::Removes
     };
     let unused = told
         .version()
@@ -261,9 +260,10 @@ fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed
 
 fn may_have_made(operation: &RecordedOp, value: &[u8]) -> bool {
     operation.is_open()
-        && match &operation.action {
-            Invocation::Increment { .. } => value.len() == 8,
-            other => other.value().is_some_and(|written| written == value),
+        && match operation.action.effect() {
+            Effect::Sets(written) => written == value,
+            Effect::Adds(_) => value.len() == 8,
+            Effect::Reads | Effect::Copies | Effect::Removes => false,
         }
 }
 

@@ -22,7 +22,7 @@ use ramkeep_wire::data::RejectRules;
 use super::gaps::Gaps;
 use super::model::{Fingerprint, KeyModel, SearchOp};
 use super::zones::{KeyState, counter};
-use crate::history::{Invocation, Observed, RecordedOp};
+use crate::history::{Effect, Invocation, Observed, RecordedOp};
 
 /// What the search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
             *writers.entry(value).or_default() += 1;
         }
     }
-    let copies = |one: &&RecordedOp| matches!(one.action, Invocation::Expire { .. });
+    let copies = |one: &&RecordedOp| one.action.effect() == Effect::Copies;
     let is_copied = sorted.iter().any(copies);
     let mut places = BTreeMap::new();
     let mut held = |value: &Vec<u8>| match counter(value) {

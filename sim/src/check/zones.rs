@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::Version;
 
-use crate::history::{Invocation, Observed, RecordedOp};
+use crate::history::{Effect, Invocation, Observed, RecordedOp};
 
 /// A state of a key, in the order in which a key passes through them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,7 +208,7 @@ impl<'a> States<'a> {
     /// An expire gives its version the value of the version before.
     fn copy_values(&mut self) {
         for (state, change) in &self.changes {
-            if let (Invocation::Expire { .. }, Some(version)) = (&change.action, state.version())
+            if let (Effect::Copies, Some(version)) = (change.action.effect(), state.version())
                 && let Some(value) = self.values.get(&Version(version.0 - 1)).cloned()
             {
                 self.values.insert(version, value);
@@ -301,28 +301,18 @@ impl<'a> States<'a> {
             {
                 return Err(Violation::Twice { old, new });
             }
-            match &change.action {
-                Invocation::Read => {}
-                Invocation::Expire { .. } if before.version().is_none() => {
+            match change.action.effect() {
+                Effect::Copies if before.version().is_none() => {
                     return Err(Violation::NeverWritten(version));
                 }
-                Invocation::Write { rules, .. } | Invocation::Expire { rules }
-                    if rules.reject(before.version()) =>
-                {
-                    return Err(Violation::Rules(version));
+                Effect::Removes if before.version() != Some(version) => {
+                    return Err(Violation::NeverWritten(version));
                 }
-                Invocation::Write { .. }
-                | Invocation::Expire { .. }
-                | Invocation::Restore { .. } => {}
-                Invocation::Remove { rules } => {
-                    if before.version() != Some(version) {
-                        return Err(Violation::NeverWritten(version));
-                    }
-                    if rules.reject(before.version()) {
-                        return Err(Violation::Rules(version));
-                    }
-                }
-                Invocation::Increment { by } => self.check_increment(before, version, *by)?,
+                Effect::Adds(by) => self.check_increment(before, version, by)?,
+                Effect::Reads | Effect::Sets(_) | Effect::Copies | Effect::Removes => {}
+            }
+            if change.action.rules().reject(before.version()) {
+                return Err(Violation::Rules(version));
             }
             before = *state;
         }
@@ -425,12 +415,10 @@ fn could_have_made(operation: &RecordedOp, value: Option<&Vec<u8>>, before: u64)
     if !operation.is_open() || operation.invoked > before {
         return false;
     }
-    match operation.action.value() {
-        Some(written) => value.is_none_or(|value| written == value),
-        None => matches!(
-            operation.action,
-            Invocation::Increment { .. } | Invocation::Expire { .. }
-        ),
+    match operation.action.effect() {
+        Effect::Sets(written) => value.is_none_or(|value| written == value),
+        Effect::Adds(_) | Effect::Copies => true,
+        Effect::Reads | Effect::Removes => false,
     }
 }
 

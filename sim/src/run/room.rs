@@ -5,7 +5,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::entry::{OPTIONAL_LEN, object_len};
 
 use super::Run;
-use crate::history::{Invocation, Observed, RecordedOp, TableKey};
+use crate::history::{Effect, Observed, RecordedOp, TableKey};
 use crate::inspect;
 
 /// A dead master must be recovered if this percentage of its memory is free, plus one segment. The
@@ -50,12 +50,10 @@ impl Run {
                 .flatten()
                 .rev()
                 .map(|one| &one.action);
-            let value = changes.find_map(|change| match change {
-                Invocation::Write { value, .. } | Invocation::Restore { value, .. } => {
-                    Some(value.len())
-                }
-                Invocation::Increment { .. } => Some(size_of::<i64>()),
-                Invocation::Remove { .. } | Invocation::Expire { .. } | Invocation::Read => None,
+            let value = changes.find_map(|change| match change.effect() {
+                Effect::Sets(value) => Some(value.len()),
+                Effect::Adds(_) => Some(size_of::<i64>()),
+                Effect::Reads | Effect::Copies | Effect::Removes => None,
             });
             value.map_or(0, |value| object_len(key.len(), value) as u64 + OF_INDEX)
         };

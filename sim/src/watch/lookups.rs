@@ -40,16 +40,7 @@ impl WatchedRequests {
 
 fn was_looked_up(op: Op, item: &ResponseItem<'_>) -> bool {
     match item.status {
-        Status::Ok => match op {
-            Op::Read | Op::Scan => true,
-            Op::Remove => item.version == Version(0),
-            Op::Write
-            | Op::Increment
-            | Op::Expire
-            | Op::WriteKeepingTtl
-            | Op::Touch
-            | Op::Restore => false,
-        },
+        Status::Ok => !op.mutates() || (op == Op::Remove && item.version == Version(0)),
         Status::Absent | Status::Rejected | Status::NotACounter | Status::Overflow => true,
         Status::BelowRemoval => true,
         _ => false,

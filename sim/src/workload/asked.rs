@@ -80,7 +80,7 @@ pub(super) fn following(history: &History, place: &TableKey, mut action: Invocat
             rules.unless_version.as_mut()
         }
         Invocation::Restore { version, .. } => Some(version),
-        Invocation::Read | Invocation::Remove { .. } | Invocation::Increment { .. } => None,
+        _ => None,
     };
     if let Some(version) = version {
         version.0 += latest.unwrap_or(Version(1)).0;
