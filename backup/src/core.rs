@@ -146,12 +146,12 @@ impl<S: FrameStore> Backup<S> {
         Ok(())
     }
 
-    /// Fences a master that was decided crashed: it can no longer change its replicas.
+    /// Fences a master that was declared crashed: it can no longer change its replicas.
     pub fn fence(&mut self, master: ServerId) {
         self.masters.fence(master);
     }
 
-    /// Whether a master is known here to have been decided crashed.
+    /// Whether a master is known here to have been declared crashed.
     #[must_use]
     pub fn has_fenced(&self, master: ServerId) -> bool {
         self.masters.is_fenced(master)

@@ -78,7 +78,7 @@ impl<S: FrameStore> Backup<S> {
             return refused("only a master frees its own replicas");
         }
         if self.masters.is_fenced(master) {
-            return refused("the master was decided crashed");
+            return refused("the master was declared crashed");
         }
         change(self);
         BackupResponse::Done

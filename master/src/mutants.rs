@@ -81,7 +81,7 @@ planted::mutants! {
     PROMISE_NOTHING = "promise-nothing",
     /// Recovery master: starts to replay before the log is proved and admitted.
     REPLAY_BEFORE_PROOF = "replay-before-proof",
-    /// Master: takes the word of one backup that it was decided crashed.
+    /// Master: takes the word of one backup that it was declared crashed.
     BELIEVE_ONE_BACKUP = "believe-one-backup",
     /// Recovery master: reports only the first segment that it cannot prove.
     FIRST_DAMAGE_ONLY = "first-damage-only",

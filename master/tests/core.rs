@@ -87,7 +87,7 @@ fn pump(master: &Master) -> Vec<ServerId> {
 use ServerState::{Crashed, Up};
 
 #[test]
-fn a_backup_decided_crashed_is_not_used_however_late_its_connection_comes() {
+fn a_backup_declared_crashed_is_not_used_however_late_its_connection_comes() {
     let master = master();
     told(&master, 1, &[(1, Up), (2, Up), (3, Up), (4, Up)]);
     told(&master, 2, &[(1, Up), (2, Up), (3, Up), (4, Crashed)]);

@@ -9,6 +9,6 @@ planted::mutants! {
     KNOW_BEFORE_FENCING = "know-before-fencing",
     /// Server: a recovery is not told that a fetch was lost.
     FORGET_LOST_FETCH = "forget-lost-fetch",
-    /// Server: it goes on after it was decided crashed.
+    /// Server: it goes on after it was declared crashed.
     OUTLIVE_THE_DECISION = "outlive-the-decision",
 }

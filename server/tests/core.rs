@@ -234,7 +234,7 @@ fn the_backup_has_fenced_before_anybody_hears_that_a_list_is_known() {
 }
 
 #[test]
-fn a_server_decided_crashed_ends_and_does_nothing_more() {
+fn a_server_declared_crashed_ends_and_does_nothing_more() {
     let told: [fn(&mut Stage); 3] = [
         |stage| drop(stage.order(5, OrderCommand::UpdateServers(list(2, &[(ME.0, Crashed)])))),
         |stage| stage.list = list(2, &[(ME.0, Crashed)]),
@@ -260,7 +260,7 @@ fn a_server_decided_crashed_ends_and_does_nothing_more() {
 }
 
 #[test]
-fn a_backup_that_says_it_was_decided_crashed_ends_no_server() {
+fn a_backup_that_says_it_was_declared_crashed_ends_no_server() {
     let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
     let connection = stage.take_connects(OutboundPurpose::Links)[0].connection;
     stage.up(connection, Party::server(OTHER));

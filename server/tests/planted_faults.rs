@@ -131,7 +131,7 @@ fn recovery() -> RecoveryOrder {
 }
 
 #[test]
-fn a_server_goes_on_after_it_was_decided_crashed() {
+fn a_server_goes_on_after_it_was_declared_crashed() {
     fn goes_on() -> bool {
         let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
         stage.order(5, OrderCommand::UpdateServers(list(2, &[(ME.0, Crashed)])));

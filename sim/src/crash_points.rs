@@ -11,7 +11,7 @@ use ramkeep_wire::{ServerId, TableId};
 ramkeep_wire::named! {
     /// A moment of a recovery, or of a pass of the cleaner; they come in this order.
     CrashPoint:
-    /// A master with tablets was decided crashed.
+    /// A master with tablets was declared crashed.
     CrashDecided = "crash-decided",
     /// A backup shows a coordinator what it holds.
     FenceAnswered = "fence-answered",

@@ -272,7 +272,7 @@ fn subsets(items: &[usize], size: usize) -> Vec<Vec<usize>> {
     with
 }
 
-/// Masters that the coordinator has not decided crashed, with their machines.
+/// Masters that the coordinator has not declared crashed, with their machines.
 #[must_use]
 pub fn living_masters(world: &World, state: &State) -> Vec<(usize, ServerId)> {
     world

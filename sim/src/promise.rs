@@ -123,7 +123,7 @@ fn replicas(state: &State) -> usize {
 }
 
 /// Masters that own tablets, owned some when they died, or may get some. A dead master may still
-/// get a table until it is decided crashed.
+/// get a table until it is declared crashed.
 #[must_use]
 pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
     let may_get = |found: &Server| found.roles.master && !found.is_crashed();
@@ -156,7 +156,7 @@ fn running(world: &World, stays: impl Fn(usize) -> bool) -> BTreeSet<ServerId> {
         .collect()
 }
 
-/// Masters with a log that are decided crashed or have no process.
+/// Masters with a log that are declared crashed or have no process.
 pub(crate) fn dead_with_logs(world: &World) -> usize {
     let Some(state) = inspect::recorded(world) else {
         return 0;

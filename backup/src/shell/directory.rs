@@ -83,8 +83,8 @@ pub enum OpenError {
         error: SharedFileError,
     },
     /// No thread could be started.
-    #[error("the frame keeper could not be started: {0}")]
-    Keeper(#[source] io::Error),
+    #[error("the threads that prefault frames could not be started: {0}")]
+    Prefaulter(#[source] io::Error),
     /// The same file was mapped twice in this process.
     #[error(transparent)]
     Region(#[from] RegionTaken),

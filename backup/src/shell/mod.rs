@@ -1,9 +1,9 @@
 //! The part of a backup with files, locks and envelopes.
 
 mod directory;
-mod keeper;
+mod prefaulter;
 mod service;
 
 pub use directory::{OpenError, boot_id, geometry, superblock};
-pub use keeper::Stock;
+pub use prefaulter::Stock;
 pub use service::BackupService;

@@ -11,7 +11,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 
 use super::directory::{self, DirectoryLock, OpenError};
-use super::keeper::{Keeper, Stock};
+use super::prefaulter::{Prefaulter, Stock};
 use crate::core::Backup;
 use crate::layout::Geometry;
 use crate::mapped::MappedStore;
@@ -25,7 +25,7 @@ pub struct BackupService {
 /// The fields drop in this order: the threads end, the frames are unmapped, the lock is released.
 #[derive(Debug)]
 struct BackupState {
-    keeper: Option<Keeper>,
+    prefaulter: Option<Prefaulter>,
     core: Arc<Mutex<Backup<MappedStore>>>,
     _lock: DirectoryLock,
 }
@@ -67,7 +67,7 @@ impl BackupService {
         let core = Arc::new(Mutex::new(core));
         Ok(Self {
             shared: Arc::new(BackupState {
-                keeper: Keeper::start(&core, stock).map_err(OpenError::Keeper)?,
+                prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Prefaulter)?,
                 core,
                 _lock: lock,
             }),
@@ -119,9 +119,9 @@ impl Session for BackupSession {
                 warn_of_room(&core);
             }
             if core.free_frames() < free
-                && let Some(keeper) = &self.shared.keeper
+                && let Some(prefaulter) = &self.shared.prefaulter
             {
-                keeper.wake();
+                prefaulter.wake();
             }
         }
         Ok(())

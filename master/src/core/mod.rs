@@ -192,7 +192,7 @@ impl Master {
         &self.store
     }
 
-    /// Whether this master was decided crashed: it serves nothing any more, and its process ends.
+    /// Whether this master was declared crashed: it serves nothing any more, and its process ends.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.lease.is_fenced()

@@ -88,8 +88,8 @@ impl Master {
             {
                 message.certificate = *made.get_or_insert_with(|| {
                     let range = certifier.length() as usize..message.length as usize;
-                    let news = self.store.memory().slice(guard, *slot, range);
-                    certifier.update(news.expect("a complete message ends where the head did"));
+                    let appended = self.store.memory().slice(guard, *slot, range);
+                    certifier.update(appended.expect("a complete message ends where the head did"));
                     certifier.certify(&Claim {
                         cluster: self.config.cluster,
                         master: self.config.me,

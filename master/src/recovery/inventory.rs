@@ -173,7 +173,7 @@ impl Inventory {
         *self.waits_for_new.get_or_insert(now) + PATIENCE <= now
     }
 
-    /// Whether a backup is left alone now, after a failure or at its own wish.
+    /// Whether a backup is left alone now, after a failure or at its own request.
     pub(super) fn rests(&self, server: ServerId, now: Micros) -> bool {
         (self.backups.get(&server)).is_some_and(|backup| now < backup.retry_at)
     }

@@ -24,10 +24,10 @@
 //!    restarts the try nor discards its result (SAFETY 25).
 //! 5. Memory, requests and recoveries under way are bounded, and so are tries that are remembered.
 
+mod extractor;
 pub mod gather;
 mod inventory;
 mod replayer;
-mod sieve;
 mod team;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -44,10 +44,10 @@ use ramkeep_wire::{
 use crate::mutants;
 use crate::store::tablets::first_overlap;
 use crate::store::{Finished, Replay, ReplayError, ReplayId, Store};
+pub use extractor::Extracts;
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
 pub use replayer::{Driven, Replayer, ReplayerOutcome};
-pub use sieve::Extracts;
 pub use team::{ExtractName, MAX_EXTRACTS, OFFER_AGAIN};
 
 /// Recoveries that one master works on at a time.
@@ -337,7 +337,7 @@ impl RecoveryMaster {
                 gather.handle_replayed(segment, memory);
             }
             ReplayerOutcome::Bad { segment, from } => gather.handle_bad(segment, from),
-            ReplayerOutcome::Sifted(segment, extracts) => gather.team.send(segment, extracts),
+            ReplayerOutcome::Extracted(segment, extracts) => gather.team.send(segment, extracts),
             ReplayerOutcome::BadExtract(segment, from) => gather.handle_bad_extract(segment, from),
             ReplayerOutcome::Finished(finished) => active.conclude(TryState::Finished(finished)),
             ReplayerOutcome::Failed(why) => active.fail(OrderReply::CannotRecover(why)),

@@ -17,8 +17,8 @@ use ramkeep_wire::order::{LastReport, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, SegmentError, VerifiedSegment};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
+use super::extractor::{Extractor, Extracts};
 use super::gather::{Fetched, ReplayJob, Supplied};
-use super::sieve::{Extracts, Sieve};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
 use crate::store::{Finished, Replay, ReplayError, ReplayStep, Store};
@@ -66,9 +66,9 @@ pub enum ReplayerOutcome {
         /// The backup that sent the replica.
         from: ServerId,
     },
-    /// The extracts of this segment are ready for the mates.
-    Sifted(SegmentId, Extracts),
-    /// The extract of this segment, from this mate, is malformed.
+    /// The extracts of this segment are ready for the team members.
+    Extracted(SegmentId, Extracts),
+    /// The extract of this segment, from this team member, is malformed.
     BadExtract(SegmentId, ServerId),
     /// All entries are in the log.
     Finished(Finished),
@@ -120,7 +120,7 @@ enum ReplayerState {
 #[derive(Debug)]
 pub struct Replayer {
     key: CertificateKey,
-    sieve: Sieve,
+    extractor: Extractor,
     replay: Replay,
     /// The end, once it is proved and until it is replayed.
     end: Option<ProvedSegment>,
@@ -142,7 +142,7 @@ impl Replayer {
         }
         Self {
             key: order.key,
-            sieve: Sieve::new(&order.team),
+            extractor: Extractor::new(&order.team),
             replay,
             end: None,
             last: order.last,
@@ -296,7 +296,7 @@ impl Replayer {
         }
     }
 
-    /// Checks a replica or an extract, fills the mates' extracts, and goes on with `next`.
+    /// Checks a replica or an extract, fills the team members' extracts, and goes on with `next`.
     fn open(
         &mut self,
         store: &Store,
@@ -307,9 +307,10 @@ impl Replayer {
             Supplied::Replica(fetched, mut extracts) => self.prove(fetched, |this, proved| {
                 let (segment, mut stepped) = (proved.segment(), Stepped::Worked);
                 if !extracts.is_empty() {
-                    this.sieve.sift(store.hasher(), &segment, &mut extracts);
+                    this.extractor
+                        .extract(store.hasher(), &segment, &mut extracts);
                     let id = segment.claim().segment;
-                    stepped = Stepped::Said(ReplayerOutcome::Sifted(id, extracts));
+                    stepped = Stepped::Said(ReplayerOutcome::Extracted(id, extracts));
                 }
                 this.work = next(proved);
                 Ok(stepped)

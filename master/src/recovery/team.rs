@@ -1,11 +1,11 @@
 //! The recovery masters of one log share its reading. Each proves every n-th segment, and sends an
-//! extract of it to each of its mates (`docs/design/016-faster-recovery.md`).
+//! extract of it to each other member of the team (`docs/design/recovery.md`).
 //!
 //! # Invariants
-//! 1. An extract is taken only from the mate to which the coordinators' order gives its segment.
-//! 2. No try depends on another. A mate that fails, refuses or is slow is dropped, and this master
-//!    fetches that mate's remaining segments from the backups.
-//! 3. At most [`MAX_EXTRACTS`] extracts wait for each mate, and as many from each.
+//! 1. An extract is taken only from the member to which the coordinators' order gives its segment.
+//! 2. No try depends on another. A member that fails, refuses or is slow is dropped, and this master
+//!    fetches that member's remaining segments from the backups.
+//! 3. At most [`MAX_EXTRACTS`] extracts wait for each member, and as many from each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,17 +14,17 @@ use ramkeep_wire::extract::{ExtractPart, ExtractReply, MAX_EXTRACT};
 use ramkeep_wire::order::RecoveryOrder;
 use ramkeep_wire::{Micros, SegmentId, ServerId, TryId, postcards};
 
-use super::sieve::Extracts;
+use super::extractor::Extracts;
 
-/// Extracts that wait in each direction between two mates.
+/// Extracts that wait in each direction between two members.
 pub const MAX_EXTRACTS: usize = 4;
-/// The pause before a mate that was not ready is asked again.
+/// The pause before a member that was not ready is asked again.
 pub const OFFER_AGAIN: Duration = Duration::from_millis(2);
 /// Bytes in one part. With its header it fits a connection's buffer.
 const PART_BYTES: usize = 248 << 10;
-/// A mate that takes no whole extract for so long is dropped.
+/// A member that takes no whole extract for so long is dropped.
 const SEND_PATIENCE: Duration = Duration::from_secs(1);
-/// A mate that sends none for so long is dropped. The mate may first have to drop a third one.
+/// A member that sends none for so long is dropped. The member may first have to drop a third one.
 const RECEIVE_PATIENCE: Duration = SEND_PATIENCE.saturating_mul(2);
 
 /// Names an extract that is being sent: its receiver and its segment.
@@ -33,19 +33,19 @@ pub type ExtractName = (ServerId, SegmentId);
 #[derive(Debug, Default)]
 struct OutgoingExtract {
     bytes: Vec<u8>,
-    /// The bytes that the mate has taken.
+    /// The bytes that the member has taken.
     taken: usize,
     /// Where the part in flight ends.
     in_flight: Option<usize>,
-    /// If the mate was not ready: when to ask again, with an empty part.
+    /// If the member was not ready: when to ask again, with an empty part.
     offer_at: Option<Micros>,
 }
 
-/// Another try of the team.
+/// Another member of the team.
 #[derive(Debug, Default)]
-struct Mate {
+struct OtherMember {
     attempt: u32,
-    /// The mate's segments whose extracts the replayer has not got in this pass.
+    /// The member's segments whose extracts the replayer has not got in this pass.
     owes: BTreeSet<SegmentId>,
     arriving: BTreeMap<SegmentId, Vec<u8>>,
     arrived: BTreeMap<SegmentId, Vec<u8>>,
@@ -54,7 +54,7 @@ struct Mate {
     awaits_since: Option<Micros>,
 }
 
-impl Mate {
+impl OtherMember {
     fn is_late(&mut self, now: Micros) -> bool {
         let lasts = |since: &mut Option<Micros>, waits: bool, patience| {
             *since = waits.then_some(since.unwrap_or(now));
@@ -72,7 +72,7 @@ impl Mate {
 pub(super) struct Team {
     me: TryId,
     attempts: Vec<u32>,
-    mates: BTreeMap<ServerId, Mate>,
+    members: BTreeMap<ServerId, OtherMember>,
     /// The segments of which this master makes extracts.
     own: BTreeSet<SegmentId>,
     /// Passes over the log that have begun.
@@ -85,14 +85,14 @@ pub(super) struct Team {
 impl Team {
     pub(super) fn new(order: &RecoveryOrder) -> Self {
         let others = order.team.iter().filter(|one| one.attempt != order.attempt);
-        let mate = |attempt| Mate {
+        let member = |attempt| OtherMember {
             attempt,
-            ..Mate::default()
+            ..OtherMember::default()
         };
         Self {
             me: order.id(),
             attempts: order.team.iter().map(|one| one.attempt).collect(),
-            mates: others.map(|one| (one.by, mate(one.attempt))).collect(),
+            members: others.map(|one| (one.by, member(one.attempt))).collect(),
             own: BTreeSet::new(),
             passes: 0,
             is_last_pass: false,
@@ -112,53 +112,57 @@ impl Team {
             share.map(|(segment, _)| *segment).collect()
         };
         self.own = share(self.me.attempt);
-        for mate in self.mates.values_mut() {
-            mate.owes = share(mate.attempt);
+        for member in self.members.values_mut() {
+            member.owes = share(member.attempt);
         }
         self.passes = self.passes.saturating_add(1);
         self.is_last_pass = is_last;
     }
 
-    /// Drops all mates.
+    /// Drops all other members.
     pub(super) fn leave(&mut self) {
-        self.mates.clear();
+        self.members.clear();
         self.spare.clear();
     }
 
-    pub(super) fn drop_mate(&mut self, mate: ServerId) {
-        if self.mates.remove(&mate).is_some() {
-            tracing::info!(master = %self.me.master, %mate, "a replay goes on without a mate");
+    pub(super) fn drop_member(&mut self, member: ServerId) {
+        if self.members.remove(&member).is_some() {
+            tracing::info!(master = %self.me.master, %member, "a replay goes on without a member of its team");
         }
     }
 
     pub(super) fn drop_late(&mut self, now: Micros) {
-        let late = |(server, mate): (&ServerId, &mut Mate)| mate.is_late(now).then_some(*server);
-        while let Some(server) = self.mates.iter_mut().find_map(late) {
-            self.drop_mate(server);
+        let late = |(server, member): (&ServerId, &mut OtherMember)| {
+            member.is_late(now).then_some(*server)
+        };
+        while let Some(server) = self.members.iter_mut().find_map(late) {
+            self.drop_member(server);
         }
     }
 
-    /// This master and its mates.
+    /// This master and the other members.
     pub(super) fn size(&self) -> usize {
-        1 + self.mates.len()
+        1 + self.members.len()
     }
 
-    /// Whether a mate supplies this segment.
+    /// Whether a member supplies this segment.
     pub(super) fn supplies(&self, segment: SegmentId) -> bool {
-        self.mates.values().any(|mate| mate.owes.contains(&segment))
+        self.members
+            .values()
+            .any(|member| member.owes.contains(&segment))
     }
 
-    /// The most extracts that wait for one mate.
+    /// The most extracts that wait for one member.
     pub(super) fn unsent(&self) -> usize {
-        let each = self.mates.values().map(|mate| mate.outgoing.len());
+        let each = self.members.values().map(|member| member.outgoing.len());
         each.max().unwrap_or(0)
     }
 
-    /// An empty extract for each mate that expects this segment from this master.
+    /// An empty extract for each member that expects this segment from this master.
     pub(super) fn blanks(&mut self, segment: SegmentId) -> Extracts {
-        let mates = self.mates.keys().filter(|_| self.own.contains(&segment));
-        mates
-            .map(|mate| (*mate, self.spare.pop().unwrap_or_default()))
+        let members = self.members.keys().filter(|_| self.own.contains(&segment));
+        members
+            .map(|member| (*member, self.spare.pop().unwrap_or_default()))
             .collect()
     }
 
@@ -170,16 +174,16 @@ impl Team {
     /// Queues the extracts of a segment.
     pub(super) fn send(&mut self, segment: SegmentId, extracts: Extracts) {
         for (to, bytes) in extracts {
-            if let Some(mate) = self.mates.get_mut(&to) {
-                mate.outgoing.entry(segment).or_default().bytes = bytes;
+            if let Some(member) = self.members.get_mut(&to) {
+                member.outgoing.entry(segment).or_default().bytes = bytes;
             }
         }
     }
 
     /// The payload of the next part to send.
     pub(super) fn poll_part(&mut self, now: Micros) -> Option<(ExtractName, Vec<u8>)> {
-        self.mates.iter_mut().find_map(|(&to, mate)| {
-            let (&segment, extract) = mate.outgoing.iter_mut().rfind(|(_, extract)| {
+        self.members.iter_mut().find_map(|(&to, member)| {
+            let (&segment, extract) = member.outgoing.iter_mut().rfind(|(_, extract)| {
                 extract.in_flight.is_none() && extract.offer_at.is_none_or(|at| at <= now)
             })?;
             let most = extract.offer_at.take().map_or(PART_BYTES, |_| 0);
@@ -187,7 +191,7 @@ impl Team {
             extract.in_flight = Some(end);
             let mut payload = postcards::encode(&ExtractPart {
                 to: TryId {
-                    attempt: mate.attempt,
+                    attempt: member.attempt,
                     ..self.me
                 },
                 team: self.attempts.clone(),
@@ -201,31 +205,31 @@ impl Team {
         })
     }
 
-    /// Handles a mate's answer to a part (`None`: no answer).
+    /// Handles a member's answer to a part (`None`: no answer).
     pub(super) fn handle_reply(
         &mut self,
         now: Micros,
         (to, segment): ExtractName,
         reply: Option<ExtractReply>,
     ) {
-        let Some(mate) = self.mates.get_mut(&to) else {
+        let Some(member) = self.members.get_mut(&to) else {
             return;
         };
-        let Some(mut extract) = mate.outgoing.remove(&segment) else {
+        let Some(mut extract) = member.outgoing.remove(&segment) else {
             return;
         };
         match (reply, extract.in_flight.take()) {
             (Some(ExtractReply::Taken), Some(end)) if end == extract.bytes.len() => {
-                // An extract earns only part of the patience back, so a slow mate is dropped.
+                // An extract earns only part of the patience back, so a slow member is dropped.
                 let earned = |since: Micros| (since + SEND_PATIENCE / 4).min(now);
-                mate.sends_since = mate.sends_since.map(earned);
+                member.sends_since = member.sends_since.map(earned);
                 return self.recycle(extract.bytes);
             }
             (Some(ExtractReply::Taken), Some(end)) => extract.taken = end,
             (Some(ExtractReply::Later), _) => extract.offer_at = Some(now + OFFER_AGAIN),
-            _ => return self.drop_mate(to),
+            _ => return self.drop_member(to),
         }
-        mate.outgoing.insert(segment, extract);
+        member.outgoing.insert(segment, extract);
     }
 
     /// Handles a part that the server `from` sent.
@@ -235,35 +239,35 @@ impl Team {
         part: &ExtractPart,
         bytes: &[u8],
     ) -> ExtractReply {
-        let Some(mate) = self.mates.get_mut(&from) else {
+        let Some(member) = self.members.get_mut(&from) else {
             return ExtractReply::Unwanted;
         };
-        // A mate begins a second pass after it has sent all of the first, so it is not dropped.
+        // A member begins a second pass after it has sent all of the first, so it is not dropped.
         match (part.pass > self.passes, self.is_last_pass) {
             (true, true) => return ExtractReply::Unwanted,
             (true, false) => return ExtractReply::Later,
             (false, _) => {}
         }
         let (segment, total) = (part.segment, part.total as usize);
-        let begun = mate.arriving.remove(&segment);
+        let begun = member.arriving.remove(&segment);
         let offset = begun.as_ref().map_or(0, Vec::len);
         let is_expected = part.team == self.attempts
-            && mate.owes.contains(&segment)
+            && member.owes.contains(&segment)
             && part.offset as usize == offset
             && (offset + bytes.len()..=MAX_EXTRACT).contains(&total);
         if !is_expected {
-            self.drop_mate(from);
+            self.drop_member(from);
             return ExtractReply::Unwanted;
         }
-        if mate.arriving.len() + mate.arrived.len() >= MAX_EXTRACTS {
+        if member.arriving.len() + member.arrived.len() >= MAX_EXTRACTS {
             return ExtractReply::Later;
         }
         let mut extract = begun.or_else(|| self.spare.pop()).unwrap_or_default();
         extract.reserve(total - offset);
         extract.extend_from_slice(bytes);
         match extract.len() == total {
-            true => mate.arrived.insert(segment, extract),
-            false => mate.arriving.insert(segment, extract),
+            true => member.arrived.insert(segment, extract),
+            false => member.arriving.insert(segment, extract),
         };
         ExtractReply::Taken
     }
@@ -273,15 +277,15 @@ impl Team {
         &mut self,
         than: Option<SegmentId>,
     ) -> Option<(ServerId, SegmentId, Vec<u8>)> {
-        let newest = |mate: &Mate| mate.arrived.keys().next_back().copied();
+        let newest = |member: &OtherMember| member.arrived.keys().next_back().copied();
         let newer = self
-            .mates
+            .members
             .iter_mut()
-            .filter(|(_, mate)| newest(mate) > than);
-        let (from, mate) = newer.max_by_key(|(_, mate)| newest(mate))?;
-        let (segment, extract) = mate.arrived.pop_last()?;
-        mate.owes.remove(&segment);
-        mate.awaits_since = None;
+            .filter(|(_, member)| newest(member) > than);
+        let (from, member) = newer.max_by_key(|(_, member)| newest(member))?;
+        let (segment, extract) = member.arrived.pop_last()?;
+        member.owes.remove(&segment);
+        member.awaits_since = None;
         Some((*from, segment, extract))
     }
 }

@@ -192,10 +192,10 @@ impl ClientCalls {
 #[derive(Debug, Default)]
 pub(super) struct Completions {
     ended: KnownEnded,
-    places: BTreeMap<ClientId, usize>,
+    indexes: BTreeMap<ClientId, usize>,
     calls: Vec<ClientCalls>,
     free: Vec<usize>,
-    /// Cache of the last lookup in `places`.
+    /// Cache of the last lookup in `indexes`.
     last: Option<(ClientId, usize)>,
     kept: Kept,
     /// Results that may be saved.
@@ -238,7 +238,7 @@ impl Completions {
             return CallAdmission::Unremembered;
         }
         let calls = match self.enter(client, MAX_CLIENTS) {
-            Ok(place) => &mut self.calls[place],
+            Ok(index) => &mut self.calls[index],
             Err(status) => return CallAdmission::Refused(status),
         };
         calls.acknowledge(ack, &mut self.kept);
@@ -259,7 +259,7 @@ impl Completions {
             return CallAdmission::Refused(Status::RetryLater);
         }
         let missing = (older as usize).saturating_sub(older_saved);
-        let share = || self.most.div_ceil(self.places.len());
+        let share = || self.most.div_ceil(self.indexes.len());
         let may_run = older == 0
             || has_room(self.kept.results, self.most, missing)
             || has_room(calls.saved.len(), share(), missing);
@@ -290,10 +290,10 @@ impl Completions {
 
     #[inline]
     fn put(&mut self, client: ClientId, saved: SavedResult) {
-        let Ok(place) = self.enter(client, usize::MAX) else {
+        let Ok(index) = self.enter(client, usize::MAX) else {
             return;
         };
-        let calls = &mut self.calls[place];
+        let calls = &mut self.calls[index];
         self.kept.add(&saved);
         match calls.find(saved.rpc) {
             Ok(at) => self
@@ -308,29 +308,29 @@ impl Completions {
     #[inline]
     fn enter(&mut self, client: ClientId, most: usize) -> Result<usize, Status> {
         match self.last {
-            Some((last, place)) if last == client => Ok(place),
+            Some((last, index)) if last == client => Ok(index),
             _ => self.look_up(client, most),
         }
     }
 
     fn look_up(&mut self, client: ClientId, most: usize) -> Result<usize, Status> {
-        let place = match self.places.get(&client) {
-            Some(place) => *place,
+        let index = match self.indexes.get(&client) {
+            Some(index) => *index,
             None if self.ended.has(client) && !mutants::SERVE_ENDED_CLIENTS.is_planted() => {
                 return Err(Status::LeaseOver);
             }
-            None if self.places.len() >= most => return Err(Status::RetryLater),
+            None if self.indexes.len() >= most => return Err(Status::RetryLater),
             None => {
-                let place = self.free.pop().unwrap_or_else(|| {
+                let index = self.free.pop().unwrap_or_else(|| {
                     self.calls.push(ClientCalls::default());
                     self.calls.len() - 1
                 });
-                self.places.insert(client, place);
-                place
+                self.indexes.insert(client, index);
+                index
             }
         };
-        self.last = Some((client, place));
-        Ok(place)
+        self.last = Some((client, index));
+        Ok(index)
     }
 
     /// Forgets the clients whose leases have ended. Visits only the id range that `ended` covers.
@@ -339,14 +339,14 @@ impl Completions {
             return;
         }
         self.last = None;
-        let known = self.places.range(ended.from..ended.below);
+        let known = self.indexes.range(ended.from..ended.below);
         let over = known.filter(|(client, _)| self.ended.has(**client));
         let over: Vec<ClientId> = over.map(|(client, _)| *client).collect();
         for client in over {
-            if let Some(place) = self.places.remove(&client) {
-                let calls = std::mem::take(&mut self.calls[place]);
+            if let Some(index) = self.indexes.remove(&client) {
+                let calls = std::mem::take(&mut self.calls[index]);
                 calls.saved.iter().for_each(|saved| self.kept.remove(saved));
-                self.free.push(place);
+                self.free.push(index);
             }
         }
     }
@@ -361,8 +361,8 @@ impl Completions {
             }
             calls.saved.retain(|saved| {
                 // The ranges are disjoint, so only one can have the hash.
-                let place = (saved.table, saved.hash);
-                let at = ranges.partition_point(|range| (range.table, range.last) < place);
+                let start = (saved.table, saved.hash);
+                let at = ranges.partition_point(|range| (range.table, range.last) < start);
                 let is_gone = ranges.get(at).is_some_and(|range| saved.is_of(range));
                 if is_gone {
                     self.kept.remove(saved);
@@ -399,26 +399,26 @@ impl Completions {
 
     /// Applies a replayed completion's ack id. Returns whether the client may still retry the call.
     pub(super) fn apply_ack(&mut self, completion: &Completion) -> bool {
-        let Ok(place) = self.enter(completion.client, usize::MAX) else {
+        let Ok(index) = self.enter(completion.client, usize::MAX) else {
             return false;
         };
-        let calls = &mut self.calls[place];
+        let calls = &mut self.calls[index];
         calls.acknowledge(completion.ack, &mut self.kept);
         completion.rpc > calls.ack
     }
 
     /// Whether the result of a call is saved: its client may still ask for it.
     pub(super) fn has(&self, client: ClientId, rpc: RpcId) -> bool {
-        let place = self.places.get(&client);
-        place.is_some_and(|place| self.calls[*place].find(rpc).is_ok())
+        let index = self.indexes.get(&client);
+        index.is_some_and(|index| self.calls[*index].find(rpc).is_ok())
     }
 
     /// The completion of a call stands in another slot now.
     pub(super) fn relocated(&mut self, client: ClientId, rpc: RpcId, slot: Slot) {
-        let Some(place) = self.places.get(&client) else {
+        let Some(index) = self.indexes.get(&client) else {
             return;
         };
-        let calls = &mut self.calls[*place];
+        let calls = &mut self.calls[*index];
         if let Ok(at) = calls.find(rpc) {
             let saved = &mut calls.saved[at];
             self.kept.remove(saved);
@@ -445,8 +445,8 @@ impl Completions {
 
     /// Removes one result and returns it as a completion.
     pub(super) fn pop(&mut self) -> Option<Completion> {
-        while let Some((&client, &place)) = self.places.first_key_value() {
-            let calls = &mut self.calls[place];
+        while let Some((&client, &index)) = self.indexes.first_key_value() {
+            let calls = &mut self.calls[index];
             if let Some(saved) = calls.saved.pop_front() {
                 self.kept.remove(&saved);
                 return Some(Completion {
@@ -459,7 +459,7 @@ impl Completions {
                     counter: saved.counter(),
                 });
             }
-            self.places.pop_first();
+            self.indexes.pop_first();
             self.last = None;
         }
         None

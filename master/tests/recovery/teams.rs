@@ -6,7 +6,7 @@ use ramkeep_wire::{KeyHash, LogPosition, Micros, ServerId};
 
 use crate::world::{Backup, Copy, OBJECTS, TABLE, World, crashed, key, whole};
 
-const MATES: [ServerId; 2] = [ServerId(10), ServerId(11)];
+const MEMBERS: [ServerId; 2] = [ServerId(10), ServerId(11)];
 
 /// Delivers a part to a recovery master.
 type Deliver = fn(&mut World, ServerId, ExtractPart, &[u8]) -> Option<ExtractReply>;
@@ -21,7 +21,7 @@ fn halves(order: &RecoveryOrder) -> [RecoveryOrder; 2] {
         ..whole()
     };
     let team = [0, 1].map(|at| TeamMember {
-        by: MATES[at],
+        by: MEMBERS[at],
         attempt: at as u32 + 1,
         tablets: vec![half(at)],
     });
@@ -60,7 +60,7 @@ fn together(mut worlds: [World; 2], order: &RecoveryOrder, deliver: Deliver) -> 
             worlds[at].settle();
             while let Some((id, name, payload)) = worlds[at].recoveries.poll_part(now) {
                 let (part, bytes) = ExtractPart::read(&payload).unwrap();
-                let reply = deliver(&mut worlds[1 - at], MATES[at], part, bytes);
+                let reply = deliver(&mut worlds[1 - at], MEMBERS[at], part, bytes);
                 worlds[at]
                     .recoveries
                     .handle_part_reply(now, id, name, reply);
@@ -105,7 +105,7 @@ fn a_master_that_alone_measures_makes_its_second_pass_alone() {
 }
 
 #[test]
-fn what_a_mate_fails_to_supply_comes_from_the_backups() {
+fn what_a_team_member_fails_to_supply_comes_from_the_backups() {
     let (copies, order) = crashed();
     let failures: [Deliver; 6] = [
         |_, _, _, _| None,

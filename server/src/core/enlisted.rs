@@ -65,7 +65,7 @@ pub(super) struct Enlisted<S, C> {
     links: OutboundTable<ServerId>,
     probes: Probes,
     fetches: Fetches,
-    /// Whether this server was decided crashed.
+    /// Whether this server was declared crashed.
     is_crashed: bool,
 }
 
@@ -124,7 +124,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.plane.as_ref().map(|plane| plane.master())
     }
 
-    /// Whether an answer, a server list or a backup says that this server was decided crashed.
+    /// Whether an answer, a server list or a backup says that this server was declared crashed.
     pub(super) fn is_over(&self) -> bool {
         let is_fenced = self.master().is_some_and(|master| master.is_fenced());
         (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()

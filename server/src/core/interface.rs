@@ -122,8 +122,8 @@ pub enum ServerOutput {
 /// Why a server ends.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerEnd {
-    /// The server was decided crashed, and must not continue under this id.
-    #[error("this server was decided crashed")]
+    /// The server was declared crashed, and must not continue under this id.
+    #[error("this server was declared crashed")]
     Crashed,
     /// The coordinator refused the enlistment.
     #[error("the coordinator refuses this server: {0}")]

@@ -68,10 +68,11 @@ impl Joining {
             return;
         }
         self.next_check = now + CHECK_EVERY;
-        let trouble = outlet.asking.conversation().trouble();
+        let last_error = outlet.asking.conversation().last_error();
         // Coordinators of another cluster are reported separately.
         let tells = self.told.len() < MAX_TOLD && outlet.asking.conversation().foreign().is_none();
-        let fresh = trouble.filter(|&reason| tells && !self.told.iter().any(|told| told == reason));
+        let fresh =
+            last_error.filter(|&reason| tells && !self.told.iter().any(|told| told == reason));
         if let Some(reason) = fresh {
             tracing::warn!(%reason, "waiting for a coordinator");
             self.told.push(reason.to_owned());
@@ -99,7 +100,7 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
             settings,
             list,
         } => (*server, *cluster, *key, *secrets, settings, list),
-        // The server was enlisted, but was decided crashed before the answer reached it.
+        // The server was enlisted, but was declared crashed before the answer reached it.
         Answer::Refused(Refused::Crashed) => return Err(ServerEnd::Crashed),
         Answer::Refused(refused) => return Err(ServerEnd::Refused(refused.clone())),
         _ => return Err(ServerEnd::Senseless),

@@ -59,16 +59,16 @@ pub struct BackupLink<C> {
 #[derive(Debug)]
 pub struct LinkTable<C> {
     links: Vec<BackupLink<C>>,
-    /// Each backup with its place in `links`, ordered.
-    places: Vec<(ServerId, usize)>,
+    /// Each backup with its index in `links`, ordered.
+    indexes: Vec<(ServerId, usize)>,
 }
 
 impl<C> LinkTable<C> {
     fn of(mut links: Vec<BackupLink<C>>) -> Arc<Self> {
         links.sort_by_key(|link| link.number);
-        let mut places: Vec<_> = links.iter().map(|link| link.server).zip(0..).collect();
-        places.sort_unstable();
-        Arc::new(Self { links, places })
+        let mut indexes: Vec<_> = links.iter().map(|link| link.server).zip(0..).collect();
+        indexes.sort_unstable();
+        Arc::new(Self { links, indexes })
     }
 
     pub(super) fn numbered(&self, number: u64) -> Option<&BackupLink<C>> {
@@ -77,9 +77,9 @@ impl<C> LinkTable<C> {
     }
 
     fn to(&self, server: ServerId) -> Option<&BackupLink<C>> {
-        let first = self.places.partition_point(|(known, _)| *known < server);
-        let (known, place) = *self.places.get(first)?;
-        (known == server).then(|| &self.links[place])
+        let first = self.indexes.partition_point(|(known, _)| *known < server);
+        let (known, index) = *self.indexes.get(first)?;
+        (known == server).then(|| &self.links[index])
     }
 }
 

@@ -1,5 +1,5 @@
 //! The server role: it joins the cluster, reports, carries out orders, keeps in touch with the
-//! other servers, and ends when it was decided crashed.
+//! other servers, and ends when it was declared crashed.
 //!
 //! Pure: envelopes, the ends of connections and the time come in, [`ServerOutput`]s come out. After
 //! any input the caller drains [`ServerCore::poll_output`], then looks at
@@ -7,7 +7,7 @@
 //! the [`DataPlane`], and the backup answers by itself ([`ramkeep_backup::Backup::answer`]).
 //!
 //! # Invariants
-//! 1. A server is one identity for life: once it was decided crashed it does nothing more (SAFETY
+//! 1. A server is one identity for life: once it was declared crashed it does nothing more (SAFETY
 //!    6).
 //! 2. Orders below the highest known ballot are refused, with or without a master.
 //! 3. The backup fences the crashed servers of a list before this server confirms the list (SAFETY

@@ -282,7 +282,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Handles the coordinators' answers, and ends the server if it was decided crashed.
+    /// Handles the coordinators' answers, and ends the server if it was declared crashed.
     pub(super) fn finish_input(&mut self, now: Micros) {
         while let Some(answered) = self.outlet.asking.poll_answered() {
             self.take_answer(now, &answered);

@@ -90,7 +90,7 @@ impl Faults {
         Some(())
     }
 
-    /// The next master that is decided dead keeps one copy of each segment.
+    /// The next master that is declared crashed keeps one copy of each segment.
     pub(super) fn spoil_next(&mut self, world: &mut World) -> Option<()> {
         self.spoils = true;
         let machine = self.pick(world, is_master)?;
@@ -100,7 +100,7 @@ impl Faults {
         self.kill_and_restart(world, machine, Death::Kill)
     }
 
-    /// Damages the replicas of a master that was just decided crashed, if that fault is pending.
+    /// Damages the replicas of a master that was just declared crashed, if that fault is pending.
     pub fn crash_decided(&mut self, world: &mut World, master: ServerId) {
         let Some(state) = inspect::recorded(world) else {
             return;

@@ -37,7 +37,7 @@ pub enum Fault {
     LoseGroup,
     /// Every process that only holds replicas is killed in the middle of a store.
     KillAllBackups,
-    /// A master can't reach the coordinator for so long that it is decided dead.
+    /// A master can't reach the coordinator for so long that it is declared crashed.
     LoseMaster,
     /// A server with a master is killed or loses power, and is started again.
     KillMaster,

@@ -63,7 +63,7 @@ pub struct Faults {
     pairs: u64,
     /// Snapshots that pages may come back from.
     older: BTreeMap<usize, (BootId, MemoryStore)>,
-    /// The next master that is decided dead keeps one copy of each segment.
+    /// The next master that is declared crashed keeps one copy of each segment.
     spoils: bool,
     /// Coordinators whose disk was lost, until they have everything again.
     wiped: BTreeSet<usize>,
@@ -350,7 +350,7 @@ fn process(world: &World, machine: usize) -> Option<ProcessId> {
     world.machines[machine].process
 }
 
-/// Whether a server has heard that another was decided crashed.
+/// Whether a server has heard that another was declared crashed.
 fn knows_crashed(node: &ServerNode, server: ServerId) -> bool {
     let list = node.core.list();
     let listed = list.and_then(|list| list.servers.iter().find(|e| e.server == server));
@@ -378,7 +378,7 @@ pub fn note_recovered(world: &mut World) {
     world.wiped = wiped;
 }
 
-/// Servers that stopped because they were decided dead are started again, as new ones.
+/// Servers that stopped because they were declared crashed are started again, as new ones.
 pub fn restart_stopped(world: &mut World) {
     let machines: Vec<usize> = world.server_machines().collect();
     for machine in machines {

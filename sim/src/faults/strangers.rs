@@ -106,7 +106,7 @@ impl Faults {
         self.rng.pick(&machines)
     }
 
-    /// A server that was decided crashed.
+    /// A server that was declared crashed.
     fn one_dead(&mut self, state: &State, wanted: impl Fn(ServerId) -> bool) -> Option<ServerId> {
         let dead: Vec<ServerId> = (state.servers().iter())
             .filter(|(server, found)| found.is_crashed() && wanted(*server))

@@ -25,7 +25,7 @@ pub enum Lie {
     Drops,
     /// Refuses valid messages, or sends impossible acknowledgements.
     Refuses,
-    /// It says that the coordinators have decided the master crashed.
+    /// It says that the coordinators have declared the master crashed.
     Fences,
     /// Hides some or all replicas.
     Withholds,

@@ -138,7 +138,7 @@ struct Run {
     report: RunReport,
 }
 
-/// A master that was decided dead.
+/// A master that was declared crashed.
 #[derive(Clone, Debug)]
 struct CrashedMaster {
     /// The coordinators' record at that time.

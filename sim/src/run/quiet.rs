@@ -262,7 +262,7 @@ impl Run {
         leaks.extend(extra.into_iter().map(|(backup, master, segment)| {
             format!("{backup:?} still has {master:?} {segment:?}")
         }));
-        // Frames of masters decided dead are kept until they are recovered.
+        // Frames of masters declared crashed are kept until they are recovered.
         if leaks.is_empty() && kept.is_empty() && all_served {
             leaks.extend(self.lost_frames(&wanted));
         }

@@ -26,7 +26,7 @@ fn counted(stage: &ScenarioStage, machine: usize) -> Result<SuspicionCounts, Str
 }
 
 /// Two servers are cut off from each other for eight seconds, but not from the coordinators. They
-/// report each other, the leader probes at a bounded rate, and neither is decided crashed.
+/// report each other, the leader probes at a bounded rate, and neither is declared crashed.
 pub(super) fn detection_a_cut_between_two_servers_kills_neither(lines: Lines) -> Played {
     const CUT: u64 = 8_000;
     for (way, direction) in [Direction::OneWay, Direction::Both].into_iter().enumerate() {
@@ -69,7 +69,7 @@ pub(super) fn detection_a_backup_that_only_its_master_cannot_reach_is_not_dead(
     stage.close()
 }
 
-/// Other servers report a hanging server before the leader's own timeout. It is decided crashed
+/// Other servers report a hanging server before the leader's own timeout. It is declared crashed
 /// only after the leader's probes go unanswered.
 pub(super) fn detection_one_that_hangs_is_told_of_by_others_and_dies_by_the_leaders_probes(
     lines: Lines,
@@ -108,14 +108,17 @@ fn is_told_of(stage: &mut ScenarioStage, hangs: usize) -> Result<bool, String> {
     Ok(after.reports > before.reports && after.suspicions == before.suspicions + 1)
 }
 
-/// A killed server is decided crashed within half a second.
+/// A killed server is declared crashed within half a second.
 pub(super) fn detection_one_that_is_killed_is_dead_within_half_a_second(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let killed = stage.backups[1];
     stage.kill(killed);
     stage.pass(500);
-    ensure(dead(&stage)?.len() == 1, "it is decided dead within 500 ms")?;
+    ensure(
+        dead(&stage)?.len() == 1,
+        "it is declared crashed within 500 ms",
+    )?;
     stage.write("k", "after")?;
     stage.close()
 }

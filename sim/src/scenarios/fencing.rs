@@ -13,13 +13,13 @@ pub(super) fn safety_04_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
     stage.write("k", "v")?;
     let (master, id, head) = (stage.master, stage.master_id(), stage.head());
     // The master asks to record a change of its head's backups, then pauses. The request arrives
-    // after the master is decided crashed.
+    // after the master is declared crashed.
     let lost = stage.backups_of(head)[0];
     stage.kill(lost);
     stage.until_change_is_requested()?;
     stage.sever_late(master, stage.coordinator, 5_000);
     stage.pause(master, Duration::from_secs(6));
-    stage.until("the master is decided dead", |stage| {
+    stage.until("the master is declared crashed", |stage| {
         let node = stage.world.coordinator(stage.coordinator);
         let found = node.and_then(|n| n.core().state().servers().by_id(id));
         found.is_some_and(ramkeep_coordinator::state::Server::is_crashed)

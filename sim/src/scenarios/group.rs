@@ -13,7 +13,7 @@ use crate::network::Direction;
 use crate::node::SimNode;
 use crate::trace::Lines;
 
-/// Servers that were decided dead.
+/// Servers that were declared crashed.
 pub(super) fn dead(stage: &ScenarioStage) -> Result<Vec<ServerId>, String> {
     let state = stage.state()?;
     let servers = state.servers().iter();
@@ -21,10 +21,10 @@ pub(super) fn dead(stage: &ScenarioStage) -> Result<Vec<ServerId>, String> {
     Ok(dead.map(|(id, _)| id).collect())
 }
 
-/// Checks that no server was decided dead.
+/// Checks that no server was declared crashed.
 pub(super) fn none_is_dead(stage: &ScenarioStage) -> Played {
     let dead = dead(stage)?;
-    ensure(dead.is_empty(), &format!("{dead:?} were decided dead"))
+    ensure(dead.is_empty(), &format!("{dead:?} were declared crashed"))
 }
 
 /// Writes and reads for so long, a pair every 50 ms, of which none may fail.
@@ -50,7 +50,7 @@ fn tables_can_be_made(stage: &mut ScenarioStage) -> Played {
 }
 
 /// The whole group is down for half a minute. Reads and writes go on, and afterwards no server is
-/// decided crashed.
+/// declared crashed.
 pub(super) fn safety_08_nobody_is_dead_for_silence_while_there_was_no_leader(
     lines: Lines,
 ) -> Played {

@@ -315,7 +315,9 @@ impl ScenarioStage {
     }
 
     fn declare_dead(&mut self) -> Played {
-        self.decided("the master is decided dead", |server| server.is_crashed())
+        self.decided("the master is declared crashed", |server| {
+            server.is_crashed()
+        })
     }
 
     fn decided(
@@ -336,7 +338,7 @@ impl ScenarioStage {
         })
     }
 
-    /// Some backups hear right now that the master was decided dead.
+    /// Some backups hear right now that the master was declared crashed.
     fn fence_now(&mut self, backups: &[usize]) {
         let master = self.master_id();
         for backup in backups {

@@ -11,7 +11,7 @@ pub(super) fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
         .with_server(machine, |node, _| node.lie(Rng::new(1), Some(way)));
 }
 
-/// *A backup says to one master after the other that it was decided crashed.*
+/// *A backup says to one master after the other that it was declared crashed.*
 pub(super) fn safety_34_no_backup_ends_a_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     let liar = stage.backups_of(stage.head())[0];

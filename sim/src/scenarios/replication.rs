@@ -181,7 +181,7 @@ pub(super) fn safety_09_with_one_backup_too_few_reads_go_on_and_writes_are_refus
     let lost = stage.backups[0];
     stage.kill(lost);
     stage.pass(100);
-    // At the latest once it is decided dead: the others alone grant the lease from then on.
+    // At the latest once it is declared crashed: the others alone grant the lease from then on.
     stage.begin(1, "k", Invocation::Read);
     stage.pass(1_000);
     let found = |stage: &ScenarioStage| matches!(stage.last("k").outcome, Observed::Found { .. });

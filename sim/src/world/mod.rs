@@ -174,7 +174,7 @@ pub struct World {
     pub deaths: u64,
     /// All losses of a machine's frames.
     pub losses: Vec<FramesLost>,
-    /// Masters that are cut off for so long that they are decided dead, and until when.
+    /// Masters that are cut off for so long that they are declared crashed, and until when.
     pub doomed: Vec<(ServerId, Micros)>,
     /// The statistics of each master when its process ended.
     pub left: BTreeMap<ServerId, MasterStats>,

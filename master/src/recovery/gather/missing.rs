@@ -29,7 +29,7 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
-            // The mates may not miss the same segments.
+            // The team members may not miss the same segments.
             self.team.leave();
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {

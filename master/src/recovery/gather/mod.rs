@@ -10,7 +10,7 @@
 //!    [`MAX_ASKS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is proved and measured first, then fetched again (SAFETY 26).
-//! 5. A segment that a mate supplies is not fetched. A pass over the log ends only when the mates
+//! 5. A segment that a team member supplies is not fetched. A pass over the log ends only when the team members
 //!    have taken their extracts.
 
 mod fetching;
@@ -27,8 +27,8 @@ use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
 use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, SegmentKind, ServerId};
 
+use super::extractor::Extracts;
 use super::inventory::Inventory;
-use super::sieve::Extracts;
 use super::team::{MAX_EXTRACTS, Team};
 
 /// Segments that one recovery fetches ahead of its replayer. Each takes a buffer of fresh memory.
@@ -58,7 +58,7 @@ pub struct Fetched {
 pub enum Supplied {
     /// A replica to prove, and the empty extracts to fill from it.
     Replica(Fetched, Extracts),
-    /// The extract that this mate has sent.
+    /// The extract that this team member has sent.
     Extract(ServerId, Claim, Vec<u8>),
 }
 
@@ -215,7 +215,7 @@ impl Gather {
         self.give_up_where(|inventory, fetch| !inventory.backups.contains_key(&fetch.from));
         for entry in &list.servers {
             if entry.state == ServerState::Crashed {
-                self.team.drop_mate(entry.server);
+                self.team.drop_member(entry.server);
             }
         }
         let backups = &self.inventory.backups;
@@ -251,7 +251,7 @@ impl Gather {
         })
     }
 
-    /// The next replica or extract, whichever is newer. Replicas wait while a mate is behind.
+    /// The next replica or extract, whichever is newer. Replicas wait while a team member is behind.
     fn next_supplied(&mut self) -> Option<Supplied> {
         let next = self.fetched.front().map(|fetched| fetched.claim.segment);
         let next = next.filter(|_| self.team.unsent() < MAX_EXTRACTS);
@@ -494,10 +494,10 @@ impl Gather {
         }
     }
 
-    /// A mate's extract can't be read, so its segments are fetched instead.
+    /// A team member's extract can't be read, so its segments are fetched instead.
     pub(super) fn handle_bad_extract(&mut self, segment: SegmentId, from: ServerId) {
         self.extracted = None;
-        self.team.drop_mate(from);
+        self.team.drop_member(from);
         self.release(segment);
     }
 

@@ -29,11 +29,11 @@ struct LiveEntry {
     at: usize,
     len: usize,
     hash: KeyHash,
-    what: What,
+    what: LiveKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum LiveKind {
     /// An object, and the segment of the previous version, for which it acts as a tombstone.
     Object(Option<SegmentId>),
     Tombstone(TableId, SegmentId),
@@ -102,7 +102,7 @@ impl RelocationBatch {
         let hashes = self.candidates.iter().map(|one| one.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
         let is_dead = |one: &LiveEntry| {
-            matches!(one.what, What::Object(None)) && !source.is_indexed(index, one)
+            matches!(one.what, LiveKind::Object(None)) && !source.is_indexed(index, one)
         };
         self.candidates.retain(|one| !is_dead(one));
         (self.done, self.first, self.next) = (0, first, at);
@@ -141,11 +141,11 @@ impl RelocationBatch {
 
 /// The key hash and kind of an entry; `None` for kinds that are never relocated.
 #[inline]
-fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, What)> {
+fn place(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, LiveKind)> {
     let what = match entry {
-        Entry::Object(object) => What::Object(object.replaces),
-        Entry::Tombstone(dead) => What::Tombstone(dead.table, dead.segment),
-        Entry::Completion(one) => What::Completion(one.table, one.client, one.rpc),
+        Entry::Object(object) => LiveKind::Object(object.replaces),
+        Entry::Tombstone(dead) => LiveKind::Tombstone(dead.table, dead.segment),
+        Entry::Completion(one) => LiveKind::Completion(one.table, one.client, one.rpc),
         Entry::SafeVersion(_) | Entry::SegmentHeader(_) | Entry::Digest(_) | Entry::Active(_) => {
             return None;
         }
@@ -190,7 +190,7 @@ impl Writer {
                 && !mutants::DROP_LIVE_TOMBSTONES.is_planted()
         };
         let counts = match one.what {
-            What::Object(replaces) => {
+            LiveKind::Object(replaces) => {
                 let is_shown = source.is_indexed(self.index.index(), one)
                     || mutants::RELOCATE_THE_DEAD.is_planted()
                     || mutants::SHOW_COPIES_UNASKED.is_planted();
@@ -208,8 +208,8 @@ impl Writer {
                 }
                 is_shown
             }
-            What::Tombstone(table, victim) => kills(table, victim),
-            What::Completion(table, client, rpc) => {
+            LiveKind::Tombstone(table, victim) => kills(table, victim),
+            LiveKind::Completion(table, client, rpc) => {
                 self.completions.has(client, rpc)
                     && after_takeover(table)
                     && !mutants::DROP_LIVE_COMPLETIONS.is_planted()
@@ -235,20 +235,20 @@ impl Writer {
         let slot = survivor.slot();
         // Bytes that act as a tombstone stay live while the dead object is in the log.
         let (victim, takes) = match (one.what, entry) {
-            (What::Tombstone(_, victim), _) => (Some(victim), len),
-            (What::Object(_), NewEntry::Tombstone(dead)) => (Some(dead.segment), len),
-            (What::Object(victim), NewEntry::Verbatim(_)) => (victim, OPTIONAL_LEN),
-            (What::Object(_) | What::Completion(..), _) => (None, 0),
+            (LiveKind::Tombstone(_, victim), _) => (Some(victim), len),
+            (LiveKind::Object(_), NewEntry::Tombstone(dead)) => (Some(dead.segment), len),
+            (LiveKind::Object(victim), NewEntry::Verbatim(_)) => (victim, OPTIONAL_LEN),
+            (LiveKind::Object(_) | LiveKind::Completion(..), _) => (None, 0),
         };
         if let Some(victim) = victim.and_then(|victim| self.log.slot_of(victim)) {
             self.log.usage_mut().add_tombstone(slot, victim, takes);
         }
         let replaces = match one.what {
-            What::Object(replaces) if !matches!(entry, NewEntry::Tombstone(_)) => replaces,
-            What::Completion(_, client, rpc) => {
+            LiveKind::Object(replaces) if !matches!(entry, NewEntry::Tombstone(_)) => replaces,
+            LiveKind::Completion(_, client, rpc) => {
                 return self.completions.relocated(client, rpc, slot);
             }
-            What::Object(_) | What::Tombstone(..) => return,
+            LiveKind::Object(_) | LiveKind::Tombstone(..) => return,
         };
         self.log.relocated(survivor);
         let mut old = Reference::new(source.slot, one.at);

@@ -136,8 +136,8 @@ impl Writer {
         let free = clients.saturating_sub(self.log.clients_segments());
         let usual = self.usually_free(clients);
         let lacking = usual.saturating_sub(free) as u64;
-        let news = work.written - before.written;
-        (news * HELP * lacking / usual as u64).min(MOST_HELP)
+        let written = work.written - before.written;
+        (written * HELP * lacking / usual as u64).min(MOST_HELP)
     }
 
     /// The target number of free segments. It is small, because an older segment has less to

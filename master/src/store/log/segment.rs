@@ -114,10 +114,10 @@ impl OpenSegment {
         if let Some(certifier) = &self.certifier {
             let mut certifier = certifier.lock();
             let guard = memory.pin();
-            let news = memory
+            let appended = memory
                 .slice(&guard, slot, certifier.length() as usize..length)
                 .expect("the log's own slot is readable up to its end");
-            certifier.update(news);
+            certifier.update(appended);
         }
     }
 

@@ -16,9 +16,9 @@ pub type Extracts = BTreeMap<ServerId, Vec<u8>>;
 
 /// The tablets of a team in order, each with its recovery master.
 #[derive(Debug)]
-pub(super) struct Sieve(Vec<(TabletGrant, ServerId)>);
+pub(super) struct Extractor(Vec<(TabletGrant, ServerId)>);
 
-impl Sieve {
+impl Extractor {
     pub(super) fn new(team: &[TeamMember]) -> Self {
         let mut all = Vec::new();
         for member in team {
@@ -29,7 +29,7 @@ impl Sieve {
     }
 
     /// Fills the empty `extracts`.
-    pub(super) fn sift(
+    pub(super) fn extract(
         &self,
         hasher: &KeyHasher,
         segment: &VerifiedSegment<'_>,
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn an_extract_has_its_own_calls_all_safe_versions_and_the_highest_ack_id() {
-        let (table, mate) = (TableId(1), ServerId(2));
+        let (table, member) = (TableId(1), ServerId(2));
         let call = |ack, hash| {
             NewEntry::Completion(Completion {
                 client: ClientId(1),
@@ -113,16 +113,22 @@ mod tests {
             }
             extract
         };
-        let claim = Claim::closed(ClusterId([1; 16]), mate, SegmentId(1), SegmentKind::Head, 0);
+        let claim = Claim::closed(
+            ClusterId([1; 16]),
+            member,
+            SegmentId(1),
+            SegmentKind::Head,
+            0,
+        );
         let all = ProvedSegment::from_extract(claim, extract_of(&[0, 1, 2, 3, 4])).unwrap();
         let (first, last) = (KeyHash(5), KeyHash(6));
-        let sieve = Sieve(vec![(TabletGrant { table, first, last }, mate)]);
-        let mut extracts = Extracts::from([(mate, Vec::new())]);
-        sieve.sift(
+        let extractor = Extractor(vec![(TabletGrant { table, first, last }, member)]);
+        let mut extracts = Extracts::from([(member, Vec::new())]);
+        extractor.extract(
             &KeyHasher::new(HashSeed::default()),
             &all.segment(),
             &mut extracts,
         );
-        assert_eq!(extracts[&mate], extract_of(&[0, 4, 2, 1]));
+        assert_eq!(extracts[&member], extract_of(&[0, 4, 2, 1]));
     }
 }

@@ -35,12 +35,12 @@ pub enum Stock {
 
 /// The two threads. Dropping this joins them, so no frame stays lent out.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct Prefaulter {
     next: Preparing,
     stock: Preparing,
 }
 
-impl Keeper {
+impl Prefaulter {
     /// `None` for [`Stock::Never`].
     pub(super) fn start(
         core: &Arc<Mutex<Backup<MappedStore>>>,
@@ -51,8 +51,8 @@ impl Keeper {
             Stock::AtOnce => 2 * core.lock().stock(),
             Stock::Never => return Ok(None),
         };
-        let keeper = Self {
-            next: Preparing::start("frame keeper", core, move |frames| {
+        let prefaulter = Self {
+            next: Preparing::start("prefaulter", core, move |frames| {
                 while frames.woken.recv().is_ok() {
                     let wanted = frames.core.lock().spares_for_writes();
                     // Replace the frame that was taken, and gain on `wanted`.
@@ -68,9 +68,9 @@ impl Keeper {
             })?,
         };
         if stock == Stock::AtOnce {
-            keeper.wake();
+            prefaulter.wake();
         }
-        Ok(Some(keeper))
+        Ok(Some(prefaulter))
     }
 
     /// Wakes both threads after a frame was taken.
