@@ -9,10 +9,10 @@ use ramkeep_backup::mutants;
 use ramkeep_wire::replicate::ReplicateStatus;
 use ramkeep_wire::*;
 
-/// The results of `story` with and without `mutant`.
-fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
-    let without = story();
-    let with = planted::with(mutant, story);
+/// The results of `scenario` with and without `mutant`.
+fn with_and_without(mutant: Mutant, scenario: fn() -> bool) -> (bool, bool) {
+    let without = scenario();
+    let with = planted::with(mutant, scenario);
     (with, without)
 }
 

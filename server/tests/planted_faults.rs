@@ -25,10 +25,10 @@ use ServerState::{Crashed, Up};
 const OTHER: ServerId = ServerId(2);
 const DEAD: ServerId = ServerId(3);
 
-/// The results of `story` with and without `mutant`.
-fn with_and_without(mutant: Mutant, story: fn() -> bool) -> (bool, bool) {
-    let without = story();
-    let with = planted::with(mutant, story);
+/// The results of `scenario` with and without `mutant`.
+fn with_and_without(mutant: Mutant, scenario: fn() -> bool) -> (bool, bool) {
+    let without = scenario();
+    let with = planted::with(mutant, scenario);
     (with, without)
 }
 
@@ -96,7 +96,7 @@ fn a_recovery_waits_for_a_fetch_that_was_lost() {
 }
 
 #[test]
-fn who_called_over_a_connection_that_has_ended_waits_as_long_as_for_an_answer() {
+fn a_server_that_called_over_a_connection_that_has_ended_waits_as_long_as_for_an_answer() {
     let found = with_and_without(ramkeep_rpc::mutants::FORGET_LOST_CALLS, || {
         waits(Duration::from_millis(500))
     });

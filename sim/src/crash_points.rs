@@ -75,12 +75,12 @@ pub struct Decisions {
     waiting: BTreeMap<ServerId, bool>,
     /// The owner of each tablet, by table and first hash.
     owners: BTreeMap<(TableId, u64), ServerId>,
-    most: Most,
+    most: RecoveryPeaks,
 }
 
 /// The peak size of recoveries in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Most {
+pub struct RecoveryPeaks {
     /// Crashed masters that awaited recovery at the same time.
     pub masters: usize,
     /// Partitions of one log.
@@ -90,7 +90,7 @@ pub struct Most {
 impl Decisions {
     /// The peak size of recoveries so far.
     #[must_use]
-    pub fn most(&self) -> Most {
+    pub fn most(&self) -> RecoveryPeaks {
         self.most
     }
 
@@ -125,7 +125,7 @@ impl Decisions {
         points.dedup();
         let recoveries = state.recoveries().iter();
         let partitions = recoveries.map(|(_, record)| record.partitions.len()).max();
-        self.most = Most {
+        self.most = RecoveryPeaks {
             masters: self.most.masters.max(waiting.len()),
             partitions: self.most.partitions.max(partitions.unwrap_or(0)),
         };

@@ -59,10 +59,10 @@ pub enum DriverStep {
     Quiet,
     /// Checks whether the cluster is healthy again.
     Health,
-    /// Replaces some guest clients.
-    Guests,
+    /// Replaces some short-lived clients.
+    ReplaceClients,
     /// Injects a rare fault of the environment.
-    Meeting,
+    RareFault,
     /// Makes a backup lie.
     Liar,
     /// Takes a step of an upgrade.

@@ -1,4 +1,4 @@
-//! Every planted fault is caught: by seeds, or by the story that it belongs to.
+//! Every planted fault is caught: by seeds, or by the scenario that it belongs to.
 #![cfg(feature = "mutants")]
 
 use std::sync::Mutex;
@@ -30,7 +30,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::ANSWER_THE_NEWEST,
-        "coordinator/src/frontend/tests: who gets another's answer asks again",
+        "coordinator/src/frontend/tests: a caller that gets another's answer asks again",
     ),
     (
         coordinator::KEEP_OLD_SESSIONS,
@@ -42,7 +42,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::KILL_THE_ORIGINAL,
-        "coordinator/tests/core/claims.rs: no seed starts a copy beside its original, a story does",
+        "coordinator/tests/core/claims.rs: no seed starts a copy beside its original, a scenario does",
     ),
     (
         coordinator::START_COPIES,
@@ -143,7 +143,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::HIDE_THE_GROUP,
-        "coordinator/src/frontend/tests: no seed replaces coordinators, a story does",
+        "coordinator/src/frontend/tests: no seed replaces coordinators, a scenario does",
     ),
     (
         coordinator::HEAR_ANY_PEER,
@@ -276,15 +276,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         control::JOIN_ON_ANY_WORD,
-        "control/tests/planted_faults.rs: a story",
+        "control/tests/planted_faults.rs: a scenario",
     ),
     (
         control::ONLY_LEARN_COORDINATORS,
-        "control/tests/planted_faults.rs: a story",
+        "control/tests/planted_faults.rs: a scenario",
     ),
     (
         control::REDIRECT_WITHOUT_REST,
-        "control/tests/planted_faults.rs: random groups and a story",
+        "control/tests/planted_faults.rs: random groups and a scenario",
     ),
     (
         control::FORGET_EARLIER_SEND,
@@ -320,7 +320,7 @@ fn seed_that_finds(mutant: Mutant, end: u64) -> Option<u64> {
     (0..end).find(|seed| !play(*seed, Some(mutant)).findings.is_empty())
 }
 
-fn story_that_finds(mutant: Mutant) -> Option<&'static Scenario> {
+fn scenario_that_finds(mutant: Mutant) -> Option<&'static Scenario> {
     ALL.iter().find(|scenario| {
         let played = std::panic::catch_unwind(|| scenario.play(Some(mutant), Lines::No));
         !matches!(played, Ok(Ok(())))
@@ -328,11 +328,11 @@ fn story_that_finds(mutant: Mutant) -> Option<&'static Scenario> {
 }
 
 fn is_caught(mutant: Mutant) {
-    let story = story_that_finds(mutant);
-    // Story and seed are clean without the fault: it is the fault that was found.
-    if let Some(story) = story {
-        println!("{}: {}", mutant.0, story.name);
-        assert_eq!(story.play(None, Lines::No), Ok(()), "{}", story.name);
+    let scenario = scenario_that_finds(mutant);
+    // Scenario and seed are clean without the fault: it is the fault that was found.
+    if let Some(scenario) = scenario {
+        println!("{}: {}", mutant.0, scenario.name);
+        assert_eq!(scenario.play(None, Lines::No), Ok(()), "{}", scenario.name);
         return;
     }
     let seed = seed_that_finds(mutant, SEEDS);
@@ -366,7 +366,7 @@ fn every_planted_fault_is_caught() {
     });
 }
 
-/// Faults of the coordinators, each with the story that is about it.
+/// Faults of the coordinators, each with the scenario that is about it.
 const OF_COORDINATORS: &[(Mutant, &str)] = &[
     (
         coordinator::BELIEVE_PEERS,
@@ -394,7 +394,7 @@ const OF_COORDINATORS: &[(Mutant, &str)] = &[
     ),
 ];
 
-/// Faults that need a stalled thread or a very late order, each with its story.
+/// Faults that need a stalled thread or a very late order, each with its scenario.
 const OF_STALLS: &[(Mutant, &str)] = &[
     (
         master::STALLED_TRY_ENDS_REPLAY,
@@ -414,7 +414,7 @@ const OF_STALLS: &[(Mutant, &str)] = &[
     ),
 ];
 
-/// Faults of upgrades, each with its story.
+/// Faults of upgrades, each with its scenario.
 const OF_UPGRADES: &[(Mutant, &str)] = &[
     (
         ramkeep_client::mutants::IGNORE_CLUSTER_VERSION,
@@ -463,28 +463,28 @@ const OF_UPGRADES: &[(Mutant, &str)] = &[
 ];
 
 #[test]
-fn faults_of_upgrades_are_caught_by_their_own_story() {
-    are_caught_by_their_own_story(OF_UPGRADES);
+fn faults_of_upgrades_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_UPGRADES);
 }
 
 #[test]
-fn faults_of_coordinators_are_caught_by_their_own_story() {
-    are_caught_by_their_own_story(OF_COORDINATORS);
+fn faults_of_coordinators_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_COORDINATORS);
 }
 
 #[test]
-fn faults_of_stalls_are_caught_by_their_own_story() {
-    are_caught_by_their_own_story(OF_STALLS);
+fn faults_of_stalls_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_STALLS);
 }
 
-fn are_caught_by_their_own_story(faults: &[(Mutant, &str)]) {
+fn are_caught_by_their_own_scenario(faults: &[(Mutant, &str)]) {
     for (mutant, name) in faults {
-        let story = Scenario::named(name).expect("the list above names scenarios that exist");
-        let played = std::panic::catch_unwind(|| story.play(Some(*mutant), Lines::No));
+        let scenario = Scenario::named(name).expect("the list above names scenarios that exist");
+        let played = std::panic::catch_unwind(|| scenario.play(Some(*mutant), Lines::No));
         let played = played.unwrap_or_else(|_| Err("a core panicked".to_owned()));
         println!("{}: {played:?}", mutant.0);
         assert!(played.is_err(), "{mutant:?} is not caught by {name}");
-        assert_eq!(story.play(None, Lines::No), Ok(()), "{name}");
+        assert_eq!(scenario.play(None, Lines::No), Ok(()), "{name}");
     }
 }
 

@@ -8,7 +8,7 @@ fn play(name: &str) {
     assert_eq!(scenario.play(None, Lines::No), Ok(()), "{name}");
 }
 
-macro_rules! stories {
+macro_rules! scenarios {
     ($($name:ident),+ $(,)?) => {
         $(#[test] fn $name() { play(stringify!($name)); })+
 
@@ -23,7 +23,7 @@ macro_rules! stories {
     };
 }
 
-stories! {
+scenarios! {
     safety_01_a_zombie_that_wakes_up_answers_nothing,
     safety_01_a_master_cut_off_from_all_but_a_client_stops_answering,
     safety_01_a_grant_that_comes_late_counts_from_when_it_was_asked_for,

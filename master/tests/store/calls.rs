@@ -373,7 +373,7 @@ fn removals_are_remembered_in_full_memory_too() {
 }
 
 #[test]
-fn who_never_acknowledges_keeps_nobody_else_from_writing() {
+fn a_client_that_never_acknowledges_keeps_no_other_from_writing() {
     let store = store(true, SEGMENT, 16);
     call(&store, 0, 1, ask(Op::Write, b"k", b"v"));
     let refused = |rpc| call(&store, 0, rpc, if_absent(b"k", b"w")).status;

@@ -570,8 +570,7 @@ fn a_replay_ends_when_all_its_tables_are_dropped() {
     assert_eq!(target.stats().objects, 0);
 }
 
-/// Found by the simulator: the tablet of the other table was swept with the dropped one, and then
-/// taken over empty.
+/// A sweep of both tables would let the other table's tablet be taken over empty.
 #[test]
 fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others() {
     let (log, target, tablets) = lost_of_two_tables();

@@ -196,7 +196,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
 }
 
 impl<C> BackupLink<C> {
-    /// The number of the connection's connection.
+    /// The number of its outbound connection.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number

@@ -92,7 +92,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.handle_tick(now);
     }
 
-    /// Handles a connection that has connected. For a replication connection, `carrier` supplies the transport;
+    /// Handles an outbound connection that is up. For a replication connection, `carrier` supplies the transport;
     /// without one the connection is not used.
     pub fn handle_up(
         &mut self,

@@ -209,11 +209,11 @@ pub fn check_key(
     let mut explained = false;
     for operation in operations {
         let known = match (operation.action.effect(), &operation.outcome) {
-            (Effect::Sets(value), Observed::Written { version: made }) => {
-                (*made == version).then_some(value == &replayed.keys[place].1)
+            (Effect::Sets(value), Observed::Written { version: created }) => {
+                (*created == version).then_some(value == &replayed.keys[place].1)
             }
-            (Effect::Copies, Observed::Written { version: made }) => {
-                (*made == version).then(is_written)
+            (Effect::Copies, Observed::Written { version: created }) => {
+                (*created == version).then(is_written)
             }
             (Effect::Copies, Observed::Unknown) => is_written().then_some(true),
             (

@@ -151,20 +151,20 @@ impl NamedState {
         if state.version().is_none() {
             return named;
         }
-        let made = those.clone().find(|known| is_change(known));
-        let written = made.and_then(|known| known.writes);
+        let change = those.clone().find(|known| is_change(known));
+        let written = change.and_then(|known| known.writes);
         let mut seen = those.filter_map(|known| known.found).chain(written);
         let held = seen.next();
         named.agreed = seen.all(|other| Some(other) == held);
         if let Some(held) = held {
             named.model.object = Some((Some(version), held));
         }
-        let by = match made.map(|known| &known.operation.action) {
+        let by = match change.map(|known| &known.operation.action) {
             None => Some(0),
             Some(Invocation::Increment { by }) => Some(i128::from(*by)),
             Some(_) => None,
         };
-        named.version -= u64::from(made.is_some());
+        named.version -= u64::from(change.is_some());
         if let (Some(Fingerprint::Counter(number)), Some(by)) = (held, by) {
             named.number = Some(i128::from(number) - by);
         }

@@ -30,7 +30,7 @@ pub(super) struct SearchOp<'a> {
     pub(super) writes: Option<Fingerprint>,
     pub(super) found: Option<Fingerprint>,
     /// The version that an open write created, if its value is unique and was seen.
-    pub(super) made: Option<Version>,
+    pub(super) created: Option<Version>,
     /// An open write comes after this version.
     pub(super) after: Version,
     /// The previous equivalent open operation.
@@ -40,7 +40,7 @@ pub(super) struct SearchOp<'a> {
 impl SearchOp<'_> {
     /// The state that the answer names, in the order in which a key passes through them.
     pub(super) fn state(&self) -> Option<KeyState> {
-        named_state(self.operation).or(self.made.map(KeyState::present))
+        named_state(self.operation).or(self.created.map(KeyState::present))
     }
 }
 

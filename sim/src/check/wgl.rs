@@ -58,13 +58,13 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
     }
     let copies = |one: &&RecordedOp| one.action.effect() == Effect::Copies;
     let is_copied = sorted.iter().any(copies);
-    let mut places = BTreeMap::new();
+    let mut numbers = BTreeMap::new();
     let mut held = |value: &Vec<u8>| match counter(value) {
         Some(number) => Fingerprint::Counter(number),
         None if !seen.contains_key(value) => Fingerprint::Unseen,
         None => {
-            let next = places.len();
-            Fingerprint::Bytes(*places.entry(value.clone()).or_insert(next))
+            let next = numbers.len();
+            Fingerprint::Bytes(*numbers.entry(value.clone()).or_insert(next))
         }
     };
     let mut all: Vec<SearchOp<'_>> = Vec::with_capacity(sorted.len());
@@ -86,7 +86,7 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
                 Observed::Found { value, .. } => Some(held(value)),
                 _ => None,
             },
-            made: seen_at.filter(|_| !is_copied),
+            created: seen_at.filter(|_| !is_copied),
             after: others.max().copied().unwrap_or_default(),
         });
     }
@@ -376,7 +376,7 @@ fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
         Invocation::Read => None,
         Invocation::Write { rules, .. } => {
             let (model, held) = (allowed(model, rules)?, known.writes?);
-            match known.made {
+            match known.created {
                 Some(version) => write(&model, version, held),
                 None => (model.low >= known.after.0).then(|| written(held, model)),
             }

@@ -5,7 +5,7 @@ use ramkeep_rpc::{Batch, Expect, Handshake, Opened, Parting, Proved};
 use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
-use super::states::{Endpoint, HandshakeSide, Happening};
+use super::states::{ConnectionEvent, Endpoint, HandshakeSide};
 use super::table::Connections;
 use crate::context::Context;
 use crate::network::ConnectionId;
@@ -16,7 +16,9 @@ impl Connections {
     pub fn peer(&self, inbound: ConnectionId) -> Option<Party> {
         match self.ends.get(&inbound)? {
             Endpoint::Inbound { peer } => Some(*peer),
-            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Outbound { .. } => None,
+            Endpoint::Connecting(_) | Endpoint::Handshaking { .. } | Endpoint::Outbound { .. } => {
+                None
+            }
         }
     }
 
@@ -58,7 +60,7 @@ impl Connections {
     pub(super) fn is_accepted(&mut self, inbound: ConnectionId, opened: &Opened) {
         let peer = opened.peer;
         self.ends.insert(inbound, Endpoint::Inbound { peer });
-        self.news.push(Happening::Accepted {
+        self.pending.push(ConnectionEvent::Accepted {
             inbound,
             peer,
             cluster: opened.cluster,
@@ -87,11 +89,13 @@ impl Connections {
         match judged {
             None => {
                 let bytes = bytes.to_vec();
-                return self.news.push(Happening::Request { inbound, bytes });
+                return self
+                    .pending
+                    .push(ConnectionEvent::Request { inbound, bytes });
             }
             Some(Parting::Told(_)) => self.close_inbound(context, inbound),
             Some(Parting::Refuse(refusal)) => self.refuse_inbound(context, inbound, &refusal),
         }
-        self.news.push(Happening::Gone { inbound, peer });
+        self.pending.push(ConnectionEvent::Gone { inbound, peer });
     }
 }

@@ -12,19 +12,19 @@ use ramkeep_server::core::LinkCarrier;
 #[derive(Clone, Debug)]
 pub struct OutboundCarrier {
     outbound: OutboundId,
-    carried: Carried,
+    queue: CarrierQueue,
 }
 
 /// Sends and closes that the process has not performed yet. Clones share the queue.
 #[derive(Clone, Debug, Default)]
-pub struct Carried(Arc<Mutex<VecDeque<OutboundAction>>>);
+pub struct CarrierQueue(Arc<Mutex<VecDeque<OutboundAction>>>);
 
-impl Carried {
+impl CarrierQueue {
     /// A carrier for a connection that is up.
     #[must_use]
     pub fn over(&self, outbound: OutboundId) -> OutboundCarrier {
-        let carried = self.clone();
-        OutboundCarrier { outbound, carried }
+        let queue = self.clone();
+        OutboundCarrier { outbound, queue }
     }
 
     /// Takes the next queued action.
@@ -42,7 +42,7 @@ impl LinkCarrier for OutboundCarrier {
             connection: outbound,
             bytes,
         };
-        self.carried.0.lock().push_back(send);
+        self.queue.0.lock().push_back(send);
         true
     }
 
@@ -50,6 +50,6 @@ impl LinkCarrier for OutboundCarrier {
         let close = OutboundAction::Close {
             connection: self.outbound,
         };
-        self.carried.0.lock().push_back(close);
+        self.queue.0.lock().push_back(close);
     }
 }

@@ -8,8 +8,8 @@ use crate::network::ConnectionId;
 
 /// An event on one of a process's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happening {
-    /// A connection has finished its handshake.
+pub enum ConnectionEvent {
+    /// An outbound connection has finished its handshake.
     Up {
         /// The connection.
         outbound: OutboundId,
@@ -20,14 +20,14 @@ pub enum Happening {
         /// The cluster, as either side knew it; zero if neither did.
         cluster: ClusterId,
     },
-    /// An envelope came on a connection.
+    /// An envelope came on an outbound connection.
     Received {
         /// The connection.
         outbound: OutboundId,
         /// The envelope.
         bytes: Vec<u8>,
     },
-    /// A connection has ended, or could not be made.
+    /// An outbound connection has ended, or could not be made.
     Down {
         /// The connection.
         outbound: OutboundId,
@@ -65,9 +65,9 @@ pub enum Happening {
 #[derive(Debug)]
 pub(super) enum Endpoint {
     /// The network has not answered yet.
-    Asked(OutboundId),
+    Connecting(OutboundId),
     /// The handshake is under way.
-    Shaking {
+    Handshaking {
         side: HandshakeSide,
         handshake: Box<Handshake>,
         until: Micros,
@@ -88,9 +88,9 @@ pub(super) enum HandshakeSide {
     Accepting,
 }
 
-/// A connection that is connecting or up.
+/// An outbound connection that is connecting or up.
 #[derive(Debug)]
-pub(super) struct Making {
+pub(super) struct OutboundState {
     pub(super) reach: Reach,
     pub(super) to: Party,
     /// The current attempt, or the open connection.

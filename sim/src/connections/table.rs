@@ -9,7 +9,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 
-use super::states::{Endpoint, HandshakeSide, Happening, Making};
+use super::states::{ConnectionEvent, Endpoint, HandshakeSide, OutboundState};
 use crate::context::Context;
 use crate::network::{ConnectionId, NetEvent};
 
@@ -19,12 +19,12 @@ pub struct Connections {
     pub(super) identity: Identity,
     pub(super) serves: &'static [Kind],
     /// Outbound connections that are being made or up.
-    pub(super) made: BTreeMap<OutboundId, Making>,
+    pub(super) outbound: BTreeMap<OutboundId, OutboundState>,
     pub(super) ends: BTreeMap<ConnectionId, Endpoint>,
     /// When handshakes are given up.
     deadlines: BTreeSet<(Micros, ConnectionId)>,
     /// Events not yet returned to the process.
-    pub(super) news: Vec<Happening>,
+    pub(super) pending: Vec<ConnectionEvent>,
     pub(super) last_plain: u64,
 }
 
@@ -36,10 +36,10 @@ impl Connections {
         Self {
             identity,
             serves,
-            made: BTreeMap::new(),
+            outbound: BTreeMap::new(),
             ends: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            news: Vec::new(),
+            pending: Vec::new(),
             last_plain: 0,
         }
     }
@@ -70,7 +70,7 @@ impl Connections {
 
     /// Handles a network event. Returns the events for the process.
     #[must_use]
-    pub fn handle(&mut self, context: &mut Context<'_>, event: &NetEvent) -> Vec<Happening> {
+    pub fn handle(&mut self, context: &mut Context<'_>, event: &NetEvent) -> Vec<ConnectionEvent> {
         match event {
             NetEvent::Opened { connection, .. } => self.network_answered(context, *connection),
             NetEvent::Failed {
@@ -82,29 +82,29 @@ impl Connections {
             } => self.deliver(context, *connection, bytes),
             NetEvent::Broken { connection, .. } => self.broken(context, *connection),
         }
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.pending)
     }
 
     /// Ends handshakes that have timed out. Returns the pending events for the process.
     #[must_use]
-    pub fn handle_tick(&mut self, context: &mut Context<'_>) -> Vec<Happening> {
+    pub fn handle_tick(&mut self, context: &mut Context<'_>) -> Vec<ConnectionEvent> {
         while let Some((until, connection)) = self.deadlines.first().copied()
             && until <= context.now
         {
             let why =
                 format!("the peer did not finish the handshake within {HANDSHAKE_DEADLINE:?}");
             context.close(connection);
-            if let Some(Endpoint::Shaking { side, .. }) = self.take_end(connection) {
+            if let Some(Endpoint::Handshaking { side, .. }) = self.take_end(connection) {
                 self.not_opened(context, side, Attempt::Failed(why));
             }
         }
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.pending)
     }
 
     /// When [`Connections::handle_tick`] has something to do.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
-        if !self.news.is_empty() {
+        if !self.pending.is_empty() {
             return Some(Micros(0));
         }
         self.deadlines.first().map(|(until, _)| *until)
@@ -112,7 +112,7 @@ impl Connections {
 
     /// Closes all connections. Accepted peers are told that the process stops.
     pub fn stop(&mut self, context: &mut Context<'_>) {
-        for outbound in self.made.keys().copied().collect::<Vec<_>>() {
+        for outbound in self.outbound.keys().copied().collect::<Vec<_>>() {
             self.close(context, outbound);
         }
         for connection in self.ends.keys().copied().collect::<Vec<_>>() {
@@ -122,7 +122,7 @@ impl Connections {
 
     pub(super) fn take_end(&mut self, connection: ConnectionId) -> Option<Endpoint> {
         let end = self.ends.remove(&connection)?;
-        if let Endpoint::Shaking { until, .. } = &end {
+        if let Endpoint::Handshaking { until, .. } = &end {
             self.deadlines.remove(&(*until, connection));
         }
         Some(end)
@@ -138,7 +138,7 @@ impl Connections {
     ) {
         let until = context.now + HANDSHAKE_DEADLINE;
         self.deadlines.insert((until, connection));
-        let end = Endpoint::Shaking {
+        let end = Endpoint::Handshaking {
             side,
             handshake: Box::new(handshake),
             until,
@@ -148,7 +148,7 @@ impl Connections {
 
     fn deliver(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         match self.ends.get_mut(&connection) {
-            Some(Endpoint::Shaking {
+            Some(Endpoint::Handshaking {
                 side, handshake, ..
             }) => {
                 let (side, mut out) = (*side, Vec::new());
@@ -168,7 +168,7 @@ impl Connections {
                 let peer = *peer;
                 self.requested(context, connection, peer, bytes);
             }
-            Some(Endpoint::Asked(_)) | None => {}
+            Some(Endpoint::Connecting(_)) | None => {}
         }
     }
 
@@ -204,18 +204,18 @@ impl Connections {
 
     fn broken(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
         match self.take_end(connection) {
-            Some(Endpoint::Shaking { side, .. }) => {
+            Some(Endpoint::Handshaking { side, .. }) => {
                 let why = "the connection broke during the handshake".to_owned();
                 self.not_opened(context, side, Attempt::Failed(why));
             }
-            Some(Endpoint::Asked(outbound)) => {
+            Some(Endpoint::Connecting(outbound)) => {
                 let why = "the connection broke before it was made".to_owned();
                 self.attempt_failed(context, outbound, Attempt::Failed(why));
             }
             Some(Endpoint::Outbound { outbound, .. }) => self.is_down(outbound, &Closed::ByPeer),
             Some(Endpoint::Inbound { peer }) => {
                 let inbound = connection;
-                self.news.push(Happening::Gone { inbound, peer });
+                self.pending.push(ConnectionEvent::Gone { inbound, peer });
             }
             None => {}
         }

@@ -1,4 +1,4 @@
-//! Tests the connection layer with toy processes.
+//! Tests the connection layer with small test processes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, postcards};
 
-use super::Happening;
-use super::toys::{OTHER, OURS, Toys, enveloped, ours, server};
+use super::ConnectionEvent;
+use super::rig::{OTHER, OURS, Rig, enveloped, ours, server};
 use crate::network::{Direction, NetEvent, ProcessId};
 
 const MOMENT: Duration = Duration::from_millis(50);
 
-fn pair(seed: u64) -> (Toys, ProcessId, ProcessId) {
-    let mut toys = Toys::new(seed);
-    let (one, two) = (toys.add(1, ours(1)), toys.add(2, ours(2)));
-    (toys, one, two)
+fn pair(seed: u64) -> (Rig, ProcessId, ProcessId) {
+    let mut rig = Rig::new(seed);
+    let (one, two) = (rig.add(1, ours(1)), rig.add(2, ours(2)));
+    (rig, one, two)
 }
 
-fn closed(heard: &[Happening]) -> &str {
+fn closed(heard: &[ConnectionEvent]) -> &str {
     match heard {
         [
-            Happening::Down {
+            ConnectionEvent::Down {
                 end: OutboundEnd::Closed(why),
                 ..
             },
@@ -36,232 +36,253 @@ fn closed(heard: &[Happening]) -> &str {
 
 #[test]
 fn both_sides_hear_of_a_connection_and_of_what_comes_on_it() {
-    let (mut toys, one, two) = pair(1);
-    let outbound = toys.connect(one, &[2], server(2));
-    let up = Happening::Up {
+    let (mut rig, one, two) = pair(1);
+    let outbound = rig.connect(one, &[2], server(2));
+    let up = ConnectionEvent::Up {
         outbound,
         local: server(1),
         peer: server(2),
         cluster: OURS,
     };
-    assert_eq!(toys.heard(one), [up]);
-    let [Happening::Accepted { inbound, peer, .. }] = toys.heard(two)[..] else {
+    assert_eq!(rig.heard(one), [up]);
+    let [ConnectionEvent::Accepted { inbound, peer, .. }] = rig.heard(two)[..] else {
         panic!("a connection was to be accepted")
     };
     assert_eq!(peer, server(1));
 
     let bytes = enveloped(Kind::Order, server(2), server(1));
-    toys.send(one, outbound, &bytes);
-    assert_eq!(toys.heard(two), [Happening::Request { inbound, bytes }]);
+    rig.send(one, outbound, &bytes);
+    assert_eq!(
+        rig.heard(two),
+        [ConnectionEvent::Request { inbound, bytes }]
+    );
     let bytes = enveloped(Kind::OrderReply, server(1), server(2));
-    toys.send_inbound(two, inbound, &bytes);
-    assert_eq!(toys.heard(one), [Happening::Received { outbound, bytes }]);
+    rig.send_inbound(two, inbound, &bytes);
+    assert_eq!(
+        rig.heard(one),
+        [ConnectionEvent::Received { outbound, bytes }]
+    );
 
-    toys.with(one, |connections, context| {
-        connections.close(context, outbound)
+    rig.with(one, |connections, context| {
+        connections.close(context, outbound);
     });
-    toys.pass(MOMENT);
-    assert_eq!(toys.heard(one), []);
+    rig.pass(MOMENT);
+    assert_eq!(rig.heard(one), []);
     let peer = server(1);
-    assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
+    assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
 }
 
 #[test]
 fn addresses_are_tried_in_turn() {
-    let (mut toys, one, two) = pair(1);
-    toys.add(3, ours(3));
+    let (mut rig, one, two) = pair(1);
+    rig.add(3, ours(3));
     // Nobody is at 9, another is at 3; the last address is tried first.
-    let outbound = toys.connect(one, &[2, 3, 9], server(2));
-    assert!(matches!(toys.heard(one)[..], [Happening::Up { outbound: up, .. }] if up == outbound));
-    assert_eq!(toys.heard(two).len(), 1);
-    assert_eq!(toys.heard(ProcessId(3)), [], "a refused peer is no news");
-    assert_eq!(toys.end(one, &[9, 3], server(2)), OutboundEnd::Nobody);
+    let outbound = rig.connect(one, &[2, 3, 9], server(2));
+    assert!(
+        matches!(rig.heard(one)[..], [ConnectionEvent::Up { outbound: up, .. }] if up == outbound)
+    );
+    assert_eq!(rig.heard(two).len(), 1);
+    assert_eq!(
+        rig.heard(ProcessId(3)),
+        [],
+        "a refused peer is not reported"
+    );
+    assert_eq!(rig.end(one, &[9, 3], server(2)), OutboundEnd::Nobody);
     assert!(matches!(
-        toys.end(one, &[], server(2)),
+        rig.end(one, &[], server(2)),
         OutboundEnd::Unclear(_)
     ));
 }
 
 #[test]
-fn who_is_at_an_address_decides_how_a_connection_ends() {
-    let (mut toys, one, two) = pair(1);
-    toys.add(3, Identity::new(None).with_cluster(OURS));
+fn the_process_at_an_address_decides_how_a_connection_ends() {
+    let (mut rig, one, two) = pair(1);
+    rig.add(3, Identity::new(None).with_cluster(OURS));
     let stranger = Identity::new(None)
         .with_cluster(OTHER)
         .with_party(server(2));
-    toys.add(4, stranger);
+    rig.add(4, stranger);
     // An older life of the one that is looked for.
-    assert_eq!(toys.end(one, &[2], server(5)), OutboundEnd::Nobody);
+    assert_eq!(rig.end(one, &[2], server(5)), OutboundEnd::Nobody);
     // One that has no id yet may be about to learn it.
     let nameless = OutboundEnd::Refused(Refusal::Party(Party::NONE));
-    assert_eq!(toys.end(one, &[3], server(5)), nameless);
+    assert_eq!(rig.end(one, &[3], server(5)), nameless);
     let other = OutboundEnd::Refused(Refusal::Cluster(OTHER));
-    assert_eq!(toys.end(one, &[4], server(2)), other);
-    assert_eq!(toys.heard(two), []);
-    assert_eq!(toys.heard(ProcessId(4)), []);
+    assert_eq!(rig.end(one, &[4], server(2)), other);
+    assert_eq!(rig.heard(two), []);
+    assert_eq!(rig.heard(ProcessId(4)), []);
 }
 
 #[test]
 fn a_connect_that_is_swallowed_proves_nothing() {
-    let (mut toys, one, two) = pair(1);
-    let until = toys.now() + Duration::from_secs(1);
-    toys.network
-        .cut(&mut toys.events, one, two, Direction::Both, until);
-    let outbound = toys.connect(one, &[2], server(2));
-    assert_eq!(toys.heard(one), []);
-    toys.pass(Duration::from_millis(200));
+    let (mut rig, one, two) = pair(1);
+    let until = rig.now() + Duration::from_secs(1);
+    rig.network
+        .cut(&mut rig.events, one, two, Direction::Both, until);
+    let outbound = rig.connect(one, &[2], server(2));
+    assert_eq!(rig.heard(one), []);
+    rig.pass(Duration::from_millis(200));
     let unclear = OutboundEnd::Unclear("no answer".to_owned());
-    let down = |outbound| Happening::Down {
+    let down = |outbound| ConnectionEvent::Down {
         outbound,
         end: unclear.clone(),
     };
-    assert_eq!(toys.heard(one), [down(outbound)]);
+    assert_eq!(rig.heard(one), [down(outbound)]);
     // Nor does a listener whose backlog is full.
-    let until = toys.now() + Duration::from_secs(2);
-    toys.network.heal(&mut toys.events);
-    toys.network.fill_backlog(two, until);
-    let outbound = toys.connect(one, &[2], server(2));
-    toys.pass(Duration::from_millis(200));
-    assert_eq!(toys.heard(one), [down(outbound)]);
+    let until = rig.now() + Duration::from_secs(2);
+    rig.network.heal(&mut rig.events);
+    rig.network.fill_backlog(two, until);
+    let outbound = rig.connect(one, &[2], server(2));
+    rig.pass(Duration::from_millis(200));
+    assert_eq!(rig.heard(one), [down(outbound)]);
 }
 
 #[test]
-fn who_says_nothing_is_given_up() {
-    let (mut toys, one, _) = pair(1);
-    let silent = toys.add_raw(3);
-    let connection = toys.raw_connect(silent, one);
-    let outbound = toys.connect(one, &[3], server(3));
-    toys.pass(HANDSHAKE_DEADLINE - MOMENT * 2);
-    assert_eq!(toys.heard(one), []);
-    toys.pass(MOMENT * 3);
-    let heard = toys.heard(one);
+fn a_silent_peer_is_given_up() {
+    let (mut rig, one, _) = pair(1);
+    let silent = rig.add_raw(3);
+    let connection = rig.raw_connect(silent, one);
+    let outbound = rig.connect(one, &[3], server(3));
+    rig.pass(HANDSHAKE_DEADLINE - MOMENT * 2);
+    assert_eq!(rig.heard(one), []);
+    rig.pass(MOMENT * 3);
+    let heard = rig.heard(one);
     assert!(
-        matches!(&heard[..], [Happening::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound),
+        matches!(&heard[..], [ConnectionEvent::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound),
         "{heard:?}"
     );
-    assert!(toys.raw.contains(&NetEvent::Broken {
+    assert!(rig.raw.contains(&NetEvent::Broken {
         connection,
         at: silent
     }));
-    assert!(toys.network.connections_of(one).is_empty());
+    assert!(rig.network.connections_of(one).is_empty());
 }
 
 #[test]
 fn a_handshake_that_breaks_off_proves_nothing() {
-    let (mut toys, one, _) = pair(1);
-    let abrupt = toys.add_raw(3);
-    let outbound = toys.connect(one, &[3], server(3));
-    for connection in toys.network.connections_of(abrupt) {
-        toys.network.close(&mut toys.events, connection, abrupt);
+    let (mut rig, one, _) = pair(1);
+    let abrupt = rig.add_raw(3);
+    let outbound = rig.connect(one, &[3], server(3));
+    for connection in rig.network.connections_of(abrupt) {
+        rig.network.close(&mut rig.events, connection, abrupt);
     }
-    toys.pass(MOMENT);
+    rig.pass(MOMENT);
     assert!(matches!(
-        &toys.heard(one)[..],
-        [Happening::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound
+        &rig.heard(one)[..],
+        [ConnectionEvent::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound
     ));
 }
 
 #[test]
 fn what_is_not_served_is_refused_and_both_hear_of_the_end() {
-    let (mut toys, one, two) = pair(1);
+    let (mut rig, one, two) = pair(1);
     for kind in [Kind::DataRequest, Kind::Hello, Kind::OrderReply] {
-        let (outbound, inbound) = toys.joined(one, two);
-        toys.send(one, outbound, &enveloped(kind, server(2), server(1)));
+        let (outbound, inbound) = rig.joined(one, two);
+        rig.send(one, outbound, &enveloped(kind, server(2), server(1)));
         let peer = server(1);
-        assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
-        let heard = toys.heard(one);
+        assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
+        let heard = rig.heard(one);
         assert!(closed(&heard).contains("not served"), "{heard:?}");
     }
 }
 
 #[test]
 fn envelopes_for_or_from_others_end_the_connection_on_either_side() {
-    let (mut toys, one, two) = pair(1);
+    let (mut rig, one, two) = pair(1);
     for (to, from) in [
         (server(9), server(1)),
         (server(2), server(9)),
         (server(2), Party::NONE),
     ] {
-        let (outbound, inbound) = toys.joined(one, two);
-        toys.send(one, outbound, &enveloped(Kind::Order, to, from));
+        let (outbound, inbound) = rig.joined(one, two);
+        rig.send(one, outbound, &enveloped(Kind::Order, to, from));
         let peer = server(1);
-        assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
-        assert!(closed(&toys.heard(one)).contains("refused"));
+        assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
+        assert!(closed(&rig.heard(one)).contains("refused"));
     }
     for (to, from) in [(server(9), server(2)), (server(1), server(9))] {
-        let (_, inbound) = toys.joined(one, two);
-        toys.send_inbound(two, inbound, &enveloped(Kind::OrderReply, to, from));
-        assert!(closed(&toys.heard(one)).contains("cannot be read"));
+        let (_, inbound) = rig.joined(one, two);
+        rig.send_inbound(two, inbound, &enveloped(Kind::OrderReply, to, from));
+        assert!(closed(&rig.heard(one)).contains("cannot be read"));
         let peer = server(1);
-        assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
+        assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
     }
 }
 
 #[test]
 fn a_process_that_enlists_after_a_connection_was_made_is_heard_on_it() {
-    let mut toys = Toys::new(1);
+    let mut rig = Rig::new(1);
     let late = Identity::new(None).with_cluster(OURS);
-    let (one, two) = (toys.add(1, ours(1)), toys.add(2, late.clone()));
-    let (outbound, inbound) = toys.joined(one, two);
+    let (one, two) = (rig.add(1, ours(1)), rig.add(2, late.clone()));
+    let (outbound, inbound) = rig.joined(one, two);
     late.set_party(server(2));
     for to in [Party::NONE, server(2)] {
         let bytes = enveloped(Kind::Order, to, server(1));
-        toys.send(one, outbound, &bytes);
-        assert_eq!(toys.heard(two), [Happening::Request { inbound, bytes }]);
+        rig.send(one, outbound, &bytes);
+        assert_eq!(
+            rig.heard(two),
+            [ConnectionEvent::Request { inbound, bytes }]
+        );
     }
     let bytes = enveloped(Kind::OrderReply, server(1), Party::NONE);
-    toys.send_inbound(two, inbound, &bytes);
-    assert_eq!(toys.heard(one), [Happening::Received { outbound, bytes }]);
+    rig.send_inbound(two, inbound, &bytes);
+    assert_eq!(
+        rig.heard(one),
+        [ConnectionEvent::Received { outbound, bytes }]
+    );
 }
 
 #[test]
 fn a_refusal_reaches_the_peer_before_the_close() {
-    let (mut toys, one, two) = pair(1);
-    let (_, inbound) = toys.joined(one, two);
-    toys.with(two, |connections, context| {
+    let (mut rig, one, two) = pair(1);
+    let (_, inbound) = rig.joined(one, two);
+    rig.with(two, |connections, context| {
         connections.refuse_inbound(context, inbound, &Refusal::Busy);
     });
-    toys.pass(MOMENT);
-    assert!(closed(&toys.heard(one)).contains("no more connections"));
-    assert_eq!(toys.heard(two), []);
+    rig.pass(MOMENT);
+    assert!(closed(&rig.heard(one)).contains("no more connections"));
+    assert_eq!(rig.heard(two), []);
 
-    let (_, _) = toys.joined(one, two);
-    let (out, _) = toys.joined(two, one);
-    toys.with(two, |connections, context| connections.stop(context));
-    toys.pass(MOMENT);
-    let (down, gone): (Vec<_>, Vec<_>) = (toys.heard(one).into_iter())
-        .partition(|happening| matches!(happening, Happening::Down { .. }));
+    let (_, _) = rig.joined(one, two);
+    let (out, _) = rig.joined(two, one);
+    rig.with(two, |connections, context| connections.stop(context));
+    rig.pass(MOMENT);
+    let (down, gone): (Vec<_>, Vec<_>) = (rig.heard(one).into_iter())
+        .partition(|event| matches!(event, ConnectionEvent::Down { .. }));
     assert!(closed(&down).contains("stopping"), "{down:?}");
-    assert!(matches!(gone[..], [Happening::Gone { peer, .. }] if peer == server(2)));
-    assert_eq!(toys.heard(two), []);
-    toys.with(two, |connections, _| {
+    assert!(matches!(gone[..], [ConnectionEvent::Gone { peer, .. }] if peer == server(2)));
+    assert_eq!(rig.heard(two), []);
+    rig.with(two, |connections, _| {
         assert_eq!(connections.connection(out), None);
     });
-    assert!(toys.network.connections_of(two).is_empty());
+    assert!(rig.network.connections_of(two).is_empty());
 }
 
 #[test]
 fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
     for moments in 0..8 {
-        let (mut toys, one, two) = pair(moments);
+        let (mut rig, one, two) = pair(moments);
         let addresses = vec!["2".to_owned()];
-        let outbound = toys.with(one, |connections, context| {
+        let outbound = rig.with(one, |connections, context| {
             connections.connect(context, addresses, server(2))
         });
-        toys.pass(Duration::from_micros(60 * moments));
-        let before = toys.heard(one);
-        toys.with(one, |connections, context| {
-            connections.close(context, outbound)
+        rig.pass(Duration::from_micros(60 * moments));
+        let before = rig.heard(one);
+        rig.with(one, |connections, context| {
+            connections.close(context, outbound);
         });
-        toys.pass(MOMENT);
-        assert_eq!(toys.heard(one), [], "after {before:?}");
+        rig.pass(MOMENT);
+        assert_eq!(rig.heard(one), [], "after {before:?}");
         // Whoever accepted it hears that it is gone.
-        let heard = toys.heard(two);
+        let heard = rig.heard(two);
         assert!(matches!(
             &heard[..],
-            [] | [Happening::Accepted { .. }, Happening::Gone { .. }]
+            [] | [
+                ConnectionEvent::Accepted { .. },
+                ConnectionEvent::Gone { .. }
+            ]
         ));
-        let nowhere = toys.with(one, |connections, context| {
+        let nowhere = rig.with(one, |connections, context| {
             let outbound = connections.connect(context, Vec::new(), server(2));
             connections.close(context, outbound);
             connections.next_timeout()
@@ -272,37 +293,37 @@ fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
 
 #[test]
 fn bytes_on_a_half_open_connection_are_swallowed_until_the_notice() {
-    let (mut toys, one, two) = pair(1);
-    let (outbound, inbound) = toys.joined(one, two);
-    let notice = toys.now() + Duration::from_secs(20);
-    let connection = toys.with(one, |connections, _| {
+    let (mut rig, one, two) = pair(1);
+    let (outbound, inbound) = rig.joined(one, two);
+    let notice = rig.now() + Duration::from_secs(20);
+    let connection = rig.with(one, |connections, _| {
         connections.connection(outbound).unwrap()
     });
-    toys.network
-        .leave_half_open(&mut toys.events, connection, two, notice);
-    toys.send(one, outbound, &enveloped(Kind::Order, server(2), server(1)));
+    rig.network
+        .leave_half_open(&mut rig.events, connection, two, notice);
+    rig.send(one, outbound, &enveloped(Kind::Order, server(2), server(1)));
     let peer = server(1);
-    assert_eq!(toys.heard(two), [Happening::Gone { inbound, peer }]);
-    toys.pass(Duration::from_secs(19));
-    assert_eq!(toys.heard(one), []);
-    toys.pass(Duration::from_secs(1));
-    closed(&toys.heard(one));
+    assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
+    rig.pass(Duration::from_secs(19));
+    assert_eq!(rig.heard(one), []);
+    rig.pass(Duration::from_secs(1));
+    closed(&rig.heard(one));
 }
 
 #[test]
 fn a_process_that_serves_nothing_closes_what_connects() {
-    let mut toys = Toys::new(1);
-    let one = toys.add(1, ours(1));
-    let client = toys.add(2, ours(2));
-    toys.toys.get_mut(&client).unwrap().connections = super::Connections::new(ours(2), &[]);
-    let end = toys.end(one, &[2], server(2));
+    let mut rig = Rig::new(1);
+    let one = rig.add(1, ours(1));
+    let client = rig.add(2, ours(2));
+    rig.processes.get_mut(&client).unwrap().connections = super::Connections::new(ours(2), &[]);
+    let end = rig.end(one, &[2], server(2));
     assert!(matches!(end, OutboundEnd::Unclear(_)));
-    assert_eq!(toys.heard(client), []);
+    assert_eq!(rig.heard(client), []);
 }
 
-/// One toy that asks the other over a table of calls.
+/// One process that asks the other over a table of calls.
 struct Asking {
-    toys: Toys,
+    rig: Rig,
     calls: Calls<u8, u64>,
     open: BTreeSet<u64>,
     answered: usize,
@@ -324,7 +345,7 @@ impl Asking {
             max_in_flight: 4,
         };
         Self {
-            toys: pair(seed).0,
+            rig: pair(seed).0,
             calls: Calls::new(3, made, rules),
             open: BTreeSet::new(),
             answered: 0,
@@ -334,7 +355,7 @@ impl Asking {
     }
 
     fn now(&mut self) -> Micros {
-        self.toys.with(ASKS, |_, context| context.now)
+        self.rig.with(ASKS, |_, context| context.now)
     }
 
     fn ask(&mut self, tag: u64) {
@@ -346,20 +367,20 @@ impl Asking {
             self.open.insert(tag);
         }
         while let Some(output) = self.calls.outbound().poll_output() {
-            self.toys.with(ASKS, |connections, context| {
+            self.rig.with(ASKS, |connections, context| {
                 connections.perform(context, output);
             });
         }
     }
 
     fn answer(&mut self) {
-        for happening in self.toys.heard(ANSWERS) {
-            if let Happening::Request { inbound, bytes } = happening {
+        for event in self.rig.heard(ANSWERS) {
+            if let ConnectionEvent::Request { inbound, bytes } = event {
                 let (request, _) = envelope::parse(&bytes).unwrap().unwrap();
                 let mut out = Vec::new();
                 let header = request.header.reply(Kind::OrderReply);
                 envelope::append(&mut out, header, request.payload);
-                self.toys.with(ANSWERS, |connections, context| {
+                self.rig.with(ANSWERS, |connections, context| {
                     connections.send_inbound(context, inbound, &out);
                 });
             }
@@ -371,10 +392,10 @@ impl Asking {
     }
 
     fn hear(&mut self) {
-        for happening in self.toys.heard(ASKS) {
+        for event in self.rig.heard(ASKS) {
             let now = self.now();
-            match happening {
-                Happening::Up {
+            match event {
+                ConnectionEvent::Up {
                     outbound,
                     local,
                     peer,
@@ -382,7 +403,7 @@ impl Asking {
                 } => {
                     self.calls.handle_up(outbound, local, peer);
                 }
-                Happening::Received { outbound, bytes } => {
+                ConnectionEvent::Received { outbound, bytes } => {
                     let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
                     if let Some((_, tag)) = self.calls.handle_received(outbound, &envelope) {
                         assert_eq!(postcards::decode(envelope.payload), Ok(tag));
@@ -390,7 +411,7 @@ impl Asking {
                         self.ended(tag);
                     }
                 }
-                Happening::Down { outbound, end } => {
+                ConnectionEvent::Down { outbound, end } => {
                     let ended = self.calls.handle_down(now, outbound, &end);
                     for tag in ended.into_iter().flat_map(|ended| ended.calls) {
                         self.lost += 1;
@@ -409,9 +430,9 @@ impl Asking {
 
     /// The network does something bad now and then.
     fn fault(&mut self, draw: u64) {
-        let Toys {
+        let Rig {
             network, events, ..
-        } = &mut self.toys;
+        } = &mut self.rig;
         for connection in network.connections_between(ASKS, ANSWERS) {
             match draw % 23 {
                 0 => network.sever(events, connection, (50, 2_000)),
@@ -432,7 +453,7 @@ fn calls_end_once_whatever_the_network_does() {
         let mut asking = Asking::new(seed);
         for round in 0..60 {
             asking.ask(round);
-            asking.toys.pass(Duration::from_millis(20));
+            asking.rig.pass(Duration::from_millis(20));
             asking.answer();
             asking.hear();
             asking.fault(seed * 7 + round);

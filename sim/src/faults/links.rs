@@ -102,7 +102,7 @@ impl Faults {
 
     /// Closes one end of a connection. The other end notices only later.
     pub(super) fn half_open(&mut self, world: &mut World) -> Option<()> {
-        let machine = self.pick(world, self.meetings.targets())?;
+        let machine = self.pick(world, self.rare.targets())?;
         let one = process(world, machine)?;
         let connections = world.network.connections_of(one);
         let connection = self.rng.pick(&connections)?;
@@ -125,7 +125,7 @@ impl Faults {
 
     /// A listener takes no more connections for a time; those that it has go on.
     pub(super) fn full_backlog(&mut self, world: &mut World) -> Option<()> {
-        let listens = self.meetings.targets();
+        let listens = self.rare.targets();
         let machine = self.pick(world, listens)?;
         let most = match is_backup_only(world, machine) {
             true => 2_500_000,

@@ -16,12 +16,12 @@ mod kinds;
 mod liar;
 mod links;
 mod masters;
-mod meetings;
 mod points;
+mod rare;
 mod strangers;
 mod upgrade;
 
-pub(crate) use meetings::Meetings;
+pub(crate) use rare::RareFaults;
 pub(crate) use upgrade::Upgrade;
 
 pub use frames::{flip, spoil};
@@ -68,7 +68,7 @@ pub struct Faults {
     /// Coordinators whose disk was lost, until they have everything again.
     wiped: BTreeSet<usize>,
     /// The rare faults of the environment.
-    pub(crate) meetings: Meetings,
+    pub(crate) rare: RareFaults,
     /// A directory saved for a rollback, with its machine and boot.
     earlier: Option<(usize, BootId, MemoryStore)>,
     /// The crash point at which processes are killed.
@@ -107,7 +107,7 @@ impl Faults {
             older: BTreeMap::new(),
             spoils: false,
             wiped: BTreeSet::new(),
-            meetings: Meetings::none(),
+            rare: RareFaults::none(),
             earlier: None,
             at: None,
             struck: BTreeMap::new(),
@@ -181,16 +181,16 @@ impl Faults {
         happened
     }
 
-    /// Injects a random meeting, if it is allowed now.
+    /// Injects a random rare fault, if it is allowed now.
     pub fn meet(&mut self, world: &mut World) {
-        // The fault draws from the meetings' stream.
-        std::mem::swap(&mut self.rng, &mut self.meetings.rng);
-        let fault = *self.rng.choose(&self.meetings.enabled);
+        // The fault draws from the rare faults' stream.
+        std::mem::swap(&mut self.rng, &mut self.rare.rng);
+        let fault = *self.rng.choose(&self.rare.enabled);
         self.keep_a_directory(world);
         if self.strike_with(world, fault) {
-            self.meetings.left -= 1;
+            self.rare.left -= 1;
         }
-        std::mem::swap(&mut self.rng, &mut self.meetings.rng);
+        std::mem::swap(&mut self.rng, &mut self.rare.rng);
     }
 
     fn happen(&mut self, world: &mut World, fault: Fault) -> Option<()> {

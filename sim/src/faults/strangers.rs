@@ -12,7 +12,7 @@ use ramkeep_wire::{ClusterId, Party, ServerId};
 
 use super::Faults;
 use crate::inspect;
-use crate::strangers::{Manner, StrangerConfig, VISITOR};
+use crate::strangers::{Behaviour, StrangerConfig, VISITOR};
 use crate::world::{Death, World};
 
 /// An id that no server has.
@@ -29,18 +29,18 @@ impl Faults {
             .collect();
         for _ in 0..self.rng.below(1..4) {
             let dead = Party::server(self.one_dead(&state, |_| true).unwrap_or(NOBODY));
-            let manner = *self.rng.choose(&[
-                Manner::Hello,
-                Manner::ForAnother(dead),
-                Manner::AsAnother(dead),
-                Manner::ToAnother(dead),
-                Manner::WrongKinds,
-                Manner::Garbage,
-                Manner::NoHello,
-                Manner::Silent,
+            let behaviour = *self.rng.choose(&[
+                Behaviour::Hello,
+                Behaviour::ForAnother(dead),
+                Behaviour::AsAnother(dead),
+                Behaviour::ToAnother(dead),
+                Behaviour::WrongKinds,
+                Behaviour::Garbage,
+                Behaviour::NoHello,
+                Behaviour::Silent,
             ]);
-            let cluster = match manner {
-                Manner::Hello => self.another_cluster(),
+            let cluster = match behaviour {
+                Behaviour::Hello => self.another_cluster(),
                 _ => ours,
             };
             let identity = Identity::new(None)
@@ -51,7 +51,7 @@ impl Faults {
             world.add_stranger(StrangerConfig {
                 number: world.machines.len() as u32,
                 identity,
-                manner,
+                behaviour,
                 visits: visits.clone(),
                 rest,
             });
@@ -79,17 +79,17 @@ impl Faults {
                 .with_cluster(self.another_cluster())
                 .with_party(Party::server(owner)),
         };
-        let manners = [Manner::Hello, Manner::WrongKinds, Manner::Silent];
-        let manner = *self.rng.choose(&manners);
+        let behaviours = [Behaviour::Hello, Behaviour::WrongKinds, Behaviour::Silent];
+        let behaviour = *self.rng.choose(&behaviours);
         let by = world.add_stranger(StrangerConfig {
             number: world.machines.len() as u32,
             identity,
-            manner,
+            behaviour,
             visits: Vec::new(),
             rest: Duration::ZERO,
         });
         world.occupy(&address, by);
-        world.say(format_args!("-- {address} is a stranger's, {manner:?}"));
+        world.say(format_args!("-- {address} is a stranger's, {behaviour:?}"));
         Some(())
     }
 

@@ -38,12 +38,12 @@ impl Network {
         }
         known.broken = true;
         let notices = [0, 1].map(|_| now + self.rng.micros(notice.0..notice.1 + 1));
-        for (side, lane) in known.lanes.iter_mut().enumerate() {
-            lane.lost_from = self.rng.below(lane.delivered..lane.sent + 1);
+        for (side, pipe) in known.pipes.iter_mut().enumerate() {
+            pipe.lost_from = self.rng.below(pipe.delivered..pipe.sent + 1);
             // Just before the other side learns of the break.
             let told = Micros(notices[1 - side].0.saturating_sub(1));
             if self.rng.percent(50) {
-                lane.late_until = told;
+                pipe.late_until = told;
             }
         }
         for (at, notice) in known.ends.into_iter().zip(notices) {
@@ -65,11 +65,11 @@ impl Network {
         };
         known.broken = true;
         let side = known.side(first);
-        let lane = &mut known.lanes[side];
-        lane.lost_from = lane.sent;
-        lane.late_until = Micros(late.0.saturating_sub(1));
+        let pipe = &mut known.pipes[side];
+        pipe.lost_from = pipe.sent;
+        pipe.late_until = Micros(late.0.saturating_sub(1));
         let other = known.ends[1 - side];
-        known.lanes[1 - side].lost_from = known.lanes[1 - side].delivered;
+        known.pipes[1 - side].lost_from = known.pipes[1 - side].delivered;
         for (at, when) in [(first, events.now()), (other, late)] {
             events.at(when, NetEvent::Broken { connection, at }.into());
         }
@@ -104,8 +104,8 @@ impl Network {
             return;
         }
         known.broken = true;
-        for lane in &mut known.lanes {
-            lane.lost_from = lane.delivered;
+        for pipe in &mut known.pipes {
+            pipe.lost_from = pipe.delivered;
         }
         let deceived = known.ends[1 - known.side(gone)];
         for (at, when) in [(gone, events.now()), (deceived, notice)] {
@@ -153,7 +153,7 @@ impl Network {
         self.slow.clear();
         self.full.clear();
         let soon = events.now() + HEALED_AFTER;
-        let held_up = |known: &VirtualConnection| known.lanes.iter().any(|lane| lane.last > soon);
+        let held_up = |known: &VirtualConnection| known.pipes.iter().any(|pipe| pipe.last > soon);
         let held_up: Vec<ConnectionId> = (self.connections.iter())
             .filter(|(_, known)| held_up(known))
             .map(|(id, _)| *id)

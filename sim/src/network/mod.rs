@@ -33,7 +33,7 @@ pub struct ConnectionId(pub u64);
 
 /// Why a connection could not be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unmade {
+pub enum ConnectFailure {
     /// The port refuses: no process listens there.
     PortRefuses,
     /// Nothing answered in time: there is a cut, or a backlog that is full.
@@ -57,7 +57,7 @@ pub enum NetEvent {
         /// The connecting process.
         at: ProcessId,
         /// Why.
-        why: Unmade,
+        why: ConnectFailure,
     },
     /// A process has connected to `at`.
     Accepted {
@@ -149,7 +149,7 @@ struct VirtualConnection {
     /// The connecting and the listening process.
     ends: [ProcessId; 2],
     /// What each end sends.
-    lanes: [Pipe; 2],
+    pipes: [Pipe; 2],
     /// Whether each end has been told of the break.
     told: [bool; 2],
     broken: bool,
@@ -214,7 +214,7 @@ impl Network {
         };
         let Some(to) = to else {
             let delay = self.delay(now, from, from);
-            events.at(now + delay, failed(Unmade::PortRefuses).into());
+            events.at(now + delay, failed(ConnectFailure::PortRefuses).into());
             return connection;
         };
         let there = self.arrival(now, from, to);
@@ -222,14 +222,17 @@ impl Network {
         // A full backlog drops connection requests silently, as the kernel does.
         let is_full = self.full.get(&to).is_some_and(|until| *until > now);
         if is_full || back > now + CONNECT_TIMEOUT {
-            events.at(now + CONNECT_TIMEOUT, failed(Unmade::NoAnswer).into());
+            events.at(
+                now + CONNECT_TIMEOUT,
+                failed(ConnectFailure::NoAnswer).into(),
+            );
             return connection;
         }
         self.connections.insert(
             connection,
             VirtualConnection {
                 ends: [from, to],
-                lanes: [Pipe::new(there), Pipe::new(back)],
+                pipes: [Pipe::new(there), Pipe::new(back)],
                 told: [false; 2],
                 broken: false,
             },
@@ -284,12 +287,12 @@ impl Network {
         let Some(known) = self.connections.get_mut(&connection) else {
             return;
         };
-        let lane = &mut known.lanes[side];
-        lane.last = lane.last.max(arrival);
-        let number = lane.sent;
-        lane.sent += 1;
+        let pipe = &mut known.pipes[side];
+        pipe.last = pipe.last.max(arrival);
+        let number = pipe.sent;
+        pipe.sent += 1;
         events.at(
-            lane.last,
+            pipe.last,
             NetEvent::Deliver {
                 connection,
                 at: to,
@@ -325,7 +328,7 @@ impl Network {
             return None;
         };
         let known = self.connections.get(connection)?;
-        let late = known.lanes[1 - known.side(*at)].late_until;
+        let late = known.pipes[1 - known.side(*at)].late_until;
         (late > now).then_some(late)
     }
 
@@ -334,12 +337,12 @@ impl Network {
             return false;
         };
         let side = known.side(at);
-        let lane = &mut known.lanes[1 - side];
-        if known.told[side] || number >= lane.lost_from {
+        let pipe = &mut known.pipes[1 - side];
+        if known.told[side] || number >= pipe.lost_from {
             return false;
         }
-        assert_eq!(lane.delivered, number, "a connection keeps its order");
-        lane.delivered += 1;
+        assert_eq!(pipe.delivered, number, "a connection keeps its order");
+        pipe.delivered += 1;
         true
     }
 
@@ -348,12 +351,12 @@ impl Network {
             return false;
         };
         let side = known.side(at);
-        let news = !known.told[side];
+        let is_new = !known.told[side];
         known.told[side] = true;
         if known.told == [true; 2] {
             self.connections.remove(&connection);
         }
-        news
+        is_new
     }
 
     /// The other end of a connection.
@@ -376,7 +379,7 @@ impl Network {
         let side = known.side(by);
         known.told[side] = true;
         known.broken = true;
-        let (at, when) = (known.ends[1 - side], known.lanes[side].last);
+        let (at, when) = (known.ends[1 - side], known.pipes[side].last);
         events.at(when, NetEvent::Broken { connection, at }.into());
     }
 

@@ -148,12 +148,12 @@ fn nobody_listening_fails_the_connect() {
     let mut pair = Pair::new(1);
     pair.network.connect(&mut pair.events, A, None);
     assert_eq!(
-        pair.next().and_then(|event| unmade(&event)),
-        Some(Unmade::PortRefuses)
+        pair.next().and_then(|event| connect_failure(&event)),
+        Some(ConnectFailure::PortRefuses)
     );
 }
 
-fn unmade(event: &NetEvent) -> Option<Unmade> {
+fn connect_failure(event: &NetEvent) -> Option<ConnectFailure> {
     match event {
         NetEvent::Failed { at: A, why, .. } => Some(*why),
         _ => None,
@@ -166,8 +166,8 @@ fn a_full_backlog_answers_no_connect_until_it_is_served() {
     pair.network.fill_backlog(B, Micros(300_000));
     pair.connect();
     assert_eq!(
-        pair.next().and_then(|event| unmade(&event)),
-        Some(Unmade::NoAnswer)
+        pair.next().and_then(|event| connect_failure(&event)),
+        Some(ConnectFailure::NoAnswer)
     );
     assert_eq!(pair.next(), None, "the process hears nothing of it");
     pair.network.connect(&mut pair.events, B, Some(A));
@@ -197,8 +197,8 @@ fn a_connect_that_a_cut_swallows_is_not_answered() {
         .cut(&mut pair.events, A, B, Direction::Both, Micros(1_000_000));
     pair.connect();
     assert_eq!(
-        pair.next().and_then(|event| unmade(&event)),
-        Some(Unmade::NoAnswer)
+        pair.next().and_then(|event| connect_failure(&event)),
+        Some(ConnectFailure::NoAnswer)
     );
     assert_eq!(pair.events.now(), Micros(0) + CONNECT_TIMEOUT);
 }

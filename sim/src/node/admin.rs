@@ -5,7 +5,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
-use crate::connections::{Connections, Happening};
+use crate::connections::{ConnectionEvent, Connections};
 use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::tables::{Admin, TableBooks};
@@ -56,20 +56,20 @@ impl AdminNode {
 
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
         self.asking.handle_tick(context.now);
-        let news = self.connections.handle_tick(context);
-        self.handle_news(context, news);
+        let events = self.connections.handle_tick(context);
+        self.handle_events(context, events);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
-        let news = self.connections.handle(context, event);
-        self.handle_news(context, news);
+        let events = self.connections.handle(context, event);
+        self.handle_events(context, events);
     }
 
-    fn handle_news(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
+    fn handle_events(&mut self, context: &mut Context<'_>, events: Vec<ConnectionEvent>) {
         let now = context.now;
-        for happening in news {
-            match happening {
-                Happening::Up {
+        for event in events {
+            match event {
+                ConnectionEvent::Up {
                     outbound,
                     local,
                     peer,
@@ -77,11 +77,11 @@ impl AdminNode {
                 } => {
                     self.asking.handle_up(now, outbound, (local, peer), cluster);
                 }
-                Happening::Received { outbound, bytes } => {
+                ConnectionEvent::Received { outbound, bytes } => {
                     self.asking
                         .handle_received(now, outbound, &delivered(&bytes));
                 }
-                Happening::Down { outbound, end } => {
+                ConnectionEvent::Down { outbound, end } => {
                     self.asking.handle_down(now, outbound, &end);
                 }
                 _ => {}

@@ -1,4 +1,4 @@
-//! A client process: its sessions over the network, driven as the async client's lanes are.
+//! A client process: its sessions over the network, driven as the async client's shards are.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_wire::{Micros, ProtocolVersion};
 
-use crate::connections::{Connections, Happening};
+use crate::connections::{ConnectionEvent, Connections};
 use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::client::ClientBooks;
@@ -17,8 +17,8 @@ use crate::workload::client::ClientBooks;
 #[derive(Debug)]
 pub struct ClientNode {
     sessions: Vec<ClientSession<OutboundId>>,
-    /// For each connection: its session, target and connection number.
-    made: BTreeMap<OutboundId, (usize, Target, u64)>,
+    /// For each outbound connection: its session, target and connection number.
+    outbound: BTreeMap<OutboundId, (usize, Target, u64)>,
     connections: Connections,
     /// The workload and its results.
     pub books: ClientBooks,
@@ -38,7 +38,7 @@ impl ClientNode {
             |nonce: &[u8; 16]| ClientSession::new(identity.clone(), coordinators.to_vec(), *nonce);
         Self {
             sessions: nonces.iter().map(session).collect(),
-            made: BTreeMap::new(),
+            outbound: BTreeMap::new(),
             connections: Connections::new(identity, &[]),
             books,
         }
@@ -62,43 +62,43 @@ impl ClientNode {
         for session in &mut self.sessions {
             session.handle_tick(context.now);
         }
-        let news = self.connections.handle_tick(context);
-        self.handle_news(context, news);
+        let events = self.connections.handle_tick(context);
+        self.handle_events(context, events);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
-        let news = self.connections.handle(context, event);
-        self.handle_news(context, news);
+        let events = self.connections.handle(context, event);
+        self.handle_events(context, events);
     }
 
-    fn handle_news(&mut self, context: &mut Context<'_>, news: Vec<Happening>) {
-        for happening in news {
-            self.hear(context.now, happening);
+    fn handle_events(&mut self, context: &mut Context<'_>, events: Vec<ConnectionEvent>) {
+        for event in events {
+            self.handle_event(context.now, event);
         }
         self.poke(context);
     }
 
-    fn hear(&mut self, now: Micros, happening: Happening) {
-        let (Happening::Up { outbound, .. }
-        | Happening::Received { outbound, .. }
-        | Happening::Down { outbound, .. }) = happening
+    fn handle_event(&mut self, now: Micros, event: ConnectionEvent) {
+        let (ConnectionEvent::Up { outbound, .. }
+        | ConnectionEvent::Received { outbound, .. }
+        | ConnectionEvent::Down { outbound, .. }) = event
         else {
             return;
         };
-        let Some((session, target, number)) = self.made.get(&outbound).copied() else {
+        let Some((session, target, number)) = self.outbound.get(&outbound).copied() else {
             return;
         };
         let session = &mut self.sessions[session];
-        match happening {
-            Happening::Up { cluster, .. } => {
+        match event {
+            ConnectionEvent::Up { cluster, .. } => {
                 session.connected(target, number, outbound, cluster);
             }
-            Happening::Received { bytes, .. } => {
+            ConnectionEvent::Received { bytes, .. } => {
                 // On an error, the session closes the connection itself.
                 let _ = session.receive(now, target, number, &delivered(&bytes));
             }
-            Happening::Down { end, .. } => {
-                self.made.remove(&outbound);
+            ConnectionEvent::Down { end, .. } => {
+                self.outbound.remove(&outbound);
                 let why = end.to_string();
                 match end {
                     OutboundEnd::Refused(refusal) if refusal.is_final() => {
@@ -129,11 +129,11 @@ impl ClientNode {
             while let Some(request) = session.poll_connect() {
                 let (to, addresses) = (request.party(), request.addresses);
                 let outbound = self.connections.connect(context, addresses, to);
-                self.made
+                self.outbound
                     .insert(outbound, (at, request.target, request.number));
             }
             while let Some(outbound) = session.pop_closed() {
-                self.made.remove(&outbound);
+                self.outbound.remove(&outbound);
                 self.connections.close(context, outbound);
             }
         }

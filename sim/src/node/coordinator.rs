@@ -12,7 +12,7 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::{ClusterId, Micros, Party, postcards};
 
-use crate::connections::{Connections, Happening};
+use crate::connections::{ConnectionEvent, Connections};
 use crate::context::{Context, delivered};
 use crate::crash_points::{CrashPoint, EndsSeen};
 use crate::disk::CoordinatorDisk;
@@ -118,8 +118,8 @@ impl CoordinatorNode {
     }
 
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
-        let happenings = self.connections.handle_tick(context);
-        self.hear(context, happenings);
+        let events = self.connections.handle_tick(context);
+        self.handle_events(context, events);
         self.frontend.handle_tick(context.now);
         self.act(context);
     }
@@ -165,30 +165,30 @@ impl CoordinatorNode {
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
-        let happenings = self.connections.handle(context, event);
-        self.hear(context, happenings);
+        let events = self.connections.handle(context, event);
+        self.handle_events(context, events);
         self.act(context);
     }
 
-    fn hear(&mut self, context: &mut Context<'_>, happenings: Vec<Happening>) {
-        for happening in happenings {
-            match happening {
-                Happening::Up {
+    fn handle_events(&mut self, context: &mut Context<'_>, events: Vec<ConnectionEvent>) {
+        for event in events {
+            match event {
+                ConnectionEvent::Up {
                     outbound,
                     local,
                     peer,
                     ..
                 } => self.frontend.handle_outbound_up(outbound, local, peer),
-                Happening::Received { outbound, bytes } => {
+                ConnectionEvent::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);
                     self.frontend
                         .handle_received(context.now, outbound, &envelope);
                 }
-                Happening::Down { outbound, end } => {
+                ConnectionEvent::Down { outbound, end } => {
                     self.frontend
                         .handle_outbound_down(context.now, outbound, &end);
                 }
-                Happening::Accepted {
+                ConnectionEvent::Accepted {
                     inbound,
                     peer,
                     cluster,
@@ -197,11 +197,11 @@ impl CoordinatorNode {
                     let session = SessionId(inbound.0);
                     (self.frontend).open_session(session, peer, Proved::Trusted, cluster, version);
                 }
-                Happening::Request { inbound, bytes } => {
+                ConnectionEvent::Request { inbound, bytes } => {
                     let left = self.left.entry(SessionId(inbound.0)).or_default();
                     left.push_back(bytes);
                 }
-                Happening::Gone { inbound, .. } => self.close(context, SessionId(inbound.0)),
+                ConnectionEvent::Gone { inbound, .. } => self.close(context, SessionId(inbound.0)),
             }
         }
     }

@@ -26,7 +26,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::{Liar, Lie};
-use crate::connections::{Carried, Connections, Happening, OutboundCarrier};
+use crate::connections::{CarrierQueue, ConnectionEvent, Connections, OutboundCarrier};
 use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
 use crate::rng::Rng;
@@ -82,7 +82,7 @@ pub struct ServerNode {
     expires_at: Micros,
     /// When the writes that wait for others are sent.
     sends_at: Option<Micros>,
-    carried: Carried,
+    queued: CarrierQueue,
     stopped: bool,
     /// Set if the backup lies.
     liar: Option<Liar>,
@@ -133,7 +133,7 @@ impl ServerNode {
             cleaning,
             expires_at: now,
             sends_at: None,
-            carried: Carried::default(),
+            queued: CarrierQueue::default(),
             stopped: false,
             liar: None,
             watch: ServerWatch::default(),
@@ -193,37 +193,41 @@ impl ServerNode {
     }
 
     pub(crate) fn timer(&mut self, context: &mut Context<'_>) {
-        let news = self.connections.handle_tick(context);
-        news.into_iter().for_each(|one| self.hear(context, one));
+        let events = self.connections.handle_tick(context);
+        events
+            .into_iter()
+            .for_each(|one| self.handle_event(context, one));
         self.core.handle_tick(context.now);
         self.act(context);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
         if !self.stopped {
-            let news = self.connections.handle(context, event);
-            news.into_iter().for_each(|one| self.hear(context, one));
+            let events = self.connections.handle(context, event);
+            events
+                .into_iter()
+                .for_each(|one| self.handle_event(context, one));
             self.act(context);
         }
     }
 
-    fn hear(&mut self, context: &mut Context<'_>, happening: Happening) {
+    fn handle_event(&mut self, context: &mut Context<'_>, event: ConnectionEvent) {
         let now = context.now;
-        match happening {
-            Happening::Up {
+        match event {
+            ConnectionEvent::Up {
                 outbound,
                 local,
                 peer,
                 cluster,
             } => {
-                let carrier = || Some(self.carried.over(outbound));
+                let carrier = || Some(self.queued.over(outbound));
                 (self.core).handle_up(now, outbound, (local, peer), cluster, carrier);
             }
-            Happening::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
-            Happening::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
-            Happening::Accepted { .. } => {}
-            Happening::Request { inbound, bytes } => self.request(context, inbound, &bytes),
-            Happening::Gone { inbound, .. } => self.gone(inbound),
+            ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
+            ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
+            ConnectionEvent::Accepted { .. } => {}
+            ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
+            ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),
         }
     }
 
@@ -336,17 +340,17 @@ impl ServerNode {
         self.send_writes(context.now);
         loop {
             self.perform_all(context);
-            let Some(carried) = self.carried.pop() else {
+            let Some(action) = self.queued.pop() else {
                 break;
             };
             if let OutboundAction::Close {
                 connection: outbound,
-            } = carried
+            } = action
             {
                 let end = OutboundEnd::Closed("it was closed here".to_owned());
                 self.core.handle_down(context.now, outbound, &end);
             }
-            self.connections.perform(context, carried);
+            self.connections.perform(context, action);
         }
         self.release(context);
     }

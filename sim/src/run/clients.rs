@@ -1,4 +1,4 @@
-//! The clients of a run: permanent ones, and short-lived guests.
+//! The clients of a run: permanent ones, and short-lived ones.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::workload::client::ClientConfig;
 use crate::workload::{ClientStep, Mix, Workload};
 use crate::world::World;
 
-/// The percentage of busy guests that leave early.
+/// The percentage of busy short-lived clients that leave early.
 const LEAVE_EARLY: u64 = 20;
-/// The percentage of guests that leave without a close request.
+/// The percentage of short-lived clients that leave without a close request.
 const DIE: u64 = 40;
 /// The deadline in runs that harm only coordinators. A new client must wait for them to return.
 const PATIENT: Duration = Duration::from_secs(20);
@@ -23,9 +23,9 @@ const PATIENT: Duration = Duration::from_secs(20);
 pub(super) struct RunClients {
     rng: Rng,
     mix: Mix,
-    guests: Vec<usize>,
+    short_lived: Vec<usize>,
     next: u32,
-    /// The typical time between changes of guests, in microseconds.
+    /// The typical time between changes of short-lived clients, in microseconds.
     every: u64,
     patient: bool,
     /// Tables that they work on.
@@ -56,7 +56,7 @@ impl RunClients {
         };
         Self {
             mix,
-            guests: Vec::new(),
+            short_lived: Vec::new(),
             next: 0,
             every: *rng.choose(&[60_000, 300_000]),
             patient,
@@ -68,25 +68,25 @@ impl RunClients {
     }
 
     /// Starts all clients. Returns their machines, permanent clients first.
-    pub(super) fn all_come(&mut self, world: &mut World) -> Vec<usize> {
+    pub(super) fn start_all(&mut self, world: &mut World) -> Vec<usize> {
         let steps = self.rng.below(50..500);
         let stay: Vec<_> = (0..self.rng.below(2..5))
-            .map(|_| self.one_comes(world, steps))
+            .map(|_| self.start_one(world, steps))
             .collect();
-        let guests = match self.rng.percent(10) {
+        let short_lived = match self.rng.percent(10) {
             true => self.rng.below(6..12),
             false => self.rng.below(1..4),
         };
-        self.guests = (0..guests)
+        self.short_lived = (0..short_lived)
             .map(|_| {
                 let steps = self.rng.below(2..20);
-                self.one_comes(world, steps)
+                self.start_one(world, steps)
             })
             .collect();
-        stay.iter().chain(&self.guests).copied().collect()
+        stay.iter().chain(&self.short_lived).copied().collect()
     }
 
-    fn one_comes(&mut self, world: &mut World, steps: u64) -> usize {
+    fn start_one(&mut self, world: &mut World, steps: u64) -> usize {
         let (config, workload) = self.one(world, steps);
         world.add_client(config, workload)
     }
@@ -146,9 +146,9 @@ impl RunClients {
         ClientStep::Doomed((table, key), action)
     }
 
-    /// Replaces some guests with new ones. Returns the time until the next call.
-    pub(super) fn come_and_go(&mut self, world: &mut World) -> Duration {
-        for machine in self.guests.clone() {
+    /// Replaces some short-lived clients with new ones. Returns the time until the next call.
+    pub(super) fn replace_short_lived(&mut self, world: &mut World) -> Duration {
+        for machine in self.short_lived.clone() {
             let done = world.client(machine).is_none_or(|books| books.is_idle());
             if done || self.rng.percent(LEAVE_EARLY) {
                 let steps = self.rng.below(2..20);

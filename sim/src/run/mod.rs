@@ -19,7 +19,7 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
-use crate::crash_points::{CrashPoint, Decisions, Most};
+use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
 use crate::faults::{self, Dying, Fault, Faults, Upgrade};
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
@@ -76,7 +76,7 @@ pub struct RunReport {
     /// Kills by crash point and role.
     pub struck: BTreeMap<(CrashPoint, Dying), u32>,
     /// The peak size of recoveries.
-    pub most: Most,
+    pub most: RecoveryPeaks,
     /// More was lost than the promise covers.
     pub beyond: bool,
     /// How often each crash point was reached.
@@ -187,15 +187,15 @@ impl Run {
                 let next = now + self.world.rng.micros(5_000..150_000);
                 self.world.schedule(next, DriverStep::Check);
             }
-            DriverStep::Guests if !self.quiet => {
+            DriverStep::ReplaceClients if !self.quiet => {
                 self.people
                     .fill(&mut self.world, &self.clients, &self.admins);
-                let next = now + self.people.come_and_go(&mut self.world);
-                self.world.schedule(next, DriverStep::Guests);
+                let next = now + self.people.replace_short_lived(&mut self.world);
+                self.world.schedule(next, DriverStep::ReplaceClients);
             }
-            DriverStep::Meeting if !self.quiet => {
+            DriverStep::RareFault if !self.quiet => {
                 self.faults.meet(&mut self.world);
-                self.await_meeting(now);
+                self.await_rare_fault(now);
             }
             // Try again later if the promise does not cover a liar now.
             DriverStep::Liar
@@ -223,9 +223,9 @@ impl Run {
         false
     }
 
-    fn await_meeting(&mut self, now: Micros) {
-        if let Some(gap) = self.faults.meetings.next_gap() {
-            self.world.schedule(now + gap, DriverStep::Meeting);
+    fn await_rare_fault(&mut self, now: Micros) {
+        if let Some(gap) = self.faults.rare.next_gap() {
+            self.world.schedule(now + gap, DriverStep::RareFault);
         }
     }
 

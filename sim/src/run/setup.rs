@@ -13,7 +13,7 @@ use ramkeep_wire::{Micros, ProtocolVersion};
 use super::clients::RunClients;
 use super::{Options, Run, RunReport};
 use crate::crash_points::{CrashPoint, Decisions};
-use crate::faults::{Faults, Meetings, Upgrade};
+use crate::faults::{Faults, RareFaults, Upgrade};
 use crate::network::Delays;
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
@@ -76,7 +76,7 @@ impl Run {
         // Where only coordinators may be harmed, no server is replaced.
         let frames = add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only);
         let mut people = RunClients::new(rng.fork(7), group_only, options.mixed);
-        let clients = people.all_come(&mut world);
+        let clients = people.start_all(&mut world);
         let admins = add_admins(&mut rng, &mut world);
         let deep = rng.percent(25);
         let beyond = !group_only && (rng.percent(10) || replicas == 0);
@@ -93,7 +93,7 @@ impl Run {
         } else if deep || faults.kills_masters() {
             faults.may_lack(replicas);
         }
-        faults.meetings = Meetings::new(rng.fork(8), group_only, beyond);
+        faults.rare = RareFaults::new(rng.fork(8), group_only, beyond);
         let mut run = Self {
             faults,
             upgrade: (options.mixed)
@@ -152,10 +152,11 @@ impl Run {
         self.world.schedule(start + calm, DriverStep::Upgrade);
         self.world.schedule(start + calm, DriverStep::Fault);
         self.world.schedule(start + calm, DriverStep::Check);
-        self.world.schedule(start + calm, DriverStep::Guests);
+        self.world
+            .schedule(start + calm, DriverStep::ReplaceClients);
         self.world
             .schedule(start + calm + active, DriverStep::Quiet);
-        self.await_meeting(start + calm);
+        self.await_rare_fault(start + calm);
         // A separate stream, so that forcing a liar does not shift other draws.
         let mut chance = Rng::new(options.seed).fork(84);
         let lies = options.liar || chance.percent(20);

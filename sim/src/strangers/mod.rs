@@ -5,11 +5,11 @@
 //! 1. They speak `ramkeep_rpc::hello` with identities of their own, and send valid envelopes only.
 //! 2. [`StrangerNode::wrongs`] records each case in which the cluster wrongly trusts a stranger.
 
-mod manner;
+mod behaviour;
 mod stranger;
 #[cfg(test)]
 mod tests;
 mod visit;
 
-pub use manner::{Manner, StrangerConfig, VISITOR};
+pub use behaviour::{Behaviour, StrangerConfig, VISITOR};
 pub use stranger::StrangerNode;

@@ -6,18 +6,18 @@ use ramkeep_rpc::{Handshake, Proved};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::{Micros, Party};
 
-use super::manner::{Manner, StrangerConfig, VISITOR};
+use super::behaviour::{Behaviour, StrangerConfig, VISITOR};
 use super::visit::{Heard, Visit};
 use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
 
 /// The state of a connection that a stranger has accepted.
 #[derive(Debug)]
-enum Guest {
+enum InboundState {
     /// The stranger does not answer.
     Ignored,
     /// The handshake is running. Holds the party that the hello addressed.
-    Shaking(Box<Handshake>, Party),
+    Handshaking(Box<Handshake>, Party),
     /// The handshake is done. Holds the party that the hello addressed (`NONE`: any).
     In(Party),
 }
@@ -29,7 +29,7 @@ pub struct StrangerNode {
     visit: Option<Visit>,
     next_visit: Micros,
     /// The accepted connections.
-    guests: BTreeMap<ConnectionId, Guest>,
+    inbound: BTreeMap<ConnectionId, InboundState>,
     /// Violations by processes of the cluster.
     pub wrongs: Vec<String>,
     /// The number of finished visits, and how many of them the peer refused or closed.
@@ -46,7 +46,7 @@ impl StrangerNode {
             config,
             visit: None,
             next_visit: Micros(0),
-            guests: BTreeMap::new(),
+            inbound: BTreeMap::new(),
             wrongs: Vec::new(),
             ended: (0, 0),
             requests: 0,
@@ -97,7 +97,7 @@ impl StrangerNode {
             (Some(visit), _) => self.visiting(context, visit, event),
             (None, NetEvent::Deliver { bytes, .. }) => self.told(context, connection, bytes),
             (None, _) => {
-                self.guests.remove(&connection);
+                self.inbound.remove(&connection);
             }
         }
     }
@@ -125,28 +125,30 @@ impl StrangerNode {
     }
 
     fn complain(&mut self, what: std::fmt::Arguments<'_>) {
-        let StrangerConfig { number, manner, .. } = &self.config;
+        let StrangerConfig {
+            number, behaviour, ..
+        } = &self.config;
         self.wrongs
-            .push(format!("stranger {number}, {manner:?}, {what}"));
+            .push(format!("stranger {number}, {behaviour:?}, {what}"));
     }
 
     /// Accepts a connection that was meant for another process.
     fn receive(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
-        if self.config.manner == Manner::Silent {
-            self.guests.insert(connection, Guest::Ignored);
+        if self.config.behaviour == Behaviour::Silent {
+            self.inbound.insert(connection, InboundState::Ignored);
             return;
         }
         let nonce = context.rng.bytes();
         let handshake = Handshake::accept(&self.config.identity, Proved::Trusted, nonce);
-        let guest = Guest::Shaking(Box::new(handshake), Party::NONE);
-        self.guests.insert(connection, guest);
+        let state = InboundState::Handshaking(Box::new(handshake), Party::NONE);
+        self.inbound.insert(connection, state);
     }
 
     /// Handles an envelope on an accepted connection.
     fn told(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         let header = delivered(bytes).header;
-        match self.guests.get_mut(&connection) {
-            Some(Guest::Shaking(handshake, to)) => {
+        match self.inbound.get_mut(&connection) {
+            Some(InboundState::Handshaking(handshake, to)) => {
                 if header.kind == Kind::Hello {
                     *to = header.to;
                 }
@@ -156,20 +158,20 @@ impl StrangerNode {
                 match outcome {
                     Ok(None) => {}
                     Ok(Some(opened)) if opened.peer != Party::client(VISITOR) => {
-                        self.guests.insert(connection, Guest::In(to));
+                        self.inbound.insert(connection, InboundState::In(to));
                     }
                     // Strangers do not check each other.
                     Ok(Some(_)) | Err(_) => {
-                        self.guests.remove(&connection);
+                        self.inbound.remove(&connection);
                         context.close(connection);
                     }
                 }
             }
-            Some(Guest::In(to)) => {
+            Some(InboundState::In(to)) => {
                 let to = *to;
                 self.asked(context, connection, to, header);
             }
-            Some(Guest::Ignored) | None => {}
+            Some(InboundState::Ignored) | None => {}
         }
     }
 
@@ -189,7 +191,7 @@ impl StrangerNode {
                 "who is {me:?}: {from:?} sent it a {kind:?} for {to:?}"
             ));
         }
-        if self.config.manner == Manner::WrongKinds {
+        if self.config.behaviour == Behaviour::WrongKinds {
             context.send_payload(connection, asked.reply(Kind::Probe), &[]);
         }
     }

@@ -7,9 +7,9 @@ use ramkeep_rpc::outbound::OutboundEnd;
 use ramkeep_wire::hello::{Refusal, SharedKey};
 use ramkeep_wire::{ClientId, Party, PeerId};
 
-use super::{Manner, StrangerConfig, StrangerNode};
-use crate::connections::Happening;
-use crate::connections::toys::{OTHER, OURS, Toys, ours, server};
+use super::{Behaviour, StrangerConfig, StrangerNode};
+use crate::connections::ConnectionEvent;
+use crate::connections::rig::{OTHER, OURS, Rig, ours, server};
 use crate::context::delivered;
 use crate::network::ProcessId;
 
@@ -22,24 +22,24 @@ fn client() -> Identity {
         .with_party(Party::client(ClientId(9)))
 }
 
-fn config(identity: Identity, manner: Manner) -> StrangerConfig {
+fn config(identity: Identity, behaviour: Behaviour) -> StrangerConfig {
     StrangerConfig {
         number: STRANGER.0,
         identity,
-        manner,
+        behaviour,
         visits: vec![VICTIM.0.to_string()],
         rest: Duration::from_millis(20),
     }
 }
 
 /// Lets a stranger visit for some time. Returns the stranger and the events of the visited process.
-fn visited(victim: Identity, stranger: StrangerConfig) -> (StrangerNode, Vec<Happening>) {
-    let mut toys = Toys::new(7);
-    toys.add(VICTIM.0, victim);
-    toys.add_stranger(stranger);
-    toys.pass(Duration::from_secs(20));
-    let heard = toys.heard(VICTIM);
-    let node = toys.strangers.remove(&STRANGER).unwrap();
+fn visited(victim: Identity, stranger: StrangerConfig) -> (StrangerNode, Vec<ConnectionEvent>) {
+    let mut rig = Rig::new(7);
+    rig.add(VICTIM.0, victim);
+    rig.add_stranger(stranger);
+    rig.pass(Duration::from_secs(20));
+    let heard = rig.heard(VICTIM);
+    let node = rig.strangers.remove(&STRANGER).unwrap();
     (node, heard)
 }
 
@@ -49,38 +49,48 @@ fn strangers_are_sent_away_before_a_process_hears_of_them() {
         .with_cluster(OTHER)
         .with_party(server(5));
     let strangers = [
-        (other, Manner::Hello),
-        (client(), Manner::ForAnother(server(4))),
-        (client(), Manner::NoHello),
-        (client(), Manner::Silent),
+        (other, Behaviour::Hello),
+        (client(), Behaviour::ForAnother(server(4))),
+        (client(), Behaviour::NoHello),
+        (client(), Behaviour::Silent),
     ];
-    for (identity, manner) in strangers {
-        let (node, heard) = visited(ours(1), config(identity, manner));
+    for (identity, behaviour) in strangers {
+        let (node, heard) = visited(ours(1), config(identity, behaviour));
         assert_eq!(node.wrongs, [] as [String; 0]);
-        let few = if manner == Manner::Silent { 5 } else { 100 };
-        assert!(node.ended.0 > few, "{manner:?} {:?}", node.ended);
-        assert_eq!(node.ended.0, node.ended.1, "{manner:?}");
-        assert_eq!(heard, [], "{manner:?}");
+        let few = if behaviour == Behaviour::Silent {
+            5
+        } else {
+            100
+        };
+        assert!(node.ended.0 > few, "{behaviour:?} {:?}", node.ended);
+        assert_eq!(node.ended.0, node.ended.1, "{behaviour:?}");
+        assert_eq!(heard, [], "{behaviour:?}");
     }
 }
 
 #[test]
-fn who_is_let_in_and_misbehaves_is_put_out_without_a_request() {
+fn an_accepted_stranger_that_misbehaves_is_disconnected_without_a_request() {
     let strangers = [
-        Manner::AsAnother(server(5)),
-        Manner::ToAnother(server(4)),
-        Manner::WrongKinds,
+        Behaviour::AsAnother(server(5)),
+        Behaviour::ToAnother(server(4)),
+        Behaviour::WrongKinds,
     ];
-    for manner in strangers {
-        let (node, heard) = visited(ours(1), config(client(), manner));
+    for behaviour in strangers {
+        let (node, heard) = visited(ours(1), config(client(), behaviour));
         assert_eq!(node.wrongs, [] as [String; 0]);
         assert!(node.ended.0 > 100 && node.ended.0 == node.ended.1);
-        let requests = heard.iter().any(|h| matches!(h, Happening::Request { .. }));
+        let requests = heard
+            .iter()
+            .any(|h| matches!(h, ConnectionEvent::Request { .. }));
         assert!(!requests && heard.len() as u64 / 2 >= node.ended.0);
     }
     // What a process serves it is to judge itself.
-    let (_, heard) = visited(ours(1), config(client(), Manner::Garbage));
-    assert!(heard.iter().any(|h| matches!(h, Happening::Request { .. })));
+    let (_, heard) = visited(ours(1), config(client(), Behaviour::Garbage));
+    assert!(
+        heard
+            .iter()
+            .any(|h| matches!(h, ConnectionEvent::Request { .. }))
+    );
 }
 
 #[test]
@@ -90,7 +100,7 @@ fn another_key_shows_to_both_sides() {
             .with_cluster(OURS)
             .with_party(server(1))
     };
-    let (node, heard) = visited(keyed(1), config(keyed(2), Manner::Hello));
+    let (node, heard) = visited(keyed(1), config(keyed(2), Behaviour::Hello));
     assert_eq!(node.wrongs, [] as [String; 0]);
     assert!(node.ended.1 > 100);
     assert_eq!(heard, []);
@@ -100,11 +110,11 @@ fn another_key_shows_to_both_sides() {
 fn of_those_who_know_no_cluster_yet_only_coordinators_let_others_in() {
     let other = || Identity::new(None).with_cluster(OTHER);
     let coordinator = Identity::new(None).with_party(Party::coordinator(PeerId(1)));
-    let (node, heard) = visited(coordinator, config(other(), Manner::Hello));
+    let (node, heard) = visited(coordinator, config(other(), Behaviour::Hello));
     assert_eq!(node.wrongs, [] as [String; 0]);
     assert_eq!(node.ended.1, 0);
     assert!(!heard.is_empty());
-    let (node, heard) = visited(Identity::new(None), config(other(), Manner::Hello));
+    let (node, heard) = visited(Identity::new(None), config(other(), Behaviour::Hello));
     assert_eq!(node.wrongs, [] as [String; 0]);
     assert!(node.ended.0 > 100 && node.ended.0 == node.ended.1);
     assert_eq!(heard, []);
@@ -121,56 +131,56 @@ fn a_stranger_at_an_address_is_not_taken_for_the_one_looked_for() {
         (other, OutboundEnd::Refused(Refusal::Cluster(OTHER))),
     ];
     for (identity, expected) in ends {
-        let mut toys = Toys::new(3);
-        toys.add(VICTIM.0, ours(1));
-        let mut config = config(identity, Manner::WrongKinds);
+        let mut rig = Rig::new(3);
+        rig.add(VICTIM.0, ours(1));
+        let mut config = config(identity, Behaviour::WrongKinds);
         config.visits.clear();
-        toys.add_stranger(config);
-        assert_eq!(toys.end(VICTIM, &[STRANGER.0], server(4)), expected);
-        assert_eq!(toys.strangers[&STRANGER].requests, 0);
+        rig.add_stranger(config);
+        assert_eq!(rig.end(VICTIM, &[STRANGER.0], server(4)), expected);
+        assert_eq!(rig.strangers[&STRANGER].requests, 0);
     }
 }
 
 #[test]
 fn answers_of_wrong_kinds_reach_who_asked_for_whoever_is_there() {
-    use crate::connections::toys::enveloped;
+    use crate::connections::rig::enveloped;
     use ramkeep_wire::envelope::Kind;
-    let mut toys = Toys::new(3);
-    toys.add(VICTIM.0, ours(1));
-    let mut config = config(ours(3), Manner::WrongKinds);
+    let mut rig = Rig::new(3);
+    rig.add(VICTIM.0, ours(1));
+    let mut config = config(ours(3), Behaviour::WrongKinds);
     config.visits.clear();
-    toys.add_stranger(config);
-    let outbound = toys.connect(VICTIM, &[STRANGER.0], Party::NONE);
-    let up = toys.heard(VICTIM);
-    assert!(matches!(up[..], [Happening::Up { peer, .. }] if peer == server(3)));
-    toys.send(
+    rig.add_stranger(config);
+    let outbound = rig.connect(VICTIM, &[STRANGER.0], Party::NONE);
+    let up = rig.heard(VICTIM);
+    assert!(matches!(up[..], [ConnectionEvent::Up { peer, .. }] if peer == server(3)));
+    rig.send(
         VICTIM,
         outbound,
         &enveloped(Kind::Order, server(3), server(1)),
     );
-    let [Happening::Received { bytes, .. }] = &toys.heard(VICTIM)[..] else {
+    let [ConnectionEvent::Received { bytes, .. }] = &rig.heard(VICTIM)[..] else {
         panic!("it answers")
     };
     assert_eq!(delivered(bytes).header.kind, Kind::Probe);
-    assert_eq!(toys.strangers[&STRANGER].requests, 1);
+    assert_eq!(rig.strangers[&STRANGER].requests, 1);
 }
 
 #[test]
 fn strangers_find_planted_faults() {
     let other = Identity::new(None).with_cluster(OTHER);
-    for (mutant, identity, manner) in [
+    for (mutant, identity, behaviour) in [
         (
             ramkeep_rpc::mutants::HELLO_ANY_CLUSTER,
             other,
-            Manner::Hello,
+            Behaviour::Hello,
         ),
         (
             ramkeep_backup::mutants::IGNORE_SERVER_ID,
             client(),
-            Manner::ForAnother(server(4)),
+            Behaviour::ForAnother(server(4)),
         ),
     ] {
-        let (node, _) = planted::with(mutant, || visited(ours(1), config(identity, manner)));
+        let (node, _) = planted::with(mutant, || visited(ours(1), config(identity, behaviour)));
         assert!(!node.wrongs.is_empty(), "{mutant:?}");
     }
 }

@@ -7,7 +7,7 @@ use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party};
 
-use super::manner::{Manner, StrangerConfig};
+use super::behaviour::{Behaviour, StrangerConfig};
 use crate::context::{Context, delivered};
 use crate::network::ConnectionId;
 
@@ -56,7 +56,7 @@ pub(super) enum Heard {
 #[derive(Debug)]
 enum VisitPhase {
     Connecting,
-    Shaking(Box<Handshake>),
+    Handshaking(Box<Handshake>),
     /// The stranger has misbehaved and waits for the reaction.
     Said,
 }
@@ -82,13 +82,13 @@ impl Visit {
 
     /// The connection is there.
     pub(super) fn enter(&mut self, context: &mut Context<'_>, config: &StrangerConfig) -> Heard {
-        let to = match config.manner {
-            Manner::ForAnother(to) => to,
-            Manner::NoHello => {
+        let to = match config.behaviour {
+            Behaviour::ForAnother(to) => to,
+            Behaviour::NoHello => {
                 self.ask(context, (Party::NONE, Party::NONE), &HARMLESS, &[]);
                 return Heard::Nothing;
             }
-            Manner::Silent => {
+            Behaviour::Silent => {
                 self.stage = VisitPhase::Said;
                 return Heard::Nothing;
             }
@@ -97,7 +97,7 @@ impl Visit {
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
         let proved = Proved::Trusted;
         let handshake = Handshake::connect(&config.identity, proved, to, nonce, &mut out);
-        self.stage = VisitPhase::Shaking(Box::new(handshake));
+        self.stage = VisitPhase::Handshaking(Box::new(handshake));
         context.send(self.connection, &out);
         Heard::Nothing
     }
@@ -111,7 +111,7 @@ impl Visit {
     ) -> Heard {
         match &mut self.stage {
             VisitPhase::Connecting => Heard::Wrong("spoken to before it said anything".to_owned()),
-            VisitPhase::Shaking(handshake) => {
+            VisitPhase::Handshaking(handshake) => {
                 let mut out = Vec::new();
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(self.connection, &out);
@@ -135,18 +135,18 @@ impl Visit {
         local: Party,
         peer: Party,
     ) -> Heard {
-        match config.manner {
+        match config.behaviour {
             // A process that does not know its cluster or id yet cannot recognize a stranger.
-            Manner::Hello => return Heard::LetIn,
-            Manner::ForAnother(to) if peer == to => return Heard::LetIn,
-            Manner::ForAnother(_) => {
+            Behaviour::Hello => return Heard::LetIn,
+            Behaviour::ForAnother(to) if peer == to => return Heard::LetIn,
+            Behaviour::ForAnother(_) => {
                 return Heard::Wrong(format!("let in by {peer:?}, which was not addressed"));
             }
-            Manner::AsAnother(other) => self.ask(context, (peer, other), &HARMLESS, &[]),
-            Manner::ToAnother(other) => self.ask(context, (other, local), &HARMLESS, &[]),
-            Manner::WrongKinds => self.ask(context, (peer, local), &WRONG_KINDS, &[]),
-            Manner::Garbage => self.ask(context, (peer, local), &REQUESTS, &GARBAGE),
-            Manner::NoHello | Manner::Silent => unreachable!("it says no hello"),
+            Behaviour::AsAnother(other) => self.ask(context, (peer, other), &HARMLESS, &[]),
+            Behaviour::ToAnother(other) => self.ask(context, (other, local), &HARMLESS, &[]),
+            Behaviour::WrongKinds => self.ask(context, (peer, local), &WRONG_KINDS, &[]),
+            Behaviour::Garbage => self.ask(context, (peer, local), &REQUESTS, &GARBAGE),
+            Behaviour::NoHello | Behaviour::Silent => unreachable!("it says no hello"),
         }
         Heard::Nothing
     }

@@ -103,7 +103,7 @@ pub struct Workload {
     newer: Rng,
     client: u32,
     mix: Mix,
-    made: usize,
+    generated: usize,
     written: u64,
     own: u64,
     /// Steps given to it beside the mix.
@@ -120,7 +120,7 @@ impl Workload {
             rng,
             client,
             mix,
-            made: 0,
+            generated: 0,
             written: 0,
             own: 0,
             extra: Vec::new(),
@@ -134,13 +134,13 @@ impl Workload {
 
     /// No more steps of the mix are made.
     pub fn stop(&mut self) {
-        self.mix.steps = self.made;
+        self.mix.steps = self.generated;
     }
 
     /// Whether there is nothing more to do.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.extra.is_empty() && self.made >= self.mix.steps
+        self.extra.is_empty() && self.generated >= self.mix.steps
     }
 
     /// Whether the next operation is sent in a form of version 13, such as an increment with a time
@@ -190,7 +190,7 @@ impl Workload {
         if self.is_over() {
             return None;
         }
-        self.made += 1;
+        self.generated += 1;
         if self.rng.per_mille(self.mix.scans_per_mille) {
             return Some(ClientStep::Scan);
         }

@@ -69,7 +69,7 @@ mod tests {
     use crate::network::Delays;
     use crate::rng::Rng;
     use crate::run::settings;
-    use crate::strangers::Manner;
+    use crate::strangers::Behaviour;
     use crate::trace::Lines;
     use crate::world::{Death, WorldConfig};
 
@@ -93,7 +93,7 @@ mod tests {
             identity: Identity::new(None)
                 .with_cluster(ClusterId([cluster; 16]))
                 .with_party(Party::server(ServerId(number.into()))),
-            manner: Manner::ForAnother(Party::server(ServerId(2))),
+            behaviour: Behaviour::ForAnother(Party::server(ServerId(2))),
             visits: visits.iter().map(|text| (*text).to_owned()).collect(),
             rest: Duration::from_millis(5),
         }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn who_occupies_an_address_is_found_there_until_it_is_vacated() {
+    fn a_stranger_that_occupies_an_address_is_found_there_until_it_is_vacated() {
         let mut world = world();
         world.add_stranger(stranger(1, 1, &["stranger2"]));
         let rightful = world.add_stranger(stranger(2, 1, &[]));

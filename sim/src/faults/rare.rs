@@ -1,9 +1,9 @@
-//! Meetings: rare faults of the environment, such as half-open connections, full backlogs,
+//! Rare faults of the environment, such as half-open connections, full backlogs,
 //! strangers, reused addresses, and moved or rolled-back directories.
 //!
 //! # Invariants
-//! 1. Meetings draw from their own random stream, so they do not shift a seed's other draws.
-//! 2. A seed has only a few meetings.
+//! 1. Rare faults draw from their own random stream, so they do not shift a seed's other draws.
+//! 2. A seed has only a few rare faults.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::inspect::is_coordinator;
 use crate::rng::Rng;
 use crate::world::World;
 
-/// The percentage of seeds without meetings.
+/// The percentage of seeds without rare faults.
 const NONE: u64 = 25;
-/// The most meetings in one seed.
+/// The most rare faults in one seed.
 const MOST: u64 = 4;
 
 const ALL: [Fault; 7] = [
@@ -27,7 +27,7 @@ const ALL: [Fault; 7] = [
     Fault::RolledBack,
 ];
 
-/// The meetings that harm no server.
+/// The rare faults that harm no server.
 const OF_THE_GROUP: [Fault; 4] = [
     Fault::ReplaceCoordinator,
     Fault::HalfOpen,
@@ -35,9 +35,9 @@ const OF_THE_GROUP: [Fault; 4] = [
     Fault::Strangers,
 ];
 
-/// The meetings that remain in a run.
+/// The rare faults that remain in a run.
 #[derive(Debug)]
-pub(crate) struct Meetings {
+pub(crate) struct RareFaults {
     pub(super) rng: Rng,
     pub(super) enabled: Vec<Fault>,
     pub(super) left: u64,
@@ -45,8 +45,8 @@ pub(crate) struct Meetings {
     group_only: bool,
 }
 
-impl Meetings {
-    /// No meetings.
+impl RareFaults {
+    /// No rare faults.
     pub(super) fn none() -> Self {
         Self {
             rng: Rng::new(0),
@@ -56,7 +56,7 @@ impl Meetings {
         }
     }
 
-    /// Draws the number of meetings of a run, which may be zero.
+    /// Draws the number of rare faults of a run, which may be zero.
     pub(crate) fn new(mut rng: Rng, group_only: bool, beyond: bool) -> Self {
         let all: &[Fault] = if group_only { &OF_THE_GROUP } else { &ALL };
         // Beyond the promise, a rollback may be impossible to detect.
@@ -73,12 +73,12 @@ impl Meetings {
         }
     }
 
-    /// The time until the next meeting, if any remain.
+    /// The time until the next rare fault, if any remain.
     pub(crate) fn next_gap(&mut self) -> Option<Duration> {
         (self.left > 0).then(|| self.rng.micros(20_000..1_200_000))
     }
 
-    /// Selects the machines that a meeting may harm.
+    /// Selects the machines that a rare fault may harm.
     pub(super) fn targets(&self) -> fn(&World, usize) -> bool {
         match self.group_only {
             true => is_coordinator,

@@ -10,7 +10,7 @@ use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
-use crate::connections::{Connections, Happening};
+use crate::connections::{ConnectionEvent, Connections};
 use crate::context::Context;
 use crate::events::Events;
 use crate::history::History;
@@ -40,16 +40,16 @@ pub(crate) fn enveloped(kind: Kind, to: Party, from: Party) -> Vec<u8> {
     bytes
 }
 
-pub(crate) struct Toy {
+pub(crate) struct RigProcess {
     pub(crate) connections: Connections,
     /// Events that the test has not taken yet.
-    pub(crate) heard: Vec<Happening>,
+    pub(crate) heard: Vec<ConnectionEvent>,
 }
 
-pub(crate) struct Toys {
+pub(crate) struct Rig {
     pub(crate) network: Network,
     pub(crate) events: Events<Event>,
-    pub(crate) toys: BTreeMap<ProcessId, Toy>,
+    pub(crate) processes: BTreeMap<ProcessId, RigProcess>,
     pub(crate) strangers: BTreeMap<ProcessId, StrangerNode>,
     /// Events for processes that have no connection layer.
     pub(crate) raw: Vec<NetEvent>,
@@ -60,20 +60,20 @@ pub(crate) struct Toys {
     others: Others,
 }
 
-/// The parts of a context that toys do not use.
+/// The parts of a context that test processes do not use.
 struct Others {
     history: History,
     group: GroupWatch,
     trace: Trace,
 }
 
-impl Toys {
+impl Rig {
     pub(crate) fn new(seed: u64) -> Self {
         let rng = Rng::new(seed);
         Self {
             network: Network::new(rng.fork(1), Delays::default()),
             events: Events::default(),
-            toys: BTreeMap::new(),
+            processes: BTreeMap::new(),
             strangers: BTreeMap::new(),
             raw: Vec::new(),
             rng,
@@ -90,11 +90,11 @@ impl Toys {
     /// A process that listens at its number, and serves orders.
     pub(crate) fn add(&mut self, number: u32, identity: Identity) -> ProcessId {
         let process = self.add_raw(number);
-        let toy = Toy {
+        let node = RigProcess {
             connections: Connections::new(identity, &[Kind::Order]),
             heard: Vec::new(),
         };
-        self.toys.insert(process, toy);
+        self.processes.insert(process, node);
         process
     }
 
@@ -121,9 +121,12 @@ impl Toys {
         process: ProcessId,
         act: impl FnOnce(&mut Connections, &mut Context<'_>) -> R,
     ) -> R {
-        let mut toy = self.toys.remove(&process).expect("it is a toy");
-        let result = act(&mut toy.connections, &mut self.context(process));
-        self.toys.insert(process, toy);
+        let mut node = self
+            .processes
+            .remove(&process)
+            .expect("it is a test process");
+        let result = act(&mut node.connections, &mut self.context(process));
+        self.processes.insert(process, node);
         result
     }
 
@@ -200,15 +203,15 @@ impl Toys {
     }
 
     fn set_timers(&mut self) {
-        let toys = self
-            .toys
+        let rig = self
+            .processes
             .iter()
-            .map(|(p, toy)| (p, toy.connections.next_timeout()));
+            .map(|(p, node)| (p, node.connections.next_timeout()));
         let strangers = self
             .strangers
             .iter()
             .map(|(p, node)| (p, node.next_timeout()));
-        for (process, due) in toys.chain(strangers) {
+        for (process, due) in rig.chain(strangers) {
             let due = due.map(|shown| self.bodies[process].0.when(shown));
             if let Some(due) = due.filter(|due| self.events.next_at().is_none_or(|at| *due < at)) {
                 let timer = Event::Timer {
@@ -222,7 +225,7 @@ impl Toys {
 
     fn give(&mut self, event: NetEvent) {
         let at = event.at();
-        if self.toys.contains_key(&at) {
+        if self.processes.contains_key(&at) {
             let news = self.with(at, |connections, context| {
                 connections.handle(context, &event)
             });
@@ -234,16 +237,19 @@ impl Toys {
         }
     }
 
-    fn hear(&mut self, process: ProcessId, news: Vec<Happening>) {
-        if let Some(toy) = self.toys.get_mut(&process) {
-            toy.heard.extend(news);
+    fn hear(&mut self, process: ProcessId, events: Vec<ConnectionEvent>) {
+        if let Some(node) = self.processes.get_mut(&process) {
+            node.heard.extend(events);
         }
     }
 
     /// What a process has heard since this was asked last.
-    pub(crate) fn heard(&mut self, process: ProcessId) -> Vec<Happening> {
-        let toy = self.toys.get_mut(&process).expect("it is a toy");
-        std::mem::take(&mut toy.heard)
+    pub(crate) fn heard(&mut self, process: ProcessId) -> Vec<ConnectionEvent> {
+        let node = self
+            .processes
+            .get_mut(&process)
+            .expect("it is a test process");
+        std::mem::take(&mut node.heard)
     }
 
     /// Has `from` make a connection to addresses, and lets time pass.
@@ -261,7 +267,7 @@ impl Toys {
         let outbound = self.connect(from, addresses, to);
         match &self.heard(from)[..] {
             [
-                Happening::Down {
+                ConnectionEvent::Down {
                     outbound: down,
                     end,
                 },
@@ -272,15 +278,15 @@ impl Toys {
 
     /// A connection that is up, and its other end.
     pub(crate) fn joined(&mut self, from: ProcessId, to: ProcessId) -> (OutboundId, ConnectionId) {
-        let party = self.toys[&to].connections.identity().party();
+        let party = self.processes[&to].connections.identity().party();
         let outbound = self.connect(from, &[to.0], party);
         let heard = self.heard(from);
         assert!(
-            matches!(&heard[..], [Happening::Up { outbound: up, .. }] if *up == outbound),
+            matches!(&heard[..], [ConnectionEvent::Up { outbound: up, .. }] if *up == outbound),
             "{heard:?}"
         );
         match &self.heard(to)[..] {
-            [Happening::Accepted { inbound, .. }] => (outbound, *inbound),
+            [ConnectionEvent::Accepted { inbound, .. }] => (outbound, *inbound),
             other => panic!("expected a connection, heard {other:?}"),
         }
     }

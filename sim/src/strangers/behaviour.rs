@@ -10,7 +10,7 @@ pub const VISITOR: ClientId = ClientId(1_000_000);
 
 /// How a stranger behaves where it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum Behaviour {
     /// Sends an honest hello and leaves if accepted. Used for strangers of another cluster.
     Hello,
     /// Addresses its hello to this party, for example a dead server.
@@ -37,7 +37,7 @@ pub struct StrangerConfig {
     /// Its party, cluster and key.
     pub identity: Identity,
     /// How it behaves.
-    pub manner: Manner,
+    pub behaviour: Behaviour,
     /// Addresses of the processes that it visits, one after the other, at random.
     pub visits: Vec<String>,
     /// The pause between two visits.

@@ -1,20 +1,20 @@
-//! The connections that a process makes.
+//! Outbound connections.
 
 use ramkeep_rpc::outbound::{Attempt, OutboundEnd, OutboundId, Reach};
 use ramkeep_rpc::{Batch, Closed, Expect, Handshake, Opened, Proved, hand_over};
 use ramkeep_wire::Party;
 
-use super::states::{Endpoint, HandshakeSide, Happening, Making};
+use super::states::{ConnectionEvent, Endpoint, HandshakeSide, OutboundState};
 use super::table::Connections;
 use crate::context::Context;
-use crate::network::{ConnectionId, Unmade};
+use crate::network::{ConnectFailure, ConnectionId};
 
 /// The [`OutboundId::room`] of the connections that [`Connections::connect`] makes.
 const PLAIN_ROOM: u8 = u8::MAX;
 
 impl Connections {
-    /// Connects to `to` (`NONE`: any peer) at one of these addresses. The connection belongs to no outbound
-    /// table.
+    /// Connects to `to` (`NONE`: any peer) at one of these addresses. No core's outbound
+    /// connections include this one.
     pub fn connect(
         &mut self,
         context: &mut Context<'_>,
@@ -38,7 +38,7 @@ impl Connections {
         to: Party,
     ) {
         assert!(
-            !self.made.contains_key(&outbound),
+            !self.outbound.contains_key(&outbound),
             "no connection is made twice"
         );
         self.try_next(context, outbound, Reach::new(addresses, to), to);
@@ -53,23 +53,25 @@ impl Connections {
 
     /// Closes a connection, or stops making it.
     pub fn close(&mut self, context: &mut Context<'_>, outbound: OutboundId) {
-        if let Some(Making { connection, .. }) = self.made.remove(&outbound) {
+        if let Some(OutboundState { connection, .. }) = self.outbound.remove(&outbound) {
             self.take_end(connection);
             context.close(connection);
         }
         // Drop a `Down` event that is still queued for this connection.
-        self.news.retain(
-            |news| !matches!(news, Happening::Down { outbound: down, .. } if *down == outbound),
+        self.pending.retain(
+            |event| !matches!(event, ConnectionEvent::Down { outbound: down, .. } if *down == outbound),
         );
     }
 
     /// The network connection under an outbound connection that is up.
     #[must_use]
     pub fn connection(&self, outbound: OutboundId) -> Option<ConnectionId> {
-        let connection = self.made.get(&outbound)?.connection;
+        let connection = self.outbound.get(&outbound)?.connection;
         match self.ends.get(&connection)? {
             Endpoint::Outbound { .. } => Some(connection),
-            Endpoint::Asked(_) | Endpoint::Shaking { .. } | Endpoint::Inbound { .. } => None,
+            Endpoint::Connecting(_) | Endpoint::Handshaking { .. } | Endpoint::Inbound { .. } => {
+                None
+            }
         }
     }
 
@@ -83,15 +85,15 @@ impl Connections {
         match reach.next_address() {
             Ok(address) => {
                 let connection = context.connect(&address);
-                self.ends.insert(connection, Endpoint::Asked(outbound));
-                let making = Making {
+                self.ends.insert(connection, Endpoint::Connecting(outbound));
+                let state = OutboundState {
                     reach,
                     to,
                     connection,
                 };
-                self.made.insert(outbound, making);
+                self.outbound.insert(outbound, state);
             }
-            Err(end) => self.news.push(Happening::Down { outbound, end }),
+            Err(end) => self.pending.push(ConnectionEvent::Down { outbound, end }),
         }
     }
 
@@ -101,7 +103,7 @@ impl Connections {
         outbound: OutboundId,
         attempt: Attempt,
     ) {
-        if let Some(Making { mut reach, to, .. }) = self.made.remove(&outbound) {
+        if let Some(OutboundState { mut reach, to, .. }) = self.outbound.remove(&outbound) {
             reach.failed(attempt);
             self.try_next(context, outbound, reach, to);
         }
@@ -111,12 +113,14 @@ impl Connections {
         &mut self,
         context: &mut Context<'_>,
         connection: ConnectionId,
-        why: Unmade,
+        why: ConnectFailure,
     ) {
-        if let Some(Endpoint::Asked(outbound)) = self.take_end(connection) {
+        if let Some(Endpoint::Connecting(outbound)) = self.take_end(connection) {
             let attempt = match why {
-                Unmade::PortRefuses => Attempt::NobodyListens("connection refused".to_owned()),
-                Unmade::NoAnswer => Attempt::Failed("no answer".to_owned()),
+                ConnectFailure::PortRefuses => {
+                    Attempt::NobodyListens("connection refused".to_owned())
+                }
+                ConnectFailure::NoAnswer => Attempt::Failed("no answer".to_owned()),
             };
             self.attempt_failed(context, outbound, attempt);
         }
@@ -124,12 +128,12 @@ impl Connections {
 
     /// The network has made a connection: this process says hello.
     pub(super) fn network_answered(&mut self, context: &mut Context<'_>, connection: ConnectionId) {
-        let Some(Endpoint::Asked(outbound)) = self.ends.get(&connection) else {
+        let Some(Endpoint::Connecting(outbound)) = self.ends.get(&connection) else {
             return;
         };
         let outbound = *outbound;
         let to = self
-            .made
+            .outbound
             .get(&outbound)
             .map_or(Party::NONE, |outbound| outbound.to);
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
@@ -152,7 +156,7 @@ impl Connections {
         let expect = Expect::made(opened.local, opened.peer);
         self.ends
             .insert(connection, Endpoint::Outbound { outbound, expect });
-        self.news.push(Happening::Up {
+        self.pending.push(ConnectionEvent::Up {
             outbound,
             local: opened.local,
             peer: opened.peer,
@@ -173,7 +177,8 @@ impl Connections {
         assert!(count <= 1, "the network carries one envelope");
         if count == 1 {
             let bytes = bytes.to_vec();
-            self.news.push(Happening::Received { outbound, bytes });
+            self.pending
+                .push(ConnectionEvent::Received { outbound, bytes });
         }
         if let Some(end) = end {
             if let Some(refusal) = end.refusal_to_send() {
@@ -189,8 +194,8 @@ impl Connections {
 
     /// Reports the end of a connection that was up.
     pub(super) fn is_down(&mut self, outbound: OutboundId, why: &Closed) {
-        self.made.remove(&outbound);
+        self.outbound.remove(&outbound);
         let end = OutboundEnd::Closed(why.to_string());
-        self.news.push(Happening::Down { outbound, end });
+        self.pending.push(ConnectionEvent::Down { outbound, end });
     }
 }
