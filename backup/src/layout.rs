@@ -141,7 +141,7 @@ impl Geometry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// Nothing was ever written there.
-    #[error("nothing is there")]
+    #[error("the slot is empty")]
     Empty,
     /// Not a frame file.
     #[error("not a Ramkeep frame file")]
@@ -152,11 +152,11 @@ pub enum LayoutError {
     /// The checksum matches, and the slot has something that only a newer version writes.
     #[error("{0}")]
     TooNew(&'static str),
-    /// A checksum does not fit.
-    #[error("checksum does not fit: bytes are torn or damaged")]
+    /// A checksum does not match.
+    #[error("checksum mismatch: the slot is torn or damaged")]
     Checksum,
     /// The checksum matches, but a field has a value that Ramkeep never writes.
-    #[error("impossible value: {0}")]
+    #[error("the slot has an impossible value: {0}")]
     Impossible(&'static str),
     /// Fewer bytes than the slot has.
     #[error(transparent)]

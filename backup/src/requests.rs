@@ -91,7 +91,7 @@ impl<S: FrameStore> Backup<S> {
             return if from.as_server() == Some(master) {
                 Ok(())
             } else {
-                Err(refused("the master is not fenced here"))
+                Err(refused("this backup has not fenced the master"))
             };
         }
         let left = self.masters.lease_left(now, master);

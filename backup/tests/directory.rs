@@ -273,9 +273,9 @@ fn two_processes_never_share_a_directory() {
 #[test]
 fn a_file_that_is_not_ours_is_refused_and_left_alone() {
     let foreign: [(&[u8], &str); 4] = [
-        (b"", "nothing is there"),
+        (b"", "the slot is empty"),
         (b"#!/bin/sh\n", "not a Ramkeep frame file"),
-        (&[0; 10_000], "nothing is there"),
+        (&[0; 10_000], "the slot is empty"),
         (b"RKFRAMES\0\0\0\0", "format 0"),
     ];
     for (bytes, reason) in foreign {

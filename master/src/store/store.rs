@@ -72,7 +72,7 @@ pub enum StoreError {
         least: u64,
     },
     /// The system refuses address space.
-    #[error("no address space for the master's memory: {0}")]
+    #[error("the master could not reserve address space for its memory: {0}")]
     Address(#[from] io::Error),
     /// See [`LogError`].
     #[error(transparent)]

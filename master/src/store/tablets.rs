@@ -65,7 +65,7 @@ pub enum NotTaken {
     #[error(transparent)]
     Overlaps(#[from] Overlap),
     /// This master has no finished replay of the tablet.
-    #[error("the replay of {:?} from {:?} on is not known here", .0.table, .0.first)]
+    #[error("this master has no finished replay of {:?} from {:?} on", .0.table, .0.first)]
     NotReplayed(TabletGrant),
     /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
     #[error("{0:?} cannot be taken until corrupt memory is repaired")]

@@ -141,6 +141,6 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
             OrderReply::Done
         }
         OrderCommand::TakeTablets(_) | OrderCommand::TakeRecovered(_) => OrderReply::NotReady,
-        OrderCommand::Recover(_) => OrderReply::CannotRecover("there is no master here".into()),
+        OrderCommand::Recover(_) => OrderReply::CannotRecover("this server has no master".into()),
     }
 }

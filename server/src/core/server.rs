@@ -239,7 +239,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Life::Ended(_) => return Err(Refusal::Stopping),
             Life::Enlisted(enlisted) => enlisted.plane.clone(),
         };
-        let none = || Refusal::Malformed("a data request, and there is no master here".into());
+        let none =
+            || Refusal::Malformed("this server has no master, so it takes no data requests".into());
         Ok(DataConnection::new(
             plane.ok_or_else(none)?,
             peer,

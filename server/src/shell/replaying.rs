@@ -39,7 +39,9 @@ impl ServerShell {
             }
         };
         if let Err(error) = self.background.spawn("replay", work) {
-            let failed = ReplayerOutcome::Failed(format!("no thread to replay on: {error}"));
+            let failed = ReplayerOutcome::Failed(format!(
+                "the thread for the replay could not be started: {error}"
+            ));
             plane.master().recoveries().handle_outcome(id, failed);
         }
     }

@@ -50,7 +50,7 @@ pub enum BeginError {
     #[error("this machine has no boot id: {0}")]
     Boot(io::Error),
     /// The system has no random bytes.
-    #[error("no random bytes: {0}")]
+    #[error("the operating system gave no random bytes: {0}")]
     Random(getrandom::Error),
 }
 

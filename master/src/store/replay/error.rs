@@ -9,7 +9,7 @@ use crate::store::answer::RefusedOp;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// Memory ran out during the replay.
-    #[error("there is no memory left for it")]
+    #[error("the master has no memory left for the replay")]
     OutOfMemory,
     /// Admission found too little memory. Nothing was appended.
     #[error("the replay needs {needs} bytes of memory, but only {room} are free")]
@@ -23,7 +23,7 @@ pub enum ReplayError {
     #[error("an object does not fit in a segment")]
     TooLarge,
     /// A range is served here.
-    #[error("{:?} to {:?} of {:?} overlaps a tablet that is served here", .0.first, .0.last, .0.table)]
+    #[error("{:?} to {:?} of {:?} overlaps a tablet that this master serves", .0.first, .0.last, .0.table)]
     Served(TabletGrant),
     /// Another replay has one of the ranges, and must end first.
     #[error("another replay has some of these tablets")]
@@ -32,12 +32,10 @@ pub enum ReplayError {
     #[error("the tablets to recover overlap or are empty")]
     Ranges,
     /// Corrupt memory may hold older objects of the ranges.
-    #[error(
-        "memory is damaged that may hold older objects of these tablets, and is not mended yet"
-    )]
+    #[error("corrupt memory may hold older objects of these tablets, and is not repaired yet")]
     Rotten,
     /// Its try was ended, or its tables were dropped.
-    #[error("it was given up")]
+    #[error("the replay was cancelled: its try has ended or its tables were dropped")]
     Ended,
 }
 
