@@ -4,15 +4,16 @@
 mod admission;
 #[path = "../store/durable.rs"]
 mod durable;
+mod losses;
 mod teams;
 mod too_new;
+mod tries;
 mod world;
 
-use ramkeep_master::recovery::{MAX_RECOVERIES, gather};
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
-use ramkeep_wire::order::{LogEnd, OrderReply, RecoveredTablet, RecoveryOrder, TabletGrant};
-use ramkeep_wire::{ClientId, EndedClients, HeldTry, KeyHash, Micros, SegmentId, ServerId};
+use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
+use ramkeep_wire::{ClientId, EndedClients, KeyHash, Micros, SegmentId, ServerId};
 
 use durable::make_durable;
 use world::{Backup, Copy, World, crashed, forged, whole};
@@ -249,55 +250,6 @@ fn however_often_it_fails_memory_is_left_for_what_is_served() {
     assert!(free >= least, "{free} {least} {stats:?}");
 }
 
-/// The order for the same try, with more ended client leases.
-fn knowing_more(order: &RecoveryOrder) -> RecoveryOrder {
-    let next = ClientId(order.ended.below.0 + 1);
-    let ended = EndedClients::among(std::iter::empty(), next);
-    RecoveryOrder {
-        ended,
-        ..order.clone()
-    }
-}
-
-#[test]
-fn a_try_goes_on_whatever_is_learned_meanwhile() {
-    let (copies, mut order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies)), (3, Backup::with(&copies))]);
-    world.is_durable_late = true;
-    let mut replayed = 0;
-    for _ in 0..copies.len() {
-        order = knowing_more(&order);
-        let reply = world.order(&order);
-        let OrderReply::Recovering { segments, .. } = reply else {
-            panic!("{reply:?}");
-        };
-        assert!(segments >= replayed, "{segments} after {replayed}");
-        replayed = segments;
-        world.settle_a_little();
-    }
-    world.settle();
-    make_durable(&world.store);
-    assert_eq!(world.begun(), 1, "replays begun");
-    // Nor is what is finished taken away before it is taken over.
-    let reply = world.order(&order);
-    let OrderReply::Recovered(positions) = &reply else {
-        panic!("{reply:?}");
-    };
-    order = knowing_more(&order);
-    assert_eq!(world.order(&order), reply);
-    world.settle();
-    let recovered = RecoveredTablet {
-        range: whole(),
-        takeover: positions[0],
-    };
-    let taken = world.store.take_recovered(&[recovered]);
-    assert_eq!(taken.as_ref(), Ok(positions));
-    order = knowing_more(&order);
-    assert_eq!(world.order(&order), reply, "a late repetition");
-    assert_eq!(world.begun(), 1, "replays begun");
-    assert_eq!(world.store.stats().objects, world::OBJECTS);
-}
-
 #[test]
 fn tablets_are_recovered_only_once_it_is_known_which_clients_have_ended() {
     let (copies, mut order) = crashed();
@@ -492,220 +444,13 @@ fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
     world.succeed(&order);
 }
 
-#[test]
-fn a_higher_attempt_ends_a_lower_one_and_a_lower_one_is_refused() {
-    let (copies, mut order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies[1..]))]);
-    world.order(&order);
-    let lower = order.clone();
-    order.attempt = 2;
-    assert!(matches!(world.order(&order), OrderReply::Recovering { .. }));
-    let refused = world.order(&lower);
-    assert!(
-        matches!(refused, OrderReply::CannotRecover(_)),
-        "{refused:?}"
-    );
-    world.backups.insert(ServerId(3), Backup::with(&copies));
-    order.attempt = 3;
-    world.succeed(&order);
-    assert!(world.recoveries.is_idle() || matches!(world.order(&order), OrderReply::Recovered(_)));
-}
-
-/// A world in which all is replayed and durable, and nothing is taken; and the try.
-fn replayed() -> (World, RecoveryOrder, HeldTry) {
-    let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies))]);
-    let reply = world.recover(&order);
-    assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    let held = world.recoveries.held();
-    assert_eq!(held.len(), 1);
-    (world, order, held[0])
-}
-
-#[test]
-fn what_was_replayed_and_is_wanted_by_nobody_is_swept_once_that_is_known() {
-    let (mut world, order, held) = replayed();
-    assert!(held.takeover.is_some() && held.id == order.id());
-    // That its log is recovered does not say that its tablets were taken here.
-    let mut list = world.list();
-    list.version.0 += 1;
-    list.servers[0].recovered = true;
-    world.recoveries.take_list(&world.store, &list);
-    assert_eq!(world.recoveries.held(), [held]);
-    world.recoveries.end_over(&world.store, &[held]);
-    assert_eq!(world.recoveries.held(), []);
-    while world.store.sweep(64) {}
-    let stats = world.store.stats();
-    assert_eq!((stats.objects, stats.live), (0, 0));
-    let recovered = RecoveredTablet {
-        range: whole(),
-        takeover: held.takeover.unwrap(),
-    };
-    let taken = world.store.take_recovered(&[recovered]);
-    taken.expect_err("it is not here any more");
-}
-
-#[test]
-fn a_try_ends_by_nothing_that_was_said_before_it_was_finished() {
-    let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies))]);
-    world.order(&order);
-    let before = world.recoveries.held();
-    assert_eq!(before.len(), 1);
-    let OrderReply::Recovered(positions) = world.recover(&order) else {
-        panic!("it was not recovered");
-    };
-    // The report was sent before; it was given out meanwhile.
-    world.recoveries.end_over(&world.store, &before);
-    assert_eq!(world.store.take_tablets(&[whole()]), Ok(positions));
-    assert_eq!(world.store.stats().objects, world::OBJECTS);
-    // No verdict removes tablets that were taken.
-    let after = world.recoveries.held();
-    world.recoveries.end_over(&world.store, &after);
-    while world.store.sweep(64) {}
-    assert_eq!(world.store.stats().objects, world::OBJECTS);
-}
-
-#[test]
-fn an_order_waits_for_the_replay_of_another_log_until_the_coordinators_end_that() {
-    let (mut world, order, held) = replayed();
-    let other = RecoveryOrder {
-        master: ServerId(77),
-        ..order.clone()
-    };
-    assert_eq!(world.order(&other), OrderReply::NotReady);
-    world.settle();
-    while world.store.sweep(64) {}
-    assert_eq!(world.store.stats().objects, world::OBJECTS);
-    world.recoveries.end_over(&world.store, &[held]);
-    assert!(matches!(world.order(&other), OrderReply::Recovering { .. }));
-    // A try that is under way is as safe as a finished one.
-    assert_eq!(world.order(&order), OrderReply::NotReady);
-}
-
-#[test]
-fn a_try_under_way_that_is_over_appends_nothing_more() {
-    let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies))]);
-    world.order(&order);
-    world.settle_a_little();
-    let held = world.recoveries.held();
-    world.recoveries.end_over(&world.store, &held);
-    assert!(world.recoveries.is_idle());
-    let left = world.appended();
-    world.settle();
-    while world.store.sweep(64) {}
-    assert_eq!(world.appended(), left);
-    assert_eq!(world.store.stats().objects, 0);
-}
-
-#[test]
-fn what_is_under_way_is_bounded() {
-    let (copies, order) = crashed();
-    let mut world = World::new((2..12).map(|id| (id, Backup::with(&copies))));
-    for number in 0..=MAX_RECOVERIES as u64 {
-        let mut other = order.clone();
-        other.master = ServerId(100 + number);
-        other.tablets[0].range.table.0 += number as u32;
-        let taken = matches!(world.order(&other), OrderReply::Recovering { .. });
-        assert_eq!(taken, number < MAX_RECOVERIES as u64, "recovery {number}");
-    }
-    let mut world = World::new((2..30).map(|id| (id, Backup::with(&copies))));
-    world.succeed(&order);
-    assert!(world.most_in_flight <= gather::MAX_ASKS);
-    assert!(
-        world.most_in_flight > 1,
-        "backups are asked at the same time"
-    );
-}
-
-#[test]
-fn recoveries_that_were_given_up_make_room() {
-    let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies[1..]))]);
-    assert!(matches!(world.order(&order), OrderReply::Recovering { .. }));
-    world.settle();
-    let mut list = world.list();
-    list.version.0 += 1;
-    list.servers[0].recovered = true;
-    world.recoveries.take_list(&world.store, &list);
-    world.settle();
-    assert!(world.recoveries.is_idle(), "nothing is left to recover");
-}
-
-/// Recovers, and tells how many objects there are then.
-fn objects_after(world: &mut World, order: &RecoveryOrder) -> u64 {
-    let reply = world.recover(order);
-    assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    let safe = world.store.writer().log().safe_version();
-    assert_eq!(safe.0 > 1 << 40, order.given_up.is_some(), "{safe:?}");
-    world.store.stats().objects
-}
-
-#[test]
-fn a_segment_that_was_given_up_is_left_out_unless_it_is_there_after_all() {
-    let (copies, mut order) = crashed();
-    let mut rest = copies.clone();
-    let missing = rest.remove(1);
-    let mut world = World::new([(2, Backup::with(&rest))]);
-    order.given_up = Some(vec![missing.0.segment]);
-    let left = objects_after(&mut world, &order);
-    assert!(0 < left && left < world::OBJECTS, "{left}");
-
-    let mut world = World::new([(2, Backup::with(&copies))]);
-    assert_eq!(objects_after(&mut world, &order), world::OBJECTS);
-
-    // Another one is not left out for it.
-    let mut world = World::new([(2, Backup::with(&rest[1..]))]);
-    let reason = world.fail(&order);
-    assert!(
-        reason.contains(&format!("{:?} ", rest[0].0.segment)),
-        "{reason}"
-    );
-}
-
-#[test]
-fn a_closed_segment_is_the_end_once_what_came_after_it_was_given_up() {
-    let (copies, mut order) = crashed();
-    let (_, left) = copies.split_last().unwrap();
-    let (last, _) = left.last().unwrap();
-    assert!(last.closed);
-    order.end = LogEnd {
-        segment: last.segment,
-        length: last.length,
-        certificate: last.certificate,
-        ..LogEnd::NOTHING
-    };
-    order.given_up = Some(vec![]);
-    let mut world = World::new([(2, Backup::with(left))]);
-    let found = objects_after(&mut world, &order);
-    assert!(0 < found && found < world::OBJECTS, "{found}");
-
-    let mut damaged = left.to_vec();
-    damaged.last_mut().unwrap().1[500] ^= 4;
-    let mut world = World::new([(2, Backup::with(&damaged))]);
-    assert!(world.fail(&order).contains("damaged on [server-2]"));
-}
-
-#[test]
-fn of_a_log_that_left_nothing_empty_tablets_come_back() {
-    let (_, mut order) = crashed();
-    order.end = LogEnd::NOTHING;
-    order.given_up = Some(vec![]);
-    let mut world = World::new([(2, Backup::with([]))]);
-    assert_eq!(objects_after(&mut world, &order), 0);
-}
-
 planted::caught! {
     ramkeep_master::mutants::FIRST_DIGEST_COUNTS => a_log_that_was_cleaned_is_recovered_at_any_moment,
     ramkeep_master::mutants::ADMIT_UNMEASURED => admission::what_does_not_fit_is_refused_before_anything_is_appended,
     ramkeep_master::mutants::PROMISE_NOTHING => admission::what_is_promised_to_a_replay_no_client_takes,
     ramkeep_master::mutants::REPLAY_BEFORE_PROOF => where_memory_is_short_nothing_is_appended_before_all_is_proved,
     ramkeep_master::mutants::FIRST_DAMAGE_ONLY => all_segments_that_no_copy_proves_are_named_at_once,
-    ramkeep_master::mutants::OLD_VERDICTS_END_TRIES => a_try_ends_by_nothing_that_was_said_before_it_was_finished,
-    ramkeep_master::mutants::LATE_ORDER_ENDS_REPLAY => an_order_waits_for_the_replay_of_another_log_until_the_coordinators_end_that,
     ramkeep_master::mutants::RECOVERED_BEFORE_TOLD => tablets_are_recovered_only_once_it_is_known_which_clients_have_ended,
     ramkeep_master::mutants::RECOVERED_BEFORE_DURABLE => segments_spread_over_backups_are_recovered_once_all_is_durable,
-    ramkeep_master::mutants::RESTART_ON_NEWS => a_try_goes_on_whatever_is_learned_meanwhile,
     ramkeep_master::mutants::FAILED_TRY_BEGINS_ANEW => a_try_that_has_failed_stays_failed_and_appends_nothing_more,
 }

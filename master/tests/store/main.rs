@@ -2,8 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 mod calls;
+mod calls_model;
 mod cleaning;
+mod cleaning_model;
 mod concurrent;
+mod corruption;
 mod crowds;
 mod direct;
 mod durable;
@@ -14,6 +17,7 @@ mod model;
 mod quotas;
 mod renewal;
 mod replay;
+mod replay_model;
 mod restore;
 mod scan;
 mod session;

@@ -1,7 +1,9 @@
-//! The server's core, stepped: joining, orders, lists, reports, links, fetches, probes, and its
-//! end.
+//! The server's core, stepped: joining, orders, lists, reports, links, and its end.
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
+mod fetches;
+mod probes;
+#[path = "../stage/mod.rs"]
 mod stage;
 
 use std::time::Duration;
@@ -9,29 +11,27 @@ use std::time::Duration;
 use ramkeep_rpc::Batch;
 use ramkeep_rpc::outbound::OutboundEnd;
 use ramkeep_server::core::{OutboundPurpose, RECONNECT, ServerEnd};
-use ramkeep_wire::backup::{BackupRequest, BackupResponse};
-use ramkeep_wire::certificate::{Certificate, CertificateKey};
-use ramkeep_wire::coordinator::{Refused, Request, Roles, ServerState, Symptom};
+use ramkeep_wire::coordinator::ServerState::{Crashed, Joining, Up};
+use ramkeep_wire::coordinator::{Refused, Request, Roles};
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::{MAX_JUMP, MAX_UNSENT, PROBE_INTERVAL};
-use ramkeep_wire::order::{
-    LogEnd, LostTablet, Order, OrderCommand, OrderReply, RecoveryOrder, ServerStatus, TabletGrant,
-};
+use ramkeep_wire::limits::{MAX_JUMP, MAX_UNSENT};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus};
 use ramkeep_wire::{
-    ClusterId, EndedClients, KeyHash, ListVersion, LogPosition, Party, ReplicationEpoch, SegmentId,
-    ServerId, TableId, postcards,
+    ClusterId, ListVersion, Party, ReplicationEpoch, SegmentId, ServerId, TableId, postcards,
 };
 
+use fetches::recovery;
 use stage::{BOTH, ME, ONLY_BACKUP, Stage, ballot, list};
 
-use ServerState::{Crashed, Joining, Up};
-
 const OTHER: ServerId = ServerId(2);
+
 const DEAD: ServerId = ServerId(3);
+
 const SECOND: Duration = Duration::from_secs(1);
+
 const TICK: Duration = Duration::from_millis(10);
 
 fn broken() -> OutboundEnd {
@@ -387,226 +387,6 @@ fn messages_of_all_sizes_are_certified() {
             .certify(SegmentId(1), ReplicationEpoch(1));
         assert_eq!(last, vec![head; 2]);
     }
-}
-
-fn whole() -> TabletGrant {
-    TabletGrant {
-        table: TableId(1),
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
-}
-
-/// An order to replay a log of which nothing but its end is known.
-fn recovery() -> RecoveryOrder {
-    RecoveryOrder {
-        ended: EndedClients::default(),
-        master: DEAD,
-        key: CertificateKey([4; 32]),
-        end: LogEnd {
-            segment: SegmentId(9),
-            length: 100,
-            epoch: ReplicationEpoch(1),
-            certificate: Certificate::NONE,
-        },
-        attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
-        given_up: None,
-        team: Vec::new(),
-        last: None,
-    }
-}
-
-/// A recovery is under way, for which another server is asked.
-fn recovering() -> Stage {
-    let servers = [(OTHER.0, Up), (DEAD.0, Crashed)];
-    let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
-    let reply = stage.order(5, OrderCommand::Recover(recovery()));
-    assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
-    stage.run(TICK);
-    stage
-}
-
-#[test]
-fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
-    let ends = [
-        OutboundEnd::Nobody,
-        broken(),
-        OutboundEnd::Unclear("slow".to_owned()),
-    ];
-    for end in ends {
-        let mut stage = recovering();
-        let asked = stage.take_connects(OutboundPurpose::Fetches);
-        assert_eq!(asked.len(), 1);
-        assert_eq!(asked[0].to, Party::server(OTHER));
-        stage.down(asked[0].connection, &end);
-        stage.run(SECOND);
-        assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
-    }
-    // It hangs: the connection is given up, and made again.
-    let mut stage = recovering();
-    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
-    stage.up(asked.connection, asked.to);
-    let request = stage
-        .sent
-        .iter()
-        .find(|sent| sent.connection == asked.connection);
-    let request: BackupRequest = postcards::decode(&request.unwrap().payload).unwrap();
-    let after = None;
-    assert_eq!(
-        request,
-        BackupRequest::Inventory {
-            master: DEAD,
-            after
-        }
-    );
-    stage.run(SECOND * 2);
-    assert!(stage.closed.contains(&asked.connection));
-    assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
-}
-
-#[test]
-fn answers_that_make_no_sense_end_the_connection() {
-    let mut stage = recovering();
-    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
-    stage.up(asked.connection, asked.to);
-    let sent = stage.sent.pop_back().unwrap();
-    stage.receive(
-        asked.connection,
-        sent.header.reply(Kind::BackupResponse),
-        b"?",
-    );
-    assert!(stage.closed.contains(&asked.connection));
-    stage.run(SECOND);
-    assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
-}
-
-#[test]
-fn connections_for_recoveries_go_with_the_last_of_them() {
-    let mut stage = recovering();
-    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
-    stage.up(asked.connection, asked.to);
-    let mut over = list(2, &[(OTHER.0, Up), (DEAD.0, Crashed)]);
-    over.servers[1].recovered = true;
-    stage.order(5, OrderCommand::UpdateServers(over));
-    stage.run(TICK);
-    assert!(stage.closed.contains(&asked.connection));
-}
-
-#[test]
-fn what_its_own_backup_holds_is_answered_by_a_call() {
-    let servers = [(ME.0, Up), (DEAD.0, Crashed)];
-    let mut stage = Stage::enlisted(BOTH, 0, list(1, &servers));
-    let reply = stage.order(5, OrderCommand::Recover(recovery()));
-    assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
-    stage.run(SECOND);
-    assert!(stage.take_connects(OutboundPurpose::Fetches).is_empty());
-    // It has said that it has nothing: there is nobody else.
-    let reply = stage.order(5, OrderCommand::Recover(recovery()));
-    assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
-}
-
-/// The symptoms that the leader was told of.
-fn symptoms(stage: &mut Stage) -> Vec<Symptom> {
-    let requests = std::mem::take(&mut stage.requests);
-    let told = requests.into_iter().filter_map(|request| match request {
-        Request::Suspect {
-            server: OTHER,
-            by: ME,
-            symptom,
-        } => Some(symptom),
-        Request::Suspect { .. } => panic!("{request:?}"),
-        _ => None,
-    });
-    told.collect()
-}
-
-/// Runs until somebody is probed over a new connection.
-fn probed(stage: &mut Stage) -> stage::Asked {
-    for _ in 0..1_000 {
-        if let Some(asked) = stage.take_connects(OutboundPurpose::Probes).pop() {
-            assert_eq!(asked.to, Party::server(OTHER));
-            return asked;
-        }
-        stage.run(Duration::from_millis(1));
-    }
-    panic!("nobody is probed");
-}
-
-#[test]
-fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
-    let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
-    let asked = probed(&mut stage);
-    stage.down(asked.connection, &OutboundEnd::Nobody);
-    stage.run(TICK);
-    assert_eq!(symptoms(&mut stage), [Symptom::Refused]);
-    // An inconclusive failure is noticed only by the timeout.
-    let asked = probed(&mut stage);
-    stage.down(asked.connection, &OutboundEnd::Unclear("slow".to_owned()));
-    stage.run(TICK);
-    assert_eq!(symptoms(&mut stage), []);
-    stage.run(PROBE_INTERVAL / 2);
-    assert_eq!(symptoms(&mut stage), [Symptom::Silent]);
-    let asked = probed(&mut stage);
-    stage.up(asked.connection, asked.to);
-    stage.down(asked.connection, &broken());
-    stage.run(TICK);
-    assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
-    // A server that answers is not reported, and is probed again on the same connection.
-    let asked = probed(&mut stage);
-    stage.sent.clear();
-    stage.up(asked.connection, asked.to);
-    for _ in 0..100 {
-        stage.run(TICK);
-        while let Some(sent) = stage.sent.pop_front() {
-            assert_eq!(sent.connection, asked.connection);
-            stage.receive(sent.connection, sent.header.reply(Kind::ProbeReply), &[]);
-        }
-    }
-    assert_eq!(symptoms(&mut stage), []);
-    assert!(stage.take_connects(OutboundPurpose::Probes).is_empty());
-}
-
-#[test]
-fn one_that_hangs_is_probed_by_one_probe_at_a_time() {
-    let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
-    let asked = probed(&mut stage);
-    stage.up(asked.connection, asked.to);
-    stage.run(SECOND / 2);
-    assert_eq!(stage.sent.len(), 1);
-    let told = symptoms(&mut stage);
-    assert!(told.len() > 2 && told.iter().all(|one| *one == Symptom::Silent));
-}
-
-#[test]
-fn a_lost_link_to_a_backup_is_told_at_once() {
-    let mut stage = Stage::enlisted(BOTH, 1, list(1, &[(OTHER.0, Up)]));
-    let asked = stage.take_connects(OutboundPurpose::Links).remove(0);
-    stage.up(asked.connection, asked.to);
-    stage.requests.clear();
-    stage.down(asked.connection, &broken());
-    stage.run(TICK);
-    assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
-}
-
-#[test]
-fn what_a_backup_answers_reaches_the_recovery() {
-    let mut stage = recovering();
-    let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
-    stage.up(asked.connection, asked.to);
-    let sent = stage.sent.pop_back().unwrap();
-    let nothing = postcards::encode(&BackupResponse::Inventory(Vec::new()));
-    stage.receive(
-        asked.connection,
-        sent.header.reply(Kind::BackupResponse),
-        &nothing,
-    );
-    stage.run(TICK);
-    let reply = stage.order(5, OrderCommand::Recover(recovery()));
-    assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
 }
 
 #[test]

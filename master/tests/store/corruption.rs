@@ -1,0 +1,141 @@
+//! The cleaner and the sweep meet corrupt memory.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use ramkeep_master::store::{Cleaned, ReplayError, Store};
+use ramkeep_wire::entry::{Entry, NewEntry, Object};
+use ramkeep_wire::{LogPosition, SegmentId};
+
+use crate::cleaning::{OTHER, SMALL, change, clean, each, store_of_two_tables};
+use crate::durable::make_durable;
+use crate::replay::lost;
+use crate::support::{TABLE, contents, store, whole};
+
+#[test]
+fn a_rotten_segment_is_emptied_from_its_copy() {
+    let store = store_of_two_tables();
+    change(&store, TABLE, 1, Some(b"rotten"));
+    (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
+    let first = store.writer().log().segments().min().unwrap();
+    let mut copy = contents(&store, first);
+    let (mut place, mut right) = (0, Vec::new());
+    each(&copy, |at, entry| {
+        if let Entry::Object(object) = entry
+            && object.table == TABLE
+        {
+            let entry = NewEntry::Object(Object {
+                value: b"honest",
+                ..object
+            });
+            (place, right) = (at, vec![0; entry.encoded_len()]);
+            entry.write(&mut right);
+        }
+    });
+    copy[place..place + right.len()].copy_from_slice(&right);
+    // Once, however often it is found.
+    for _ in 0..2 {
+        store.set_rotten(first);
+        store.mend(first, copy.clone());
+        while store.clean(Some(0)) != Cleaned::Rests {}
+    }
+    while store.writer().log().info(first).is_some() {
+        let _ = store.clean(Some(1_000));
+        make_durable(&store);
+    }
+    let (guard, tablets) = (store.pin(), store.tablets());
+    let key = 1u32.to_le_bytes();
+    let read = store.read(&guard, tablets.owned(TABLE, &key).unwrap());
+    assert_eq!(read.object.unwrap().value, b"honest");
+}
+
+/// Flips a bit of a segment's memory.
+fn rot(store: &Store, segment: SegmentId, at: usize) {
+    let slot = store.writer().log().info(segment).unwrap().slot;
+    let (address, byte) = {
+        let guard = store.pin();
+        let bytes = store.memory().slice(&guard, slot, at..at + 1).unwrap();
+        (bytes.as_ptr() as u64, bytes[0])
+    };
+    let memory = File::options().write(true).open("/proc/self/mem");
+    memory.unwrap().write_all_at(&[byte ^ 1], address).unwrap();
+}
+
+#[test]
+fn memory_that_rots_is_not_relocated() {
+    let store = store_of_two_tables();
+    change(&store, TABLE, 1, Some(b"honest"));
+    let first = store.writer().log().segments().min().unwrap();
+    let place = contents(&store, first)
+        .windows(6)
+        .position(|bytes| bytes == b"honest");
+    rot(&store, first, place.unwrap());
+    let overwritten = (0..100).chain((0..50).step_by(2));
+    overwritten.for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
+    clean(&store, 60);
+    let is_there = store.writer().log().info(first).is_some();
+    assert!(is_there, "nobody else knows what stood there");
+}
+
+#[test]
+fn nothing_moves_out_of_a_segment_in_which_rot_is_found_after_a_step_of_verifying() {
+    for is_reported in [false, true] {
+        let store = store(false, 256 << 10, 8);
+        let keys = (0..1_000).chain(0..220).chain(300..450).chain(550..700);
+        keys.for_each(|key| change(&store, TABLE, key, Some(&[7; 1_000])));
+        let first = store.writer().log().segments().min().unwrap();
+        assert_eq!(store.clean(Some(1_000)), Cleaned::Worked);
+        match is_reported {
+            true => store.set_rotten(first),
+            false => rot(&store, first, contents(&store, first).len() - 1),
+        }
+        for _ in 0..999 {
+            store.clean(Some(1_000));
+            make_durable(&store);
+        }
+        assert_eq!(store.stats().rotten, 1);
+        assert!(store.writer().log().info(first).is_some());
+    }
+}
+
+#[test]
+fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
+    let store = store_of_two_tables();
+    (0..100).for_each(|key| change(&store, TABLE, key, Some(&[7; 100])));
+    let first = store.writer().log().segments().min().unwrap();
+    let written = contents(&store, first);
+    let mut place = None;
+    each(&written, |at, entry| {
+        if matches!(entry, Entry::Object(_)) {
+            place.get_or_insert(at);
+        }
+    });
+    // Its key stands before its value.
+    let value = written[place.unwrap()..]
+        .windows(100)
+        .position(|bytes| bytes == [7; 100]);
+    rot(&store, first, place.unwrap() + value.unwrap() - 1);
+    (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
+    for table in [TABLE, OTHER] {
+        store.drop_table(table);
+        assert!((0..1_000).all(|_| store.sweep(64)), "it waits to be mended");
+    }
+    assert_eq!(store.stats().objects, 1, "only that");
+    // Buckets are split, so that another waits now.
+    store.take_tablets(&[whole(SMALL)]).unwrap();
+    (0..600).for_each(|key| change(&store, SMALL, key, Some(b"")));
+    let lost = [lost(whole(TABLE), LogPosition::ZERO)];
+    let mut replay = store.begin_replay(&lost).unwrap();
+    let purged = (0..1_000).find_map(|_| replay.purge(&store).err());
+    assert_eq!(purged, Some(ReplayError::Rotten), "another master can");
+    store.end_replay(replay.id());
+    store.mend(first, written);
+    while store.clean(Some(0)) != Cleaned::Rests {}
+    while store.sweep(64) {}
+    assert_eq!(store.stats().objects, 600);
+}
+
+planted::caught! {
+    ramkeep_master::mutants::RELOCATE_UNVERIFIED => memory_that_rots_is_not_relocated,
+    ramkeep_master::mutants::RELOCATE_ROT => a_rotten_segment_is_emptied_from_its_copy,
+}
