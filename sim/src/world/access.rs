@@ -5,14 +5,106 @@
 use parking_lot::MutexGuard;
 use ramkeep_backup::{Backup, MemoryStore};
 use ramkeep_master::core::Master;
+use ramkeep_wire::BootId;
 
-use super::World;
+use super::{MachineRole, RunningProcess, World};
 use crate::context::Context;
+use crate::network::ProcessId;
 use crate::node::{CoordinatorNode, ServerNode, SimNode};
 use crate::workload::ClientStep;
+use crate::workload::client::ClientBooks;
 use crate::workload::tables::TableBooks;
 
 impl World {
+    /// The process on a machine.
+    #[must_use]
+    pub fn node(&self, machine: usize) -> Option<&SimNode> {
+        Some(&self.running(machine)?.node)
+    }
+
+    pub(super) fn running(&self, machine: usize) -> Option<&RunningProcess> {
+        self.processes.get(&self.machines.get(machine)?.process?)
+    }
+
+    /// The machine that a process runs on.
+    #[must_use]
+    pub fn machine_of(&self, process: ProcessId) -> Option<usize> {
+        self.processes.get(&process).map(|running| running.machine)
+    }
+
+    /// The server process on a machine.
+    #[must_use]
+    pub fn server(&self, machine: usize) -> Option<&ServerNode> {
+        match self.node(machine)? {
+            SimNode::Server(node) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// The coordinator process on a machine.
+    #[must_use]
+    pub fn coordinator(&self, machine: usize) -> Option<&CoordinatorNode> {
+        match self.node(machine)? {
+            SimNode::Coordinator(node) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// The machines of coordinators.
+    pub fn coordinator_machines(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.machines.len())
+            .filter(|m| matches!(self.machines[*m].role, MachineRole::Coordinator(_)))
+    }
+
+    /// The machine of the coordinator that leads; of the one with the highest ballot, if several
+    /// think that they do.
+    #[must_use]
+    pub fn leader(&self) -> Option<usize> {
+        self.coordinator_machines()
+            .filter_map(|m| {
+                let core = self.coordinator(m)?.core();
+                core.leads().then(|| (core.ballot(), m))
+            })
+            .max()
+            .map(|(_, machine)| machine)
+    }
+
+    /// The books of the admin on a machine.
+    #[must_use]
+    pub fn admin(&self, machine: usize) -> Option<&TableBooks> {
+        match self.node(machine)? {
+            SimNode::Admin(node) => Some(&node.books),
+            _ => None,
+        }
+    }
+
+    /// The books of the client on a machine.
+    #[must_use]
+    pub fn client(&self, machine: usize) -> Option<&ClientBooks> {
+        match self.node(machine)? {
+            SimNode::Client(node) => Some(&node.books),
+            _ => None,
+        }
+    }
+
+    /// The boot of a machine.
+    #[must_use]
+    pub fn boot(&self, machine: usize) -> BootId {
+        self.machines[machine].boot
+    }
+
+    /// Whether a backup runs there, or would.
+    #[must_use]
+    pub fn has_frames(&self, machine: usize) -> bool {
+        matches!(&self.machines[machine].role, MachineRole::Server(config) if config.roles.backup)
+    }
+
+    /// Machines on which servers run, or would.
+    pub fn server_machines(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.machines.len())
+            .filter(|m| matches!(self.machines[*m].role, MachineRole::Server(_)))
+    }
+
     /// The master on a machine.
     pub(crate) fn master(&self, machine: usize) -> Option<&Master> {
         self.server(machine)?.master()

@@ -10,18 +10,17 @@ mod access;
 mod busy_timer;
 mod death;
 pub mod directories;
+mod machines;
 mod releases;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use paxos::limits::Timing;
-use ramkeep_backup::{Frames, Geometry, MemoryStore};
-use ramkeep_coordinator::Config;
-use ramkeep_server::core::{SCRUB_EVERY, ServerConfig};
-use ramkeep_wire::coordinator::{MasterStats, Roles, Settings};
-use ramkeep_wire::{BootId, Micros, PeerId, ProtocolVersion, ServerId};
+use ramkeep_backup::MemoryStore;
+use ramkeep_server::core::ServerConfig;
+use ramkeep_wire::coordinator::{MasterStats, Settings};
+use ramkeep_wire::{BootId, Micros, ProtocolVersion, ServerId};
 
 use crate::check::group::GroupWatch;
 use crate::clock::Clock;
@@ -31,14 +30,12 @@ use crate::disk::CoordinatorDisk;
 use crate::events::Events;
 use crate::history::History;
 use crate::network::{Delays, NetEvent, Network, ProcessId};
+use crate::node::SimNode;
 use crate::node::coordinator::CoordinatorConfig;
-use crate::node::{AdminNode, ClientNode, CoordinatorNode, ServerNode, SimNode};
 use crate::rng::Rng;
 use crate::schedule::{DriverStep, Event};
 use crate::trace::{Lines, Trace};
-use crate::workload::Workload;
-use crate::workload::client::{ClientBooks, ClientConfig};
-use crate::workload::tables::{AdminConfig, TableBooks};
+use crate::workload::client::ClientBooks;
 
 use self::busy_timer::TimerRest;
 pub use self::releases::Releases;
@@ -229,227 +226,6 @@ impl World {
         }
     }
 
-    /// Adds the machines of a group of so many coordinators and starts them.
-    pub fn add_coordinators(&mut self, count: u32) -> Vec<usize> {
-        let address = |id: u32| format!("coordinator{id}");
-        let peers: Vec<_> = (1..=count).map(|id| (PeerId(id), address(id))).collect();
-        self.coordinators = peers.iter().map(|(_, at)| at.clone()).collect();
-        let add = |(place, (peer, address)): (usize, (PeerId, String))| {
-            let core = Config {
-                peer,
-                incarnation: [0; 16],
-                address: address.clone(),
-                peers: peers.clone(),
-                settings: self.config.settings.clone(),
-                timing: Timing::default(),
-                founds: true,
-                newest: self.releases.usual,
-                entropy: [0; 32],
-            };
-            let config = CoordinatorConfig {
-                core,
-                partition_bytes: self.config.partition_bytes,
-                snapshot_after: self.config.snapshot_after,
-            };
-            let takes = self.config.sync[place % self.config.sync.len()];
-            let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
-            let boot = BootId::default();
-            self.add(MachineRole::Coordinator(config), address, disk, boot)
-        };
-        peers.clone().into_iter().enumerate().map(add).collect()
-    }
-
-    /// File systems of servers that are added have room for so many frames only.
-    pub fn cut_file_systems(&mut self, frames: Option<u32>) {
-        self.room = frames;
-    }
-
-    /// Adds a server's machine and starts it.
-    pub fn add_server(&mut self, roles: Roles, frames: u32, memory: u64) -> usize {
-        let address = format!("server{}", self.machines.len());
-        let boot = BootId(self.rng.bytes());
-        let disk = if roles.backup {
-            Disk::Frames(self.empty_frames(frames, boot))
-        } else {
-            Disk::None
-        };
-        let config = ServerConfig {
-            roles,
-            coordinators: self.coordinators.clone(),
-            memory,
-            boot,
-            nonce: [0; 16],
-            seed: 0,
-            reconnect: self.config.reconnect,
-            scrub_every: SCRUB_EVERY,
-        };
-        self.add(MachineRole::Server(config), address, disk, boot)
-    }
-
-    /// Adds a client's machine and starts it.
-    pub fn add_client(&mut self, config: ClientConfig, workload: Workload) -> usize {
-        let address = format!("client{}", config.number);
-        let node = self.client_node(config, workload);
-        self.add_process(MachineRole::Client, address, node)
-    }
-
-    fn client_node(&mut self, config: ClientConfig, workload: Workload) -> SimNode {
-        let nonces: Vec<_> = (0..config.sessions).map(|_| self.rng.bytes()).collect();
-        let books = ClientBooks::new(config, workload);
-        let node = ClientNode::new(&self.coordinators, &nonces, books, self.releases.usual);
-        SimNode::Client(Box::new(node))
-    }
-
-    /// The client on a machine ends, with a close request or without, and another starts there.
-    pub fn replace_client(
-        &mut self,
-        machine: usize,
-        closes_lease: bool,
-        config: ClientConfig,
-        workload: Workload,
-    ) {
-        if let Some(process) = self.machines[machine].process {
-            if closes_lease {
-                self.with(process, |node, context| {
-                    if let SimNode::Client(node) = node {
-                        node.leave(context);
-                    }
-                });
-            }
-            self.kill(process, Death::Kill);
-        }
-        let node = self.client_node(config, workload);
-        self.machines[machine].release = self.releases.usual;
-        self.spawn(machine, node);
-    }
-
-    /// The books of all clients, of those that have ended, too.
-    pub fn client_books(&self) -> impl Iterator<Item = &ClientBooks> {
-        let machines = 0..self.machines.len();
-        let running = machines.filter_map(|machine| self.client(machine));
-        self.departed.iter().chain(running)
-    }
-
-    /// Adds an admin's machine and starts it.
-    pub fn add_admin(&mut self, config: AdminConfig) -> usize {
-        let address = format!("admin{}", config.number);
-        let books = TableBooks::new(config, self.rng.bytes());
-        let node = AdminNode::new(&self.coordinators, books, self.releases.usual);
-        self.add_process(MachineRole::Client, address, SimNode::Admin(Box::new(node)))
-    }
-
-    fn add_process(&mut self, role: MachineRole, address: String, node: SimNode) -> usize {
-        let machine = self.add_machine(role, address, Disk::None, BootId::default());
-        self.spawn(machine, node);
-        machine
-    }
-
-    fn empty_frames(&self, frames: u32, boot: BootId) -> MemoryStore {
-        let geometry = Geometry::new(frames, self.config.settings.segment_size)
-            .expect("settings with a possible segment size");
-        let mut store = MemoryStore::new(geometry);
-        Frames::format(&mut store, boot).expect("an empty store can be formatted");
-        if let Some(frames) = self.room {
-            store.limit_room(frames);
-        }
-        store
-    }
-
-    fn add(&mut self, role: MachineRole, address: String, disk: Disk, boot: BootId) -> usize {
-        let machine = self.add_machine(role, address, disk, boot);
-        self.start(machine);
-        machine
-    }
-
-    fn add_machine(
-        &mut self,
-        role: MachineRole,
-        address: String,
-        disk: Disk,
-        boot: BootId,
-    ) -> usize {
-        let machine = self.machines.len();
-        let clock = Clock::random(&mut self.rng);
-        self.machines.push(Machine {
-            role,
-            address,
-            disk,
-            process: None,
-            lost: None,
-            release: self.releases.usual,
-            boot,
-            clock,
-        });
-        machine
-    }
-
-    /// Starts a process on a machine that has none.
-    pub fn start(&mut self, machine: usize) {
-        let place = &mut self.machines[machine];
-        if place.process.is_some() {
-            return;
-        }
-        let disk = std::mem::replace(&mut place.disk, Disk::None);
-        let now = place.clock.shows(self.events.now());
-        let node = match (&mut place.role, disk) {
-            (MachineRole::Coordinator(config), Disk::Journal(disk)) => {
-                config.core.newest = place.release;
-                let node = CoordinatorNode::new(now, config, disk, self.rng.bytes());
-                SimNode::Coordinator(Box::new(node))
-            }
-            (MachineRole::Server(config), disk) => {
-                let config = ServerConfig {
-                    boot: place.boot,
-                    nonce: self.rng.bytes(),
-                    seed: self.rng.bits(),
-                    ..config.clone()
-                };
-                let frames = match disk {
-                    Disk::Frames(mut frames) => {
-                        frames.revive();
-                        Some(frames)
-                    }
-                    _ => None,
-                };
-                self.releases.of_servers.insert(config.nonce, place.release);
-                let mut node =
-                    ServerNode::new(place.address.clone(), config, frames, now, place.release);
-                if let Some((_, rng)) = self.liar.as_ref().filter(|(of, _)| *of == machine) {
-                    node.lie(rng.clone(), None);
-                }
-                SimNode::Server(Box::new(node))
-            }
-            _ => return,
-        };
-        self.spawn(machine, node);
-    }
-
-    fn spawn(&mut self, machine: usize, node: SimNode) {
-        let process = ProcessId(self.next_process);
-        self.next_process += 1;
-        let place = &mut self.machines[machine];
-        place.process = Some(process);
-        place.lost = None;
-        self.listeners.insert(place.address.clone(), process);
-        let running = RunningProcess {
-            machine,
-            node,
-            release: place.release,
-            rng: self.rng.fork(u64::from(process.0) + 1_000),
-            paused: false,
-            asleep_since: None,
-            inbox: VecDeque::new(),
-            timer: (0, None),
-            rest: TimerRest::default(),
-            dies_after: None,
-        };
-        let address = place.address.clone();
-        self.say(format_args!("-- {address} starts as process {}", process.0));
-        self.processes.insert(process, running);
-        self.with(process, |node, context| node.start(context));
-        self.end(process);
-    }
-
     /// Adds a line to the trace.
     pub fn say(&mut self, text: std::fmt::Arguments<'_>) {
         self.trace.line(self.events.now(), text);
@@ -637,94 +413,5 @@ impl World {
         };
         let reached = points.into_iter().map(|point| Reached { point, machine });
         self.reached.extend(reached);
-    }
-
-    /// The process on a machine.
-    #[must_use]
-    pub fn node(&self, machine: usize) -> Option<&SimNode> {
-        Some(&self.running(machine)?.node)
-    }
-
-    fn running(&self, machine: usize) -> Option<&RunningProcess> {
-        self.processes.get(&self.machines.get(machine)?.process?)
-    }
-
-    /// The machine that a process runs on.
-    #[must_use]
-    pub fn machine_of(&self, process: ProcessId) -> Option<usize> {
-        self.processes.get(&process).map(|running| running.machine)
-    }
-
-    /// The server process on a machine.
-    #[must_use]
-    pub fn server(&self, machine: usize) -> Option<&ServerNode> {
-        match self.node(machine)? {
-            SimNode::Server(node) => Some(node),
-            _ => None,
-        }
-    }
-
-    /// The coordinator process on a machine.
-    #[must_use]
-    pub fn coordinator(&self, machine: usize) -> Option<&CoordinatorNode> {
-        match self.node(machine)? {
-            SimNode::Coordinator(node) => Some(node),
-            _ => None,
-        }
-    }
-
-    /// The machines of coordinators.
-    pub fn coordinator_machines(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.machines.len())
-            .filter(|m| matches!(self.machines[*m].role, MachineRole::Coordinator(_)))
-    }
-
-    /// The machine of the coordinator that leads; of the one with the highest ballot, if several
-    /// think that they do.
-    #[must_use]
-    pub fn leader(&self) -> Option<usize> {
-        self.coordinator_machines()
-            .filter_map(|m| {
-                let core = self.coordinator(m)?.core();
-                core.leads().then(|| (core.ballot(), m))
-            })
-            .max()
-            .map(|(_, machine)| machine)
-    }
-
-    /// The books of the admin on a machine.
-    #[must_use]
-    pub fn admin(&self, machine: usize) -> Option<&TableBooks> {
-        match self.node(machine)? {
-            SimNode::Admin(node) => Some(&node.books),
-            _ => None,
-        }
-    }
-
-    /// The books of the client on a machine.
-    #[must_use]
-    pub fn client(&self, machine: usize) -> Option<&ClientBooks> {
-        match self.node(machine)? {
-            SimNode::Client(node) => Some(&node.books),
-            _ => None,
-        }
-    }
-
-    /// The boot of a machine.
-    #[must_use]
-    pub fn boot(&self, machine: usize) -> BootId {
-        self.machines[machine].boot
-    }
-
-    /// Whether a backup runs there, or would.
-    #[must_use]
-    pub fn has_frames(&self, machine: usize) -> bool {
-        matches!(&self.machines[machine].role, MachineRole::Server(config) if config.roles.backup)
-    }
-
-    /// Machines on which servers run, or would.
-    pub fn server_machines(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.machines.len())
-            .filter(|m| matches!(self.machines[*m].role, MachineRole::Server(_)))
     }
 }
