@@ -384,7 +384,7 @@ fn a_segment_whose_memory_rots_is_written_anew_from_a_replica() {
 }
 
 #[test]
-fn a_segment_that_nobody_can_mend_keeps_no_help_from_others() {
+fn a_segment_that_nobody_can_repair_keeps_no_help_from_others() {
     let mut world = World::new(3);
     for number in 100..120 {
         world.write(number);
@@ -392,12 +392,12 @@ fn a_segment_that_nobody_can_mend_keeps_no_help_from_others() {
     }
     let (_, lost) = world.oldest();
     let closed = world.held.iter().filter(|(_, (info, _))| info.closed);
-    let mended = closed.map(|((_, segment), _)| *segment).max().unwrap();
-    assert!(mended > lost);
+    let repaired = closed.map(|((_, segment), _)| *segment).max().unwrap();
+    assert!(repaired > lost);
     for backup in world.copies(lost) {
         world.damage((backup, lost));
     }
-    for segment in [lost, mended] {
+    for segment in [lost, repaired] {
         world.rot(segment);
     }
     for _ in 0..400 {
@@ -406,5 +406,5 @@ fn a_segment_that_nobody_can_mend_keeps_no_help_from_others() {
         let _ = world.master.clean(Some(usize::MAX / 2));
     }
     let is_there = |segment| world.master.store().writer().log().info(segment).is_some();
-    assert!(is_there(lost) && !is_there(mended));
+    assert!(is_there(lost) && !is_there(repaired));
 }

@@ -73,7 +73,7 @@ impl CoordinatorDisk {
     }
 
     /// Restores normal speed. Returns the running sync, if any, and its new duration.
-    pub fn mend(&mut self, rng: &mut Rng) -> Option<(u64, Duration)> {
+    pub fn repair(&mut self, rng: &mut Rng) -> Option<(u64, Duration)> {
         self.slow = 1;
         self.syncing.map(|seq| (seq, self.delay(rng)))
     }

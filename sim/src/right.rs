@@ -67,8 +67,9 @@ impl World {
         None
     }
 
-    /// Whether a backup that was declared crashed still runs. It grants leases that the coordinators
-    /// cannot know of, because they hear only living backups. A recovery asks the backups directly.
+    /// Whether a backup that was declared crashed still runs. It grants leases that the
+    /// coordinators cannot know of, because they hear only living backups. A recovery asks the
+    /// backups directly.
     fn has_zombie_backups(&self, state: &State) -> bool {
         let servers = state.servers();
         self.server_machines().any(|machine| {

@@ -54,11 +54,11 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         master::LEAVE_BEFORE_SURVIVORS,
-        "master/tests/store/cleaning.rs: every possible end of a log is recovered there",
+        "master/tests/store/cleaning_model.rs: every possible end of a log is recovered there",
     ),
     (
         master::FREE_BEFORE_DURABLE,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::RELOCATE_OVER_TAKEOVER,
@@ -68,7 +68,10 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
         master::RESTORE_BELOW_REMOVAL,
         "master/tests/store/restore.rs: no simulated client removes a key that is restored",
     ),
-    (master::RELOCATE_THE_DEAD, "master/tests/store/cleaning.rs"),
+    (
+        master::RELOCATE_THE_DEAD,
+        "master/tests/store/cleaning_model.rs",
+    ),
     (
         master::DROP_LIVE_TOMBSTONES,
         "master/tests/store/cleaning.rs",
@@ -76,15 +79,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     (master::FIRST_DIGEST_COUNTS, "master/tests/recovery/main.rs"),
     (
         master::FORGET_NEW_SURVIVORS,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::DIGEST_FORGETS_SURVIVOR,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::SHOW_COPIES_UNASKED,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::SURVIVOR_BELOW_SOURCE,
@@ -92,15 +95,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         master::SURVIVOR_ABOVE_HEAD,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::SURVIVOR_MOVES_DURABLE,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/cleaning_model.rs",
     ),
     (
         master::RELOCATE_UNVERIFIED,
-        "master/tests/store/cleaning.rs",
+        "master/tests/store/corruption.rs",
     ),
     (master::FILL_THE_RESERVE, "master/tests/store/cleaning.rs"),
     (master::SURVIVOR_IS_HEAD, "master/src/replication/tests"),
@@ -111,7 +114,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     (master::FREE_ONLY_ONCE, "master/src/replication/tests"),
     (
         master::RELOCATE_ROT,
-        "master/tests/store/cleaning.rs: no memory rots here",
+        "master/tests/store/corruption.rs: no memory rots here",
     ),
     (
         master::GROW_WITHOUT_FRAMES,
@@ -187,15 +190,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::TAKE_LATE_RECOVERED,
-        "coordinator/tests/apply: who is given up seldom answers once more",
+        "coordinator/tests/apply: a server that is given up seldom answers once more",
     ),
     (
         master::REPLAY_IGNORES_TAKEOVER,
-        "master/tests/store/replay.rs: tablets seldom come back to a master that had them",
+        "master/tests/store/replay_model.rs: tablets seldom come back to a master that had them",
     ),
     (
         master::DROP_ENDS_REPLAY,
-        "master/tests/store/replay.rs: few seeds drop a table at that moment",
+        "master/tests/store/replay_model.rs: few seeds drop a table at that moment",
     ),
     (
         coordinator::BELIEVE_INVENTORIES,
@@ -208,7 +211,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::PLANS_OF_OTHERS_ARE_UNKNOWN,
-        "coordinator/tests/core/budgets.rs: a simulated recovery comes to its end, or everything is mended",
+        "coordinator/tests/core/budgets.rs: a simulated recovery comes to its end, or everything is repaired",
     ),
     (
         coordinator::STUCK_PLANS_TAKE_FRAMES,
@@ -276,15 +279,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         control::JOIN_ON_ANY_WORD,
-        "control/tests/planted_faults.rs: a scenario",
+        "control/tests/planted_faults.rs: a scripted test",
     ),
     (
         control::ONLY_LEARN_COORDINATORS,
-        "control/tests/planted_faults.rs: a scenario",
+        "control/tests/planted_faults.rs: a scripted test",
     ),
     (
         control::REDIRECT_WITHOUT_REST,
-        "control/tests/planted_faults.rs: random groups and a scenario",
+        "control/tests/planted_faults.rs: random groups and a scripted test",
     ),
     (
         control::FORGET_EARLIER_SEND,

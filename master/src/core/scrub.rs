@@ -66,8 +66,8 @@ impl Master {
         let ControlPlane {
             replication, scrub, ..
         } = control;
-        scrub.mends = !scrub.mends;
-        let rotten = match scrub.mends {
+        scrub.repairs = !scrub.repairs;
+        let rotten = match scrub.repairs {
             true => self.store.writer().log().rotten().clone(),
             false => BTreeSet::new(),
         };
@@ -113,7 +113,7 @@ impl Master {
             return false;
         }
         if let Some(copy) = reading.copy.take_if(|_| verdict == ScrubVerdict::Right) {
-            self.store.mend(reading.claim.segment, copy);
+            self.store.repair(reading.claim.segment, copy);
             return false;
         }
         let control = &mut *self.control.lock();

@@ -20,7 +20,7 @@ pub(super) struct Scrub {
     pub(super) done: (ServerId, SegmentId),
     pub(super) reading: Option<ScrubRead>,
     /// Whether the last read was the turn of repairs.
-    pub(super) mends: bool,
+    pub(super) repairs: bool,
     /// The last replica that was read for a repair.
     pub(super) asked: (ServerId, SegmentId),
     pub(super) found: BTreeSet<DamagedReplica>,

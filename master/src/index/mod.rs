@@ -17,7 +17,7 @@
 //!    stored before any of its overflow buckets is reused or its memory released. No first bucket
 //!    ever has a version that any had before: so one that was merged and split again is another.
 //! 3. Only the last bucket of a chain has empty words, and an overflow bucket is never all empty.
-//! 4. Each level has its own reservation, never unmapped: a reader who strays reads zeros.
+//! 4. Each level has its own reservation, never unmapped: a reader that strays reads zeros.
 
 mod overflow;
 mod place;

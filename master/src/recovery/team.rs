@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! 1. An extract is taken only from the member to which the coordinators' order gives its segment.
-//! 2. No try depends on another. A member that fails, refuses or is slow is dropped, and this master
-//!    fetches that member's remaining segments from the backups.
+//! 2. No try depends on another. A member that fails, refuses or is slow is dropped, and this
+//!    master fetches that member's remaining segments from the backups.
 //! 3. At most [`MAX_EXTRACTS`] extracts wait for each member, and as many from each.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -240,8 +240,8 @@ impl Replication {
     }
 
     /// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
-    /// missing backups were declared crashed, and their grants are about to expire. A backup that is
-    /// only unreachable may hold the last copy of acknowledged data, which a new epoch would
+    /// missing backups were declared crashed, and their grants are about to expire. A backup that
+    /// is only unreachable may hold the last copy of acknowledged data, which a new epoch would
     /// outdate.
     pub(super) fn must_shrink(&self, now: Micros, segment: &Replicated) -> bool {
         let missing = |backup: &&ServerId| !segment.is_on(**backup);

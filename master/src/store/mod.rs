@@ -1,7 +1,8 @@
 //! The store: log, index and tablets of a master, and the operations on them.
 //!
 //! Readers hold a guard and take no lock. Every change goes through the [`Writer`], and each
-//! mutation has a file in `ops/`. Each operation needs an [`Owned`], and each reply needs a [`Durable`].
+//! mutation has a file in `ops/`. Each operation needs an [`Owned`], and each reply needs a
+//! [`Durable`].
 
 mod account;
 mod answer;

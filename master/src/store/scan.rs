@@ -74,7 +74,7 @@ enum PageProgress {
     Removed,
     /// The page is complete up to this spot. More keys may follow at the last object's spot.
     Until(Spot),
-    /// An object waits for its memory to be mended, or is overdue and can't be removed now.
+    /// An object waits for its memory to be repaired, or is overdue and can't be removed now.
     Refused(Status),
 }
 

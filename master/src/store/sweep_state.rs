@@ -20,7 +20,7 @@ pub(super) struct Sweep {
     pub(super) at: Spot,
     /// The first bucket with a corrupt object since the sweep last made progress.
     pub(super) first_waiting: Option<Spot>,
-    /// All that is left waits for memory to be mended.
+    /// All that is left waits for memory to be repaired.
     pub(super) waits: bool,
     /// Kept to save allocations.
     pub(super) bucket: Vec<Reference>,

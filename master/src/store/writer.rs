@@ -238,8 +238,8 @@ impl Writer {
         self.quotas.changed(old.table, key_len + old.value_len, 0);
     }
 
-    /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has `takes`
-    /// live bytes. The dead entry still acts as the tombstone of its own previous version.
+    /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
+    /// `takes` live bytes. The dead entry still acts as the tombstone of its own previous version.
     #[inline]
     fn account_removal(
         &mut self,

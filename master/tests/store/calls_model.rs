@@ -33,13 +33,13 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A call and its result, while that is valid.
 #[derive(Clone, Debug)]
-struct Made {
+struct SentCall {
     op: u8,
     key: [u8; 1],
     reply: Option<Reply>,
 }
 
-impl Made {
+impl SentCall {
     fn ask(&self) -> Ask<'_> {
         match self.op {
             0 => ask(Op::Write, &self.key, b"0"),
@@ -50,11 +50,11 @@ impl Made {
     }
 }
 
-/// Clients with their calls, and the counters that these made.
+/// Clients with their calls, and the counters that these created.
 struct Model {
     store: Store,
-    calls: [BTreeMap<u64, Made>; 2],
-    over: [Vec<(u64, Made)>; 2],
+    calls: [BTreeMap<u64, SentCall>; 2],
+    over: [Vec<(u64, SentCall)>; 2],
     ack: [u64; 2],
     next: [u64; 2],
     objects: BTreeMap<[u8; 1], i64>,
@@ -74,16 +74,16 @@ impl Model {
         }
     }
 
-    fn send(&self, client: usize, rpc: u64, made: &Made) -> Reply {
+    fn send(&self, client: usize, rpc: u64, sent: &SentCall) -> Reply {
         let id = ClientId(client as u64 + 1);
-        call_of(id, &self.store, self.ack[client], rpc, made.ask())
+        call_of(id, &self.store, self.ack[client], rpc, sent.ask())
     }
 
     /// A call that has not run where it is sent.
-    fn run(&mut self, client: usize, rpc: u64, made: &Made) {
-        let reply = self.send(client, rpc, made);
-        let before = self.objects.get(&made.key).copied();
-        let (status, after) = match (made.op, before) {
+    fn run(&mut self, client: usize, rpc: u64, sent: &SentCall) {
+        let reply = self.send(client, rpc, sent);
+        let before = self.objects.get(&sent.key).copied();
+        let (status, after) = match (sent.op, before) {
             (0, _) => (Status::Ok, Some(0)),
             (1, _) => (Status::Ok, None),
             (2, _) => (Status::Ok, Some(before.unwrap_or(0) + 1)),
@@ -91,21 +91,21 @@ impl Model {
             (_, None) => (Status::Ok, Some(9)),
         };
         assert_eq!(reply.status, status);
-        if made.op == 2 {
+        if sent.op == 2 {
             assert_eq!(reply.value, after.unwrap().to_le_bytes());
         }
-        let seen = self.versions.entry(made.key).or_default();
-        if reply.status == Status::Ok && made.op != 1 {
+        let seen = self.versions.entry(sent.key).or_default();
+        if reply.status == Status::Ok && sent.op != 1 {
             assert!(reply.version > *seen, "a version was used twice");
             *seen = reply.version;
         }
         match after {
-            Some(value) => self.objects.insert(made.key, value),
-            None => self.objects.remove(&made.key),
+            Some(value) => self.objects.insert(sent.key, value),
+            None => self.objects.remove(&sent.key),
         };
-        let ran = Made {
+        let ran = SentCall {
             reply: Some(reply),
-            ..made.clone()
+            ..sent.clone()
         };
         self.calls[client].insert(rpc, ran);
     }
@@ -116,21 +116,21 @@ impl Model {
                 let rpc = self.next[client];
                 self.next[client] += 1;
                 let (key, reply) = ([key], None);
-                self.run(client, rpc, &Made { op, key, reply });
+                self.run(client, rpc, &SentCall { op, key, reply });
             }
             Step::Again { client, nth } => {
                 let found = self.calls[client].iter().rev().nth(nth);
-                let Some((rpc, made)) = found.map(|(rpc, made)| (*rpc, made.clone())) else {
+                let Some((rpc, sent)) = found.map(|(rpc, sent)| (*rpc, sent.clone())) else {
                     return;
                 };
-                match &made.reply {
-                    Some(reply) => assert_eq!(self.send(client, rpc, &made), *reply),
-                    None => self.run(client, rpc, &made),
+                match &sent.reply {
+                    Some(reply) => assert_eq!(self.send(client, rpc, &sent), *reply),
+                    None => self.run(client, rpc, &sent),
                 }
             }
             Step::Late { client, nth } => {
-                if let Some((rpc, made)) = self.over[client].iter().rev().nth(nth) {
-                    assert_eq!(self.send(client, *rpc, made).status, Status::Stale);
+                if let Some((rpc, sent)) = self.over[client].iter().rev().nth(nth) {
+                    assert_eq!(self.send(client, *rpc, sent).status, Status::Stale);
                 }
             }
             Step::Over { client, nth } => {
@@ -146,11 +146,11 @@ impl Model {
                 self.store = recovered(&self.store);
                 // A call without effect may run again: a client that retries has not seen its
                 // result.
-                for made in self.calls.iter_mut().flat_map(BTreeMap::values_mut) {
-                    let changed = made.reply.as_ref().is_some_and(|reply| {
+                for sent in self.calls.iter_mut().flat_map(BTreeMap::values_mut) {
+                    let changed = sent.reply.as_ref().is_some_and(|reply| {
                         reply.status == Status::Ok && reply.version != Version(0)
                     });
-                    made.reply = made.reply.take().filter(|_| changed);
+                    sent.reply = sent.reply.take().filter(|_| changed);
                 }
             }
         }

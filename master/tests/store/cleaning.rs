@@ -14,10 +14,10 @@ use crate::support::{Connection, MASTER, TABLE, ask, each_entry, owned, store, w
 pub(crate) const SEGMENT: u32 = 8 << 10;
 
 /// splitmix64.
-pub(crate) struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -176,7 +176,7 @@ fn tombstones_alone_never_fill_a_log() {
         write(keys, &[7; 1_000]);
         (0..keys).for_each(|number| write(number, b""));
         if rots {
-            // Nobody has a copy to mend it with.
+            // Nobody has a copy to repair it with.
             let oldest = store.writer().log().segments().min();
             store.set_rotten(oldest.unwrap());
         }

@@ -36,7 +36,7 @@ fn a_rotten_segment_is_emptied_from_its_copy() {
     // Once, however often it is found.
     for _ in 0..2 {
         store.set_rotten(first);
-        store.mend(first, copy.clone());
+        store.repair(first, copy.clone());
         while store.clean(Some(0)) != Cleaned::Rests {}
     }
     while store.writer().log().info(first).is_some() {
@@ -118,7 +118,10 @@ fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
     (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
     for table in [TABLE, OTHER] {
         store.drop_table(table);
-        assert!((0..1_000).all(|_| store.sweep(64)), "it waits to be mended");
+        assert!(
+            (0..1_000).all(|_| store.sweep(64)),
+            "it waits to be repaired"
+        );
     }
     assert_eq!(store.stats().objects, 1, "only that");
     // Buckets are split, so that another waits now.
@@ -129,7 +132,7 @@ fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
     let purged = (0..1_000).find_map(|_| replay.purge(&store).err());
     assert_eq!(purged, Some(ReplayError::Rotten), "another master can");
     store.end_replay(replay.id());
-    store.mend(first, written);
+    store.repair(first, written);
     while store.clean(Some(0)) != Cleaned::Rests {}
     while store.sweep(64) {}
     assert_eq!(store.stats().objects, 600);

@@ -174,7 +174,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             // Even the longer pause ends within a lease that a reader gets meanwhile.
             let rests = self.master().is_none_or(|one| one.rests());
             let pause = self.calm_tick * if rests { 2 } else { 1 };
-            // A lease in use needs every tick, so that a hung backup is replaced in time (SAFETY 10).
+            // A lease in use needs every tick, so that a hung backup is replaced in time (SAFETY
+            // 10).
             let renews = !rests && self.master().is_some_and(|one| one.has_backups());
             self.calm_until = (is_calm && !renews).then_some(now + pause);
         }

@@ -30,7 +30,8 @@ use crate::mutants;
 /// segment's memory. Below, copying and summing again is cheaper.
 const SHARED_FROM: usize = 4 << 10;
 
-/// The transport to one backup: a socket, or a connection of the simulator. Clones share the connection.
+/// The transport to one backup: a socket, or a connection of the simulator. Clones share the
+/// connection.
 pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;

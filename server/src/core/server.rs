@@ -92,8 +92,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.handle_tick(now);
     }
 
-    /// Handles an outbound connection that is up. For a replication connection, `carrier` supplies the transport;
-    /// without one the connection is not used.
+    /// Handles an outbound connection that is up. For a replication connection, `carrier` supplies
+    /// the transport; without one the connection is not used.
     pub fn handle_up(
         &mut self,
         now: Micros,
@@ -239,14 +239,9 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Life::Ended(_) => return Err(Refusal::Stopping),
             Life::Enlisted(enlisted) => enlisted.plane.clone(),
         };
-        let none =
-            || Refusal::Malformed("this server has no master, so it takes no data requests".into());
-        Ok(DataConnection::new(
-            plane.ok_or_else(none)?,
-            peer,
-            wake,
-            timer,
-        ))
+        let why = "this server has no master, so it takes no data requests";
+        let plane = plane.ok_or_else(|| Refusal::Malformed(why.into()))?;
+        Ok(DataConnection::new(plane, peer, wake, timer))
     }
 
     /// Its master.

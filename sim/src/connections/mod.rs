@@ -4,8 +4,8 @@
 //! # Invariants
 //! 1. `ramkeep_rpc` decides whether a connection opens, what it may carry and why it ends, as it
 //!    does over sockets. This layer only passes bytes and time.
-//! 2. An outbound connection reports `Up` before any data, and `Down` once and last. It reports nothing after the
-//!    process has closed it.
+//! 2. An outbound connection reports `Up` before any data, and `Down` once and last. It reports
+//!    nothing after the process has closed it.
 //! 3. An accepted connection reports `Accepted` once its peer is known. It reports `Gone` once and
 //!    last, unless the process closed it.
 

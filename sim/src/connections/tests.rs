@@ -273,7 +273,7 @@ fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
         });
         rig.pass(MOMENT);
         assert_eq!(rig.heard(one), [], "after {before:?}");
-        // Whoever accepted it hears that it is gone.
+        // The process that accepted it hears that it is gone.
         let heard = rig.heard(two);
         assert!(matches!(
             &heard[..],

@@ -1,5 +1,5 @@
-//! An operator who upgrades the cluster amid the other faults: replaces processes in any order, goes
-//! back, asks too early to finish, and starts old servers when it is too late.
+//! An operator who upgrades the cluster amid the other faults: replaces processes in any order,
+//! goes back, asks too early to finish, and starts old servers when it is too late.
 //!
 //! # Invariants
 //! 1. The operator keeps the one rule of `docs/upgrading.md`: no coordinator goes back once the

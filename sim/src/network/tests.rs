@@ -231,7 +231,7 @@ fn the_other_end_of_a_half_open_connection_learns_of_it_late() {
 }
 
 #[test]
-fn mending_tells_of_a_half_open_connection() {
+fn repairing_tells_of_a_half_open_connection() {
     let mut pair = Pair::new(1);
     let connection = pair.connect();
     while pair.next().is_some() {}

@@ -108,8 +108,8 @@ impl CoordinatorNode {
     }
 
     /// Restores the disk's normal speed, also for the running sync.
-    pub fn mend_disk(&mut self, context: &mut Context<'_>) {
-        let under_way = self.disk.mend(context.rng);
+    pub fn repair_disk(&mut self, context: &mut Context<'_>) {
+        let under_way = self.disk.repair(context.rng);
         await_sync(context, under_way);
     }
 
@@ -229,8 +229,8 @@ impl CoordinatorNode {
         context.group.acted(now, context.clock, context.me, core);
     }
 
-    /// The next request that the frontend can take. The simulated network accepts answers at once, so
-    /// no session has unsent bytes.
+    /// The next request that the frontend can take. The simulated network accepts answers at once,
+    /// so no session has unsent bytes.
     fn next_request(&mut self) -> Option<(SessionId, Vec<u8>)> {
         let takes = |session: &&SessionId| self.frontend.takes(**session, 0);
         let session = *self.left.keys().find(takes)?;

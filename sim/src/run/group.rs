@@ -19,7 +19,7 @@ impl Run {
     pub(super) fn group_must_work(&mut self) {
         for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
             self.world
-                .with_coordinator(machine, CoordinatorNode::mend_disk);
+                .with_coordinator(machine, CoordinatorNode::repair_disk);
         }
         let (master, backup) = (false, true);
         let machine = (self.world).add_server(Roles { master, backup }, self.frames, 0);

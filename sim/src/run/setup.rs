@@ -206,7 +206,8 @@ fn new_world(
     world
 }
 
-/// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each backup.
+/// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each
+/// backup.
 fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> u32 {
     let (seed, replicas) = (world.config.seed, u64::from(world.config.settings.replicas));
     let segments = *Rng::new(seed).fork(79).choose(&ROOMS);

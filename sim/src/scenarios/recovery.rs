@@ -46,8 +46,8 @@ fn is_crashed(stage: &ScenarioStage, server: ServerId) -> bool {
     state.and_then(crashed).unwrap_or(false)
 }
 
-/// A master that can't reach the coordinators is declared crashed and goes on: its backups take nothing
-/// from it any more.
+/// A master that can't reach the coordinators is declared crashed and goes on: its backups take
+/// nothing from it any more.
 pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;

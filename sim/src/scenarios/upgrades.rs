@@ -106,8 +106,8 @@ pub(super) fn safety_39_no_raise_while_a_coordinator_is_old_or_silent(lines: Lin
     stage.close()
 }
 
-/// New leaders enlist servers, make tables and take snapshots. The old release reads all of that, and
-/// comes to the same state.
+/// New leaders enlist servers, make tables and take snapshots. The old release reads all of that,
+/// and comes to the same state.
 pub(super) fn safety_39_the_old_release_takes_back_what_the_new_one_wrote(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     stage.change_tables()?;

@@ -188,7 +188,7 @@ impl StrangerNode {
         if to != Party::NONE && to != me {
             let (from, kind) = (asked.from, asked.kind);
             self.complain(format_args!(
-                "who is {me:?}: {from:?} sent it a {kind:?} for {to:?}"
+                "the stranger {me:?}: {from:?} sent it a {kind:?} for {to:?}"
             ));
         }
         if self.config.behaviour == Behaviour::WrongKinds {

@@ -10,8 +10,8 @@
 //!    [`MAX_ASKS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is proved and measured first, then fetched again (SAFETY 26).
-//! 5. A segment that a team member supplies is not fetched. A pass over the log ends only when the team members
-//!    have taken their extracts.
+//! 5. A segment that a team member supplies is not fetched. A pass over the log ends only when the
+//!    members have taken their extracts.
 
 mod fetching;
 mod missing;
@@ -251,7 +251,8 @@ impl Gather {
         })
     }
 
-    /// The next replica or extract, whichever is newer. Replicas wait while a team member is behind.
+    /// The next replica or extract, whichever is newer. Replicas wait while a team member is
+    /// behind.
     fn next_supplied(&mut self) -> Option<Supplied> {
         let next = self.fetched.front().map(|fetched| fetched.claim.segment);
         let next = next.filter(|_| self.team.unsent() < MAX_EXTRACTS);

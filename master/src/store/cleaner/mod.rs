@@ -114,7 +114,7 @@ impl Store {
     }
 
     /// Supplies the verified contents of a corrupt segment. The cleaner relocates from this copy.
-    pub fn mend(&self, segment: SegmentId, contents: Vec<u8>) {
+    pub fn repair(&self, segment: SegmentId, contents: Vec<u8>) {
         let mut cleaner = self.cleaner.lock();
         if cleaner.copy.is_none() {
             cleaner.copy = Some((segment, contents));
@@ -155,7 +155,7 @@ impl Writer {
 impl Cleaner {
     fn step(&mut self, store: &Store, free: Option<usize>) -> Cleaned {
         let cleaned = match self.source {
-            None if self.copy.is_some() => self.begin_mending(store),
+            None if self.copy.is_some() => self.begin_repairing(store),
             None => self.begin(store, free),
             Some(source) => match self.verifying.take() {
                 Some(at) => self.verify(store, source, at),
@@ -240,14 +240,14 @@ impl Cleaner {
     }
 
     /// Starts to clean the corrupt segment for which a copy has arrived.
-    fn begin_mending(&mut self, store: &Store) -> Cleaned {
+    fn begin_repairing(&mut self, store: &Store) -> Cleaned {
         let Some((id, contents)) = &self.copy else {
             return Cleaned::Worked;
         };
         if self.survivor.as_ref().is_some_and(|one| one.id <= *id) {
             return self.seal(store);
         }
-        let choice = store.writer().log.mend(*id);
+        let choice = store.writer().log.repair(*id);
         match choice {
             Some(choice) => {
                 self.source = Some(choice);

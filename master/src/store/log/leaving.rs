@@ -171,12 +171,12 @@ impl Log {
     /// Marks a segment's memory as corrupt. Returns whether the segment will be repaired.
     pub(in crate::store) fn set_rotten(&mut self, id: SegmentId) -> bool {
         let is_source = self.leaving.sources.iter().any(|source| source.id == id);
-        let can_be_mended = self.closed.contains_key(&id) && !is_source;
-        if can_be_mended && self.leaving.rotten.insert(id) {
+        let can_be_repaired = self.closed.contains_key(&id) && !is_source;
+        if can_be_repaired && self.leaving.rotten.insert(id) {
             tracing::error!(segment = %id, "corrupt segment in memory; asking a backup for a copy");
         }
         // A source may be under repair from a copy already. The corruption leaves the log with it.
-        (can_be_mended || is_source) && self.is_replicated()
+        (can_be_repaired || is_source) && self.is_replicated()
     }
 
     /// The segments of which a backup's copy is wanted.
@@ -185,7 +185,7 @@ impl Log {
     }
 
     /// Begins to empty a rotten segment, of which there is a copy; none if it has left the log.
-    pub(in crate::store) fn mend(&mut self, id: SegmentId) -> Option<CleanableSegment> {
+    pub(in crate::store) fn repair(&mut self, id: SegmentId) -> Option<CleanableSegment> {
         let was_rotten = self.leaving.rotten.remove(&id);
         let closed = self.closed.get(&id).filter(|_| was_rotten)?;
         let choice = CleanableSegment::of(id, closed);
