@@ -3,9 +3,7 @@
 use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
 
-use super::write::ObjectContent;
-use super::{Mutation, MutationResult};
-use crate::store::Writer;
+use super::{Mutation, MutationResult, ObjectContent};
 use crate::store::answer::RefusedOp;
 use crate::store::entries::Entries;
 
@@ -13,30 +11,28 @@ use crate::store::entries::Entries;
 /// could hold the writer's lock for longer than a lease.
 const MAX_REWRITTEN: usize = 1 << 20;
 
-pub(super) fn run(
-    writer: &mut Writer,
-    mutation: &Mutation<'_>,
-    expiry: Option<WallTime>,
-) -> MutationResult {
-    if let Some(rejection) = mutation.rejection(writer) {
-        return Ok(rejection);
+impl Mutation<'_> {
+    pub(super) fn expire(&mut self, expiry: Option<WallTime>) -> MutationResult {
+        if self.is_rejected() {
+            return Ok(self.unchanged(Status::Rejected));
+        }
+        let Some(old) = self.current else {
+            return Ok(self.unchanged(Status::Absent));
+        };
+        if self.writer.rewritten >= MAX_REWRITTEN {
+            return Err(RefusedOp(Status::RetryLater));
+        }
+        self.writer.rewritten += old.len;
+        self.writer.verify(self.guard, old.reference)?;
+        let (hasher, memory) = (self.writer.hasher, self.writer.log.memory().clone());
+        let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
+        let object = object.expect("it was found under this guard");
+        let content = ObjectContent {
+            value: object.value,
+            counter: object.counter,
+            expiry,
+            version: None,
+        };
+        self.write(content)
     }
-    let Some(old) = mutation.current else {
-        return Ok(mutation.unchanged(writer, Status::Absent));
-    };
-    if writer.rewritten >= MAX_REWRITTEN {
-        return Err(RefusedOp(Status::RetryLater));
-    }
-    writer.rewritten += old.len;
-    writer.verify(mutation.guard, old.reference)?;
-    let (hasher, memory) = (writer.hasher, writer.log.memory().clone());
-    let object = Entries::new(&hasher, &memory, mutation.guard).object(old.reference);
-    let object = object.expect("it was found under this guard");
-    let content = ObjectContent {
-        value: object.value,
-        counter: object.counter,
-        expiry,
-        version: None,
-    };
-    writer.put_unless_rejected(mutation, content)
 }

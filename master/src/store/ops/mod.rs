@@ -11,8 +11,8 @@ mod restore;
 mod write;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::Version;
 use ramkeep_wire::data::{Item, Op, RejectRules, Status};
+use ramkeep_wire::{Version, WallTime};
 
 use super::answer::{MutationAnswer, RefusedOp};
 use super::completions::Fresh;
@@ -20,8 +20,9 @@ use super::deadlines::WallClock;
 use super::tablets::Owned;
 use super::writer::{CurrentObject, Writer};
 
-/// What every mutation works with.
+/// One mutation of one key, under the writer's lock.
 struct Mutation<'a> {
+    writer: &'a mut Writer,
     /// `None` without exactly-once tracking.
     call: Option<Fresh>,
     guard: &'a Guard,
@@ -29,6 +30,16 @@ struct Mutation<'a> {
     /// The key's object.
     current: Option<CurrentObject>,
     rules: RejectRules,
+}
+
+/// What a mutation gives an object. See [`Object`](ramkeep_wire::entry::Object) for the fields.
+#[derive(Clone, Copy, Debug, Default)]
+struct ObjectContent<'v> {
+    value: &'v [u8],
+    counter: bool,
+    expiry: Option<WallTime>,
+    /// `None`: the key's next version.
+    version: Option<Version>,
 }
 
 type MutationResult = Result<MutationAnswer, RefusedOp>;
@@ -44,22 +55,28 @@ impl Writer {
         item: &Item<'_>,
         wall: WallClock<'_>,
     ) -> MutationResult {
-        let mutation = &Mutation {
+        let mut mutation = Mutation {
+            current: self.living(guard, owned, wall)?,
+            writer: self,
             call,
             guard,
             owned,
-            current: self.living(guard, owned, wall)?,
             rules: item.rules,
         };
-        let expiry = item.attributes.ttl.map(|ttl| wall.now() + ttl);
+        let content = ObjectContent {
+            value: item.value,
+            counter: item.attributes.counter,
+            expiry: item.attributes.ttl.map(|ttl| wall.now() + ttl),
+            version: None,
+        };
         match item.op {
             _ if !item.attributes.fit(item.value) => Err(RefusedOp(Status::Invalid)),
-            Op::Write => write::run(self, mutation, item, expiry),
-            Op::WriteKeepingTtl => write::run_keeping_ttl(self, mutation, item),
-            Op::Remove => remove::run(self, mutation),
-            Op::Increment => increment::run(self, mutation, item.value, expiry),
-            Op::Expire | Op::Touch => expire::run(self, mutation, expiry),
-            Op::Restore => restore::run(self, mutation, item),
+            Op::Write => mutation.write(content),
+            Op::WriteKeepingTtl => mutation.write_keeping_ttl(content),
+            Op::Remove => mutation.remove(),
+            Op::Increment => mutation.increment(item.value, content.expiry),
+            Op::Expire | Op::Touch => mutation.expire(content.expiry),
+            Op::Restore => mutation.restore(content, item.restored()),
             Op::Read | Op::Scan => Err(RefusedOp(Status::Invalid)),
         }
     }
@@ -68,26 +85,31 @@ impl Writer {
 impl<'a> Mutation<'a> {
     /// A mutation without exactly-once tracking. It takes an overdue object for a living one.
     #[inline]
-    fn untracked(writer: &Writer, guard: &'a Guard, owned: Owned<'a>, rules: RejectRules) -> Self {
+    fn untracked(
+        writer: &'a mut Writer,
+        guard: &'a Guard,
+        owned: Owned<'a>,
+        rules: RejectRules,
+    ) -> Self {
         Self {
+            current: writer.current(guard, owned),
+            writer,
             call: None,
             guard,
             owned,
-            current: writer.current(guard, owned),
             rules,
         }
     }
 
-    /// The answer, if the rules refuse the mutation.
+    /// Whether the rules refuse the mutation.
     #[inline]
-    fn rejection(&self, writer: &Writer) -> Option<MutationAnswer> {
-        let rejects = self.rules.reject(self.current.map(|old| old.version));
-        rejects.then(|| self.unchanged(writer, Status::Rejected))
+    fn is_rejected(&self) -> bool {
+        self.rules.reject(self.current.map(|old| old.version))
     }
 
     /// An answer that reveals the current object or its absence, and waits until that is durable.
-    fn unchanged(&self, writer: &Writer, status: Status) -> MutationAnswer {
-        let durability = writer.log.durability();
+    fn unchanged(&self, status: Status) -> MutationAnswer {
+        let durability = self.writer.log.durability();
         let (version, shown) = match &self.current {
             Some(old) => (old.version, durability.entry(old.reference.slot(), old.end)),
             None => (Version(0), durability.miss()),

@@ -6,16 +6,18 @@ use ramkeep_wire::data::{RejectRules, Status};
 use super::{Mutation, MutationResult};
 use crate::store::{MutationAnswer, Owned, Writer};
 
-#[inline]
-pub(super) fn run(writer: &mut Writer, mutation: &Mutation<'_>) -> MutationResult {
-    if let Some(rejection) = mutation.rejection(writer) {
-        return Ok(rejection);
+impl Mutation<'_> {
+    #[inline]
+    pub(super) fn remove(&mut self) -> MutationResult {
+        if self.is_rejected() {
+            return Ok(self.unchanged(Status::Rejected));
+        }
+        let Some(old) = &self.current else {
+            return Ok(self.unchanged(Status::Ok));
+        };
+        let shown = self.writer.remove_object(self.call, self.owned, old)?;
+        Ok(MutationAnswer::appended(old.version, shown))
     }
-    let Some(old) = &mutation.current else {
-        return Ok(mutation.unchanged(writer, Status::Ok));
-    };
-    let shown = writer.remove_object(mutation.call, mutation.owned, old)?;
-    Ok(MutationAnswer::appended(old.version, shown))
 }
 
 impl Writer {
@@ -27,7 +29,7 @@ impl Writer {
         owned: Owned<'_>,
         rules: RejectRules,
     ) -> MutationAnswer {
-        let mutation = Mutation::untracked(self, guard, owned, rules);
-        run(self, &mutation).unwrap_or_else(MutationAnswer::from)
+        let removed = Mutation::untracked(self, guard, owned, rules).remove();
+        removed.unwrap_or_else(MutationAnswer::from)
     }
 }
