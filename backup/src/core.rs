@@ -5,7 +5,7 @@
 //!    acknowledgement exists. A kill at any moment leaves the last complete state (SAFETY 15).
 //! 2. A copy under way is invisible: only a complete state is in an inventory or fetched (SAFETY
 //!    3).
-//! 3. A fenced master changes nothing here, and frees nothing (DESIGN, invariant 6).
+//! 3. A fenced master changes nothing here, and frees nothing (SAFETY 4).
 //! 4. Recovery is answered only once the master can hold no lease granted here (SAFETY 5).
 //! 5. A replica from before a restart stays as it is until its master has completed a new copy here
 //!    or has freed it.
@@ -92,7 +92,7 @@ impl<S: FrameStore> Backup<S> {
         })
     }
 
-    /// The server that used these frames before; enlistment names it, so that it is decided
+    /// The server that used these frames before; enlistment names it, so that it is declared
     /// crashed (SAFETY 6).
     #[must_use]
     pub fn replaces(&self) -> Option<ServerId> {

@@ -16,7 +16,7 @@ use crate::mutants;
 use crate::store::FrameStore;
 
 impl<S: FrameStore> Backup<S> {
-    /// Accepts replicas only from the listed masters, and fences the servers that were decided
+    /// Accepts replicas only from the listed masters, and fences the servers that were declared
     /// crashed. Frees all replicas, also inherited ones, of recovered or forgotten masters.
     /// Idempotent.
     pub fn take_list(&mut self, list: &ServerList) {

@@ -72,7 +72,7 @@ pub fn master_record(state: &State, master: ServerId) -> Option<MasterRecord> {
     })
 }
 
-/// The most backups that a recorded set of the master's heads lacks. These backups were decided
+/// The most backups that a recorded set of the master's heads lacks. These backups were declared
 /// crashed and are not replaced yet (SAFETY 9).
 #[must_use]
 pub fn shortfall(state: &State, master: ServerId) -> usize {

@@ -38,7 +38,7 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         rpc::HELLO_UNKNOWN_CLUSTER,
-        "rpc/src/hello/tests.rs: in whole runs all are of one cluster",
+        "rpc/src/protocol/hello/tests.rs: in whole runs all are of one cluster",
     ),
     (
         coordinator::KILL_THE_ORIGINAL,
@@ -178,15 +178,15 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::END_IGNORES_EPOCH,
-        "coordinator/src/core/recovery/end/tests.rs: within the promise a longer replica is there, too",
+        "coordinator/src/core/recovery/end/tests: within the promise a longer replica is there, too",
     ),
     (
         coordinator::NAME_WHAT_IS_NEW,
-        "coordinator/src/core/recovery/end/tests.rs: few runs lose two segments one after the other",
+        "coordinator/src/core/recovery/end/tests: few runs lose two segments one after the other",
     ),
     (
         coordinator::END_IGNORES_FLOOR,
-        "coordinator/src/core/recovery/end/tests.rs: as above",
+        "coordinator/src/core/recovery/end/tests: as above",
     ),
     (
         coordinator::TAKE_LATE_RECOVERED,
@@ -194,11 +194,11 @@ const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         master::REPLAY_IGNORES_TAKEOVER,
-        "master/tests/store/replay_model.rs: tablets seldom come back to a master that had them",
+        "master/tests/store/replay.rs: tablets seldom come back to a master that had them",
     ),
     (
         master::DROP_ENDS_REPLAY,
-        "master/tests/store/replay_model.rs: few seeds drop a table at that moment",
+        "master/tests/store/replay.rs: few seeds drop a table at that moment",
     ),
     (
         coordinator::BELIEVE_INVENTORIES,

@@ -327,12 +327,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn handle_up(
         &mut self,
         outlet: &mut Outlet,
-        room: OutboundPurpose,
+        purpose: OutboundPurpose,
         connection: OutboundId,
         (local, peer): (Party, Party),
         carrier: impl FnOnce() -> Option<C>,
     ) {
-        match room {
+        match purpose {
             OutboundPurpose::Control => {}
             OutboundPurpose::Probes => {
                 self.probes.calls().handle_up(connection, local, peer);
@@ -359,11 +359,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: OutboundPurpose,
+        purpose: OutboundPurpose,
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
-        match room {
+        match purpose {
             OutboundPurpose::Control | OutboundPurpose::Links => {}
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
             OutboundPurpose::Fetches => {
@@ -384,12 +384,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         &mut self,
         outlet: &mut Outlet,
         now: Micros,
-        room: OutboundPurpose,
+        purpose: OutboundPurpose,
         connection: OutboundId,
         end: &OutboundEnd,
     ) {
         self.calm_until = None;
-        match room {
+        match purpose {
             OutboundPurpose::Control => {}
             OutboundPurpose::Probes => self.probes.handle_down(now, connection, end),
             OutboundPurpose::Fetches => {

@@ -68,7 +68,7 @@ impl OutboundPurpose {
     pub fn of(connection: OutboundId) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .find(|room| *room as u8 == connection.room)
+            .find(|purpose| *purpose as u8 == connection.room)
     }
 }
 

@@ -107,8 +107,14 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 let asking = &mut self.outlet.asking;
                 asking.handle_up(now, connection, (local, peer), cluster);
             }
-            (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_up(&mut self.outlet, room, connection, (local, peer), carrier);
+            (Some(purpose), Life::Enlisted(enlisted)) => {
+                enlisted.handle_up(
+                    &mut self.outlet,
+                    purpose,
+                    connection,
+                    (local, peer),
+                    carrier,
+                );
             }
             _ => {}
         }
@@ -128,8 +134,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     .asking
                     .handle_received(now, connection, envelope);
             }
-            (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_received(&mut self.outlet, now, room, connection, envelope);
+            (Some(purpose), Life::Enlisted(enlisted)) => {
+                enlisted.handle_received(&mut self.outlet, now, purpose, connection, envelope);
             }
             _ => {}
         }
@@ -142,8 +148,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             (Some(OutboundPurpose::Control), _) => {
                 self.outlet.asking.handle_down(now, connection, end);
             }
-            (Some(room), Life::Enlisted(enlisted)) => {
-                enlisted.handle_down(&mut self.outlet, now, room, connection, end);
+            (Some(purpose), Life::Enlisted(enlisted)) => {
+                enlisted.handle_down(&mut self.outlet, now, purpose, connection, end);
             }
             _ => {}
         }

@@ -5,8 +5,8 @@
 //! 1. Losses stay within the promise. A dead master's log keeps a copy. A living master, which has
 //!    its log in memory, lacks at most `most_lost` copies (see [`promise`]).
 //! 2. A coordinator is wiped only if the wiped and the stopped ones together remain a minority.
-//! 3. No pause or cut but [`Fault::LoseMaster`] lasts long enough for a living master to be decided
-//!    dead.
+//! 3. No pause or cut but [`Fault::LoseMaster`] lasts long enough for a living master to be declared
+//!    crashed.
 //! 4. A directory is never started while a process runs that has another copy of it.
 
 mod directories;

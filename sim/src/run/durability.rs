@@ -14,7 +14,7 @@ use crate::promise::{self, Lost};
 use crate::{faults, inspect};
 
 impl Run {
-    /// Checks durability right after each death. Saves a master's record when it is decided
+    /// Checks durability right after each death. Saves a master's record when it is declared
     /// crashed, because its recovery uses that record (SAFETY 4).
     pub(super) fn notice_deaths(&mut self) {
         let slot = self.world.group.slot();
