@@ -5,7 +5,7 @@
 //!    acknowledgement exists. A kill at any moment leaves the last complete state (SAFETY 15).
 //! 2. A copy under way is invisible: only a complete state is in an inventory or fetched (SAFETY
 //!    3).
-//! 3. A fenced master changes nothing here, and frees nothing (SAFETY 4).
+//! 3. A fenced master changes nothing here, and frees nothing (SAFETY 5).
 //! 4. Recovery is answered only once the master can hold no lease granted here (SAFETY 5).
 //! 5. A replica from before a restart stays as it is until its master has completed a new copy here
 //!    or has freed it.
@@ -56,6 +56,7 @@ pub struct Backup<S> {
     pub(crate) masters: Masters,
     server: Option<ServerId>,
     former: ServerId,
+    /// Frames found torn or damaged when the store was opened.
     damaged: u32,
     /// When the file system is next checked for space.
     next_room_check: Micros,
@@ -122,12 +123,6 @@ impl<S: FrameStore> Backup<S> {
     #[must_use]
     pub fn boot(&self) -> BootId {
         self.frames.boot()
-    }
-
-    /// Frames found torn or damaged when the store was opened.
-    #[must_use]
-    pub fn damaged(&self) -> u32 {
-        self.damaged
     }
 
     /// Records the result of enlistment: the owner of the frames, and the length of leases.

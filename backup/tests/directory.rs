@@ -344,7 +344,7 @@ fn a_flipped_bit_is_not_taken_for_a_newer_version() {
     });
     let backup = open(folder.path()).unwrap();
     assert_eq!(backup.core().lock().replaces(), Some(BACKUP));
-    assert_eq!(backup.core().lock().damaged(), 1);
+    assert_eq!(backup.core().lock().stats().damaged, 1);
 }
 
 #[test]

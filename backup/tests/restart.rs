@@ -104,7 +104,7 @@ fn a_forged_number_is_not_counted_on_from() {
     let other = (1 - active) * CERTIFICATE_SLOT;
     store.write(Area::Frame(0), other, &forged.to_bytes());
     let mut found = reopen(store);
-    assert_eq!(found.damaged(), 1);
+    assert_eq!(found.stats().damaged, 1);
     assert!(proved(&mut found, &segment).is_some(), "the true state");
     let mut next = Segment::new(MASTER, 2);
     next.grow(100);

@@ -186,7 +186,11 @@ fn a_flipped_bit_is_never_shown_as_the_state() {
         let shown = proved(&mut found, &segment).expect("the slot before still counts");
         // The number is 2: without that bit it is that of a slot that was cleared.
         let damaged = u32::from(bit != 1);
-        assert_eq!((shown.length, found.damaged()), (100, damaged), "bit {bit}");
+        assert_eq!(
+            (shown.length, found.stats().damaged),
+            (100, damaged),
+            "bit {bit}"
+        );
     }
 }
 

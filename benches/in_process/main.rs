@@ -157,7 +157,7 @@ impl<'s> BufferedSession<'s> {
     fn new(store: &'s Store) -> Self {
         let mut this = Self {
             store,
-            session: DataSession::new(),
+            session: DataSession::new(None),
             request: Vec::new(),
             out: Vec::new(),
             lease: ClientLease::NONE,

@@ -228,7 +228,7 @@ fn requests((_, writes, _, batch, value): PathCase, bytes: usize, client: u64) -
 #[inline(never)]
 fn serve(rig: &MasterRig, requests: &[Vec<u8>]) {
     const FIRST_STATUS: usize = HEADER_LEN + 4;
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     for request in requests {
         out.clear();
         rig.master_turn(&mut session, request, &mut out);

@@ -153,7 +153,7 @@ fuzz_target!(|steps: Vec<BackupInput>| {
 
 fn opened(store: MemoryStore, now: Micros) -> Backup<MemoryStore> {
     let mut backup = Backup::open(store, BOOT, now).expect("a store that only a kill has touched");
-    assert_eq!(backup.damaged(), 0);
+    assert_eq!(backup.stats().damaged, 0);
     backup
         .assign(ClusterId([2; 16]), ServerId(99), LEASE_US)
         .expect("the same cluster");

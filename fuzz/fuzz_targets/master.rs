@@ -112,7 +112,7 @@ struct StoreRun {
 fuzz_target!(|input: Input| {
     let mut run = StoreRun {
         store: store(input.replicated),
-        session: DataSession::new(),
+        session: DataSession::new(None),
         out: Vec::new(),
         model: ModelStore::default(),
         next_id: 0,
@@ -189,7 +189,7 @@ impl StoreRun {
             }
             MasterInput::DropTable(table) => {
                 let table = TableId(u32::from(table % 4));
-                self.store.drop_table(table);
+                self.store.drop_tables(&[table]);
                 self.events.push_back(StoreEvent::Dropped(table));
             }
             MasterInput::Sweep(buckets) => {
@@ -489,7 +489,7 @@ fn answers(out: &[u8]) -> Vec<(u32, ModelAnswer)> {
 /// Any bytes as a payload, on a store of their own.
 fn raw(bytes: &[u8]) {
     let store = store(false);
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let header = Header::new(Kind::DataRequest, 7, Party::NONE, Party::NONE);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     // Refused or not: what was answered is whole.

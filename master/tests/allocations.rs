@@ -91,7 +91,7 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
 #[test]
 fn operations_allocate_nothing_once_buffers_have_grown() {
     let store = store();
-    let (mut session, mut out, mut request) = (DataSession::new(), Vec::new(), Vec::new());
+    let (mut session, mut out, mut request) = (DataSession::new(None), Vec::new(), Vec::new());
     let mut calls = 0;
     for op in [Op::Write, Op::Read, Op::Remove, Op::Read, Op::Increment] {
         for number in 0..ROUNDS {

@@ -55,7 +55,7 @@ fn answer(store: &Store, op: Op, value: &[u8], lease: impl FnOnce() -> MasterLea
     .write(&mut request);
     data::set_count(&mut request, start, 1);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let mut batch = session.begin(store, WallClock::STOPPED, &mut out);
     batch.run_envelope(&header, &request).unwrap();
     batch.end(lease);
@@ -77,7 +77,7 @@ fn judged_after_looking() -> bool {
     }
     .write(&mut cursor);
     let status = answer(&store, Op::Scan, &cursor, || {
-        assert!(store.drop_table(TABLE));
+        assert!(store.drop_tables(&[TABLE]));
         MasterLease::Held
     });
     status == Status::Ok

@@ -57,8 +57,8 @@ impl BackupService {
             inherited = stats.inherited,
             "frames opened"
         );
-        if core.damaged() > 0 {
-            let damaged = core.damaged();
+        if stats.damaged > 0 {
+            let damaged = stats.damaged;
             tracing::warn!(damaged, "frames with a torn or damaged certificate slot");
         }
         if core.lacks_room() {

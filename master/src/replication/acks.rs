@@ -14,7 +14,7 @@ impl Replication {
     /// as an ordinary refusal: only the coordinators can fence a master.
     pub fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
-        self.backups.has_few_frames(from, has_few);
+        self.backups.set_few_frames(from, has_few);
         if self.is_late(from, ack.segment) {
             return;
         }

@@ -114,7 +114,7 @@ impl Backups {
 
     /// A backup says whether few of its frames are left.
     #[inline]
-    pub fn has_few_frames(&mut self, server: ServerId, has_few: bool) {
+    pub fn set_few_frames(&mut self, server: ServerId, has_few: bool) {
         let has_changed = match has_few {
             true => self.nearly_full.insert(server),
             false => !self.nearly_full.is_empty() && self.nearly_full.remove(&server),
@@ -187,12 +187,12 @@ mod tests {
     fn a_shortage_of_frames_follows_every_change_of_a_backup() {
         let mut backups = Backups::new(7);
         assert!((1..=2).all(|id| backups.connected(ServerId(id))));
-        backups.has_few_frames(ServerId(1), true);
+        backups.set_few_frames(ServerId(1), true);
         assert!(backups.run_short_of_frames(2));
         backups.connected(ServerId(3));
         assert!(!backups.run_short_of_frames(2));
         for has_few in [true, false] {
-            backups.has_few_frames(ServerId(2), has_few);
+            backups.set_few_frames(ServerId(2), has_few);
             assert_eq!(backups.run_short_of_frames(2), has_few);
         }
         backups.set(ServerId(3), Health::Away);

@@ -9,7 +9,7 @@ use ramkeep_wire::data::Op;
 use super::Store;
 
 /// The peer of a connection; `None` has all rights.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct DataPeer(Option<Limited>);
 
 /// A client with limited rights.

@@ -40,7 +40,7 @@ const WINDOW: usize = 32;
 const AHEAD: usize = 3;
 
 /// The data operations of one connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DataSession {
     peer: DataPeer,
     /// The last client lease that was verified.
@@ -48,17 +48,7 @@ pub struct DataSession {
     held: HeldReplies,
     scans: Scans,
     /// See [`DataSession::set_room`].
-    room: OutputRoom,
-}
-
-/// Bytes that may be in a connection's output before nothing more is done.
-#[derive(Clone, Copy, Debug)]
-struct OutputRoom(usize);
-
-impl Default for OutputRoom {
-    fn default() -> Self {
-        Self(MAX_UNSENT)
-    }
+    room: usize,
 }
 
 /// The operations that were read from a connection in one go.
@@ -87,24 +77,21 @@ pub struct OperationBatch<'s> {
 }
 
 impl DataSession {
-    /// A session for a peer with all rights.
+    /// A session for the client whose certificate names `user`. Without a name it has all rights.
     #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// A session for the client whose certificate names `user`.
-    #[must_use]
-    pub fn of(user: Option<&str>) -> Self {
+    pub fn new(user: Option<&str>) -> Self {
         Self {
             peer: DataPeer::new(user),
-            ..Self::default()
+            lease: ClientLease::NONE,
+            held: HeldReplies::default(),
+            scans: Scans::default(),
+            room: MAX_UNSENT,
         }
     }
 
     /// From now on operations are refused while more than `room` bytes are in the output.
     pub fn set_room(&mut self, room: usize) {
-        self.room = OutputRoom(room);
+        self.room = room;
     }
 
     /// Begins a batch, whose answers are appended to `out`. It must be ended.
@@ -131,7 +118,7 @@ impl DataSession {
             ended: false,
             direct: None,
             caller: CallingClient::default(),
-            output: ReplySink::new(out, &mut self.held, self.room.0),
+            output: ReplySink::new(out, &mut self.held, self.room),
         }
     }
 
@@ -150,7 +137,7 @@ impl DataSession {
         }
         self.peer.refresh(store);
         let start = out.len();
-        let mut output = ReplySink::new(out, &mut self.held, self.room.0);
+        let mut output = ReplySink::new(out, &mut self.held, self.room);
         let judged = lease();
         output
             .held
@@ -186,7 +173,7 @@ impl DataSession {
     /// output.
     #[must_use]
     pub fn can_scan(&self, unsent: usize) -> bool {
-        !self.scans.is_empty() && unsent <= self.room.0 && !self.is_full()
+        !self.scans.is_empty() && unsent <= self.room && !self.is_full()
     }
 
     /// Bytes of the replies that wait.
@@ -198,7 +185,7 @@ impl DataSession {
     /// Whether so much waits that nothing more should be read from the connection.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.held.is_full(self.room.0)
+        self.held.is_full(self.room)
     }
 }
 

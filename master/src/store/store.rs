@@ -340,13 +340,8 @@ impl Store {
         Ok(taken)
     }
 
-    /// Stops serving a table; false if it had no tablet here. Clients lose its objects at once, and
-    /// [`sweep`](Self::sweep) frees their memory.
-    pub fn drop_table(&self, table: TableId) -> bool {
-        self.drop_tables(&[table])
-    }
-
-    /// Like [`drop_table`](Self::drop_table) for several tables; false if none had a tablet here.
+    /// Stops serving tables; false if none had a tablet here. Clients lose their objects at once,
+    /// and [`sweep`](Self::sweep) frees the memory.
     pub fn drop_tables(&self, tables: &[TableId]) -> bool {
         let mut writer = self.writer();
         for table in tables {

@@ -105,7 +105,7 @@ fn what_was_removed_or_dropped_makes_room_for_as_much() {
             }
         }
         fits.push(written);
-        assert!(store.drop_table(TABLE));
+        assert!(store.drop_tables(&[TABLE]));
         store.take_tablets(&[whole(TABLE)]).unwrap();
     }
     assert!(fits[0] > 1_500, "{fits:?}");
@@ -205,7 +205,7 @@ fn what_a_replay_remembers_stops_no_writer() {
             // What it gives back is little, and is waited for.
             store.take_tablets(&[whole(SMALL)]).unwrap();
             change(&store, SMALL, 1, Some(b""));
-            store.drop_table(SMALL);
+            store.drop_tables(&[SMALL]);
         }
         let mut connection = Connection::default();
         let mut write = |key| write_patiently(&store, &mut connection, key, &[7; 100]);
@@ -308,7 +308,7 @@ fn a_tombstone_of_an_earlier_stay_is_left_behind() {
     change(&store, TABLE, 0, Some(b"killed"));
     (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
     change(&store, TABLE, 0, None);
-    assert!(store.drop_table(TABLE));
+    assert!(store.drop_tables(&[TABLE]));
     let takeover = store.take_tablets(&[whole(TABLE)]).unwrap()[0];
     clean(&store, 60);
     each_entry(&store, LogPosition(u64::MAX), |end, entry| {
@@ -328,7 +328,7 @@ fn what_is_written_in_a_stay_is_relocated_behind_its_takeover() {
     while store.stats().cleaning.emptied <= u64::from(SEGMENT) {
         assert_eq!(store.clean(Some(1_000)), Cleaned::Worked);
     }
-    assert!(store.drop_table(TABLE));
+    assert!(store.drop_tables(&[TABLE]));
     let takeover = store.take_tablets(&[whole(TABLE)]).unwrap()[0];
     // Almost alone in its segment.
     (0..60).for_each(|_| overwrite(600));

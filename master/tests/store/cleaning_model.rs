@@ -115,7 +115,7 @@ impl World {
 
     /// Drops the table and takes it again. No earlier object may reappear.
     fn take_anew(&mut self) {
-        assert!(self.store.drop_table(TABLE));
+        assert!(self.store.drop_tables(&[TABLE]));
         self.takeover = self.store.take_tablets(&[whole(TABLE)]).unwrap()[0];
         self.changes.clear();
         self.used.clear();

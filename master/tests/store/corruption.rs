@@ -117,7 +117,7 @@ fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
     rot(&store, first, place.unwrap() + value.unwrap() - 1);
     (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
     for table in [TABLE, OTHER] {
-        store.drop_table(table);
+        store.drop_tables(&[table]);
         assert!(
             (0..1_000).all(|_| store.sweep(64)),
             "it waits to be repaired"

@@ -104,7 +104,7 @@ fn the_index_of_a_dropped_table_gives_its_memory_back() {
     let filled = fill(&store, &mut connection, b"");
     assert!(filled > 10_000, "{filled}");
     assert!(store.stats().index > 2 * index);
-    assert!(store.drop_table(TABLE));
+    assert!(store.drop_tables(&[TABLE]));
     while store.sweep(64) {}
     assert_eq!(store.stats().index, index);
 }

@@ -164,7 +164,7 @@ fn a_touch_needs_both_rights_and_a_restore_needs_an_operator() {
         access.change(&change).unwrap();
         store.set_access(access);
         let mut client = Connection {
-            session: DataSession::of(Some("alice")),
+            session: DataSession::new(Some("alice")),
             user: Some("alice"),
             ..Connection::default()
         };

@@ -15,6 +15,7 @@ use ramkeep_wire::{
 };
 
 use crate::durable::make_durable;
+use crate::replay_model::{Change, change};
 use crate::support::{
     CLUSTER, Connection, KEY, MASTER, Objects, SMALL_INDEX, TABLE, ask, each_entry, owned,
     segments, store, whole,
@@ -166,7 +167,7 @@ fn write(store: &Store, key: &[u8]) -> Version {
 fn a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left() {
     let master = store(true, SEGMENT, 50);
     write(&master, b"k");
-    master.drop_table(TABLE);
+    master.drop_tables(&[TABLE]);
     let takeover = master.take_tablets(&[whole(TABLE)]).unwrap()[0];
     write(&master, b"other");
     let log = log_of(&master, MASTER);
@@ -368,7 +369,7 @@ fn a_replay_goes_on_without_the_tables_that_are_dropped() {
     let (log, target, tablets) = lost_of_two_tables();
     for (dropped, left) in [(OTHER, 1), (TABLE, 0)] {
         let mut replay = begin(&target, &tablets);
-        target.drop_table(dropped);
+        target.drop_tables(&[dropped]);
         replay_segment(&mut replay, &target, &log[0]).unwrap();
         assert_eq!(target.stats().objects, 1);
         finish(&mut replay, &target);
@@ -387,7 +388,7 @@ fn a_replay_ends_when_all_its_tables_are_dropped() {
     let mut replay = begin(&target, &[lost(whole(TABLE), LogPosition::ZERO)]);
     replay_segment(&mut replay, &target, &log[0]).unwrap();
     assert_eq!(target.stats().objects, 1);
-    target.drop_table(TABLE);
+    target.drop_tables(&[TABLE]);
     assert_eq!(replay.finish(&target), Err(ReplayError::Ended));
     while target.sweep(64) {}
     assert_eq!(target.stats().objects, 0);
@@ -400,7 +401,7 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
     let mut replay = begin(&target, &tablets);
     replay_segment(&mut replay, &target, &log[0]).unwrap();
     let Finished { takeover, .. } = replay.finish(&target).unwrap().unwrap();
-    target.drop_table(OTHER);
+    target.drop_tables(&[OTHER]);
     while target.sweep(64) {}
     let recovered = |table, takeover| RecoveredTablet {
         range: whole(table),

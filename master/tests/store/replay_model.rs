@@ -17,7 +17,7 @@ use crate::replay::{
 use crate::support::{Connection, MASTER, Objects, TABLE, ask, owned, store, whole};
 
 #[derive(Clone, Debug)]
-enum Change {
+pub(crate) enum Change {
     Write(u8, Vec<u8>),
     Remove(u8),
 }
@@ -70,7 +70,7 @@ fn key(number: u8) -> Vec<u8> {
 }
 
 /// Makes the changes; returns the highest version that each key has had.
-fn change(store: &Store, changes: &[Change]) -> BTreeMap<Vec<u8>, Version> {
+pub(crate) fn change(store: &Store, changes: &[Change]) -> BTreeMap<Vec<u8>, Version> {
     let mut highest = BTreeMap::new();
     for change in changes {
         make_durable(store);
@@ -138,7 +138,7 @@ proptest! {
     fn what_is_replayed_is_what_the_crashed_master_held(plan in plan()) {
         let source = store(true, SEGMENT, 50);
         change(&source, &plan.first_stay);
-        source.drop_table(TABLE);
+        source.drop_tables(&[TABLE]);
         let takeover = source.take_tablets(&[whole(TABLE)]).unwrap()[0];
         let highest = change(&source, &plan.changes);
         let keys: Vec<_> = (0..24).map(key).collect();

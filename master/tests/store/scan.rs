@@ -276,7 +276,7 @@ fn scans_that_cannot_be_are_refused() {
         status(&mut connection, &cursor((5, 4), Spot(0), b"")),
         Status::Invalid
     );
-    store.drop_table(TABLE);
+    store.drop_tables(&[TABLE]);
     assert_eq!(status(&mut connection, &everything()), Status::WrongServer);
     let all = everything();
     let asks: Vec<_> = (0..MAX_SCANS + 3)

@@ -21,7 +21,7 @@ fn nobody_writes_with_the_lease_of_another() {
         let mut request = Vec::new();
         let start = data::begin_request(&mut request, lease, RpcId(1));
         data::set_count(&mut request, start, 0);
-        let (mut session, mut out) = (DataSession::of(user), Vec::new());
+        let (mut session, mut out) = (DataSession::new(user), Vec::new());
         let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
         let taken = batch.run_envelope(&header(), &request);
         let refused = Err(DataError::Lease(ClientId(3)));
@@ -249,7 +249,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
         );
     }
     payload.push(0);
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert_eq!(
         batch.run_envelope(&header(), &payload),
@@ -260,7 +260,7 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
 #[test]
 fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     let store = store(false, 64 << 10, 4);
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let mut payload = Vec::new();
     let start = data::begin_request(&mut payload, ClientLease::NONE, RpcId(0));
     let (op, rpc, rules) = (Op::Write, RpcId(0), RejectRules::default());

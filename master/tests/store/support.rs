@@ -68,7 +68,6 @@ impl Reply {
 }
 
 /// A connection to a store.
-#[derive(Default)]
 pub(crate) struct Connection {
     pub(crate) session: DataSession,
     pub(crate) out: Vec<u8>,
@@ -85,6 +84,23 @@ pub(crate) struct Connection {
     pub(crate) gives: Attributes,
     /// The attributes of the last answer.
     pub(crate) told: Attributes,
+}
+
+impl Default for Connection {
+    fn default() -> Self {
+        Self {
+            session: DataSession::new(None),
+            out: Vec::new(),
+            client: ClientId(0),
+            ack: RpcId(0),
+            rpc: RpcId(0),
+            next_id: 0,
+            user: None,
+            wall: WallTime::default(),
+            gives: Attributes::default(),
+            told: Attributes::default(),
+        }
+    }
 }
 
 pub(crate) struct Ask<'a> {

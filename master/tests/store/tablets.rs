@@ -15,12 +15,12 @@ fn nothing_is_served_of_a_table_that_is_not_owned() {
         connection.write(&store, b"k", b"v").unwrap().status,
         Status::Ok
     );
-    assert!(store.drop_table(TABLE));
+    assert!(store.drop_tables(&[TABLE]));
     let refused = Some(Reply::new(Status::WrongServer, 0, b""));
     assert_eq!(connection.read(&store, b"k"), refused);
     assert_eq!(connection.write(&store, b"k", b"v"), refused);
     assert_eq!(connection.remove(&store, b"k"), refused);
-    assert!(!store.drop_table(TABLE));
+    assert!(!store.drop_tables(&[TABLE]));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_dropped_tables_objects_leave_the_index_and_others_stay() {
         assert_eq!(answer.status, Status::Ok);
     }
     assert_eq!(store.stats().objects, 6000);
-    store.drop_table(TableId(2));
+    store.drop_tables(&[TableId(2)]);
     let mut steps = 0;
     while store.sweep(64) {
         steps += 1;
@@ -95,11 +95,11 @@ fn a_table_is_swept_however_often_others_are_dropped() {
             .write(&store, &n.to_le_bytes(), b"value")
             .unwrap();
     }
-    store.drop_table(TABLE);
+    store.drop_tables(&[TABLE]);
     for n in 2..200 {
         store.sweep(64);
         store.take_tablets(&[whole(TableId(n))]).unwrap();
-        store.drop_table(TableId(n));
+        store.drop_tables(&[TableId(n)]);
     }
     assert_eq!(store.stats().objects, 0);
 }
@@ -115,7 +115,7 @@ fn memory_that_a_dropped_table_gives_back_is_waited_for() {
     };
     let refused = (0..).map(&mut fill).find(|told| *told != Some(Status::Ok));
     assert_eq!(refused, Some(Some(Status::OutOfMemory)));
-    store.drop_table(TABLE);
+    store.drop_tables(&[TABLE]);
     let tablets = store.tablets();
     let owned = tablets.owned(TableId(2), b"key").unwrap();
     let write = || {
@@ -134,7 +134,7 @@ fn what_an_earlier_stay_left_does_not_come_to_light_again() {
     let store = store(false, 64 << 10, 4);
     let mut connection = Connection::default();
     connection.write(&store, b"k", b"v").unwrap();
-    store.drop_table(TABLE);
+    store.drop_tables(&[TABLE]);
     store.take_tablets(&[whole(TABLE)]).unwrap();
     assert_eq!(
         connection.read(&store, b"k"),

@@ -9,7 +9,6 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use ramkeep_master::core::Master;
 use ramkeep_master::store::{Cleaned, DataSession, DirectReplies, MasterLease, WallClock};
 use ramkeep_rpc::{Batch, PrefetchStep, Proved, Wake};
 use ramkeep_wire::envelope::{HEADER_LEN, Kind};
@@ -39,7 +38,7 @@ impl<C: LinkCarrier> DataConnection<C> {
     pub(super) fn new(plane: Arc<DataPlane<C>>, peer: &Proved, wake: Wake, timer: Wake) -> Self {
         Self {
             plane,
-            session: DataSession::of(peer.user()),
+            session: DataSession::new(peer.user()),
             wake,
             timer,
             registered: None,
@@ -76,30 +75,39 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> Result<(), Refusal> {
+        let (master, session) = (self.plane.master(), &mut self.session);
+        let (room, rested) = (batch.room(), master.rests());
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
-        let (room, rested) = (batch.room(), self.plane.master().rests());
-        self.session.set_room(room);
-        while !self.session.is_full()
-            && out.len() <= room
-            && batch.peek() == Some(Kind::DataRequest)
-        {
-            let run = run(
-                self.plane.master(),
-                &mut self.session,
-                batch,
-                out,
-                clock,
-                wall,
-            )?;
-            mutated |= run.mutated;
-            ended = run.ended;
-            owes += run.owes;
+        let is_data = |batch: &mut Batch<'_>| batch.peek() == Some(Kind::DataRequest);
+        session.set_room(room);
+        while !session.is_full() && out.len() <= room && is_data(batch) {
+            let lease = &|| master.lease(clock());
+            let send = batch
+                .direct()
+                .map(|to| |out: &mut _, value: &_| to.send(out, value));
+            let mut operations = session.begin(master.store(), wall, out);
+            if let Some(send) = &send {
+                operations.send_directly(DirectReplies { lease, send });
+            }
+            let mut outcome = Ok(());
+            while outcome.is_ok() && !operations.is_full() && is_data(batch) {
+                let Some(envelope) = batch.next() else { break };
+                outcome = operations.run_envelope(&envelope.header, envelope.payload);
+            }
+            if let Some(help) = operations.owes_help() {
+                (mutated, owes) = (master.has_backups(), owes + help);
+            }
+            operations.end(|| {
+                ended = clock();
+                master.lease(ended)
+            });
+            outcome.map_err(|error| Refusal::Malformed(error.to_string()))?;
         }
-        if self.session.take_scan_removals() || mutated {
+        if session.take_scan_removals() || mutated {
             self.plane.send_writes(ended);
         }
         // Help the cleaner while the backups store the writes.
-        if owes > 0 && self.plane.master().help(owes) == Cleaned::Sealed {
+        if owes > 0 && master.help(owes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
         if self.session.holds() {
@@ -165,51 +173,4 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
         released
     }
-}
-
-/// The result of a run of data envelopes.
-struct DataTurn {
-    /// Something was changed that backups must get.
-    mutated: bool,
-    /// See [`Writer::owes_help`](ramkeep_master::store::Writer::owes_help).
-    owes: u64,
-    /// The time, read after the last envelope was handled.
-    ended: Micros,
-}
-
-/// Runs the data envelopes at the front of a batch.
-fn run(
-    master: &Master,
-    session: &mut DataSession,
-    batch: &mut Batch<'_>,
-    out: &mut Vec<u8>,
-    clock: &impl Fn() -> Micros,
-    wall: WallClock<'_>,
-) -> Result<DataTurn, Refusal> {
-    let lease = &|| master.lease(clock());
-    let send = batch
-        .direct()
-        .map(|to| |out: &mut _, value: &_| to.send(out, value));
-    let mut operations = session.begin(master.store(), wall, out);
-    if let Some(send) = &send {
-        operations.send_directly(DirectReplies { lease, send });
-    }
-    let mut outcome = Ok(());
-    while outcome.is_ok() && !operations.is_full() && batch.peek() == Some(Kind::DataRequest) {
-        let Some(envelope) = batch.next() else { break };
-        outcome = operations
-            .run_envelope(&envelope.header, envelope.payload)
-            .map_err(|error| Refusal::Malformed(error.to_string()));
-    }
-    let owes = operations.owes_help();
-    let mut ended = Micros(0);
-    operations.end(|| {
-        ended = clock();
-        master.lease(ended)
-    });
-    outcome.map(|()| DataTurn {
-        mutated: owes.is_some() && master.has_backups(),
-        owes: owes.unwrap_or(0),
-        ended,
-    })
 }

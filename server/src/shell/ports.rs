@@ -12,11 +12,11 @@ use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
 /// Answers [`crate::core::DATA_KINDS`].
 #[derive(Debug)]
-pub(super) struct DataService(pub(super) Arc<ServerShell>);
+struct DataService(Arc<ServerShell>);
 
 /// Answers [`crate::core::CONTROL_KINDS`].
-#[derive(Clone, Debug)]
-pub(super) struct ControlService(pub(super) Arc<ServerShell>);
+#[derive(Debug)]
+struct ControlService(Arc<ServerShell>);
 
 impl ServerShell {
     /// The services on the server's port. They refuse requests until the server is enlisted.
@@ -37,7 +37,7 @@ impl Service for DataService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         match self.0.open_data(&peer.proved, wake) {
             Ok(connection) => Box::new(connection),
-            Err(refusal) => Box::new(RefusingSession(refusal)),
+            Err(refusal) => Box::new(ImmediateSession::Refusing(refusal)),
         }
     }
 }
@@ -70,43 +70,32 @@ impl Session for DataConnection<Link> {
     }
 }
 
-/// Refuses the first request, which closes the connection.
-struct RefusingSession(Refusal);
-
-impl Session for RefusingSession {
-    fn handle_batch(
-        &mut self,
-        _: Micros,
-        _: &mut Batch<'_>,
-        _: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        Err(self.0.clone())
-    }
-
-    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
-}
-
 impl Service for ControlService {
     fn open(&self, _: &Peer, _: Wake) -> Box<dyn Session> {
-        Box::new(self.clone())
+        Box::new(ImmediateSession::Control(self.0.clone()))
     }
 }
 
-impl Session for ControlService {
+/// A session that holds no replies.
+enum ImmediateSession {
+    Control(Arc<ServerShell>),
+    /// Refuses the first request, which closes the connection.
+    Refusing(Refusal),
+}
+
+impl Session for ImmediateSession {
     fn handle_batch(
         &mut self,
         _: Micros,
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        self.0
-            .with_core(|core, now| core.handle_requests(now, batch, out))
+        match self {
+            Self::Control(shell) => {
+                shell.with_core(|core, now| core.handle_requests(now, batch, out))
+            }
+            Self::Refusing(refusal) => Err(refusal.clone()),
+        }
     }
 
     fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {

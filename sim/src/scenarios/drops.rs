@@ -110,7 +110,7 @@ fn work(
         now
     };
 
-    let (mut session, mut out) = (DataSession::new(), Vec::new());
+    let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let mut batch = session.begin(master.store(), WallClock(&wall), &mut out);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
     let done = batch.run_envelope(&header, &request);
