@@ -203,7 +203,7 @@ fn envelopes_for_or_from_others_end_the_connection_on_either_side() {
     for (to, from) in [(server(9), server(2)), (server(1), server(9))] {
         let (_, inbound) = rig.joined(one, two);
         rig.send_inbound(two, inbound, &enveloped(Kind::OrderReply, to, from));
-        assert!(closed(&rig.heard(one)).contains("cannot be read"));
+        assert!(closed(&rig.heard(one)).contains("malformed message"));
         let peer = server(1);
         assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
     }
