@@ -46,7 +46,11 @@ impl ClientNode {
 
     /// Sends the close requests and closes all connections.
     pub fn leave(&mut self, context: &mut Context<'_>) {
-        for (outbound, bytes) in self.sessions.iter().filter_map(ClientSession::farewell) {
+        for (outbound, bytes) in self
+            .sessions
+            .iter()
+            .filter_map(ClientSession::close_request)
+        {
             self.connections.send(context, outbound, &bytes);
         }
         self.connections.stop(context);
