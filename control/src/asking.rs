@@ -191,7 +191,7 @@ impl<O: PartialEq> Asking<O> {
         }
         while let Some(peer) = self.conversation.ready(now) {
             if !self.outbound.is_up(&peer) {
-                let address = self.conversation.address(peer).cloned();
+                let address = self.conversation.peers().address(peer).cloned();
                 let addresses: Vec<_> = address.into_iter().collect();
                 self.outbound.ensure(now, &peer, &addresses, Party::NONE);
                 self.conversation.connecting(peer);

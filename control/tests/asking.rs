@@ -164,7 +164,7 @@ fn the_end_of_a_connection_is_told_with_its_reason() {
     assert!(
         asking.handle_down(NOW, connection, &end) && !asking.handle_down(NOW, connection, &end)
     );
-    let last_error = asking.conversation().last_error();
+    let last_error = asking.conversation().peers().last_error();
     assert_eq!(last_error, Some("coordinator a: reset"));
 }
 

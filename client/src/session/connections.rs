@@ -139,7 +139,7 @@ impl<L: Clone> ClientSession<L> {
                 let addresses = match target {
                     Target::Server(id) => self.servers[&id].addresses.clone(),
                     Target::Coordinator(peer) => {
-                        Vec::from_iter(self.conversation.address(peer).cloned())
+                        Vec::from_iter(self.conversation.peers().address(peer).cloned())
                     }
                 };
                 return Some(Connect {
@@ -198,7 +198,8 @@ impl<L: Clone> ClientSession<L> {
     pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if let Target::Coordinator(peer) = target {
             self.refused.insert(peer);
-            let mut known = (0..).take_while(|peer| self.conversation.address(*peer).is_some());
+            let mut known =
+                (0..).take_while(|peer| self.conversation.peers().address(*peer).is_some());
             if known.all(|peer| self.refused.contains(&peer)) {
                 let reason = reason.to_owned();
                 self.cut_off = Some(Error::Unavailable { reason });
@@ -262,7 +263,9 @@ impl<L: Clone> ClientSession<L> {
         match target {
             Target::Coordinator(peer) => {
                 self.conversation.link_down(now, peer, reason);
-                if self.conversation.foreign().is_some() && self.conversation.is_deserted() {
+                if self.conversation.peers().foreign().is_some()
+                    && self.conversation.peers().are_all_silent()
+                {
                     self.cut_off = Some(Error::ClusterReplaced);
                 }
             }

@@ -98,7 +98,7 @@ impl<L: Clone> ClientSession<L> {
     /// Why the coordinators can't be reached, if they can't: what each of them said.
     #[must_use]
     pub fn last_error(&self) -> Option<&str> {
-        self.conversation.last_error()
+        self.conversation.peers().last_error()
     }
 
     #[doc(hidden)]
@@ -112,7 +112,7 @@ impl<L: Clone> ClientSession<L> {
     #[must_use]
     pub fn close_request(&self) -> Option<(L, Vec<u8>)> {
         let lease = Some(self.lease.held()).filter(|lease| lease.is_some())?;
-        let to = Target::Coordinator(self.conversation.current());
+        let to = Target::Coordinator(self.conversation.peers().current());
         let (link, mut bytes) = (self.connection_to(to)?.link.clone(), Vec::new());
         let request = postcards::encode(&Request::CloseClientLease { lease });
         envelope::append(&mut bytes, self.header(to), &request);

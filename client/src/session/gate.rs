@@ -21,7 +21,7 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn allows(&self, item: &Item<'_>) -> bool {
         let since = item.since();
         since == ProtocolVersion::OLDEST
-            || since <= self.conversation.cluster_version()
+            || since <= self.conversation.peers().cluster_version()
             || mutants::IGNORE_CLUSTER_VERSION.is_planted()
     }
 

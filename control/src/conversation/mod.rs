@@ -3,7 +3,7 @@
 //!
 //! Pure: time comes in as an argument. A connection has the number of its coordinator. When
 //! [`Conversation::ready`] returns an unconnected coordinator, the caller connects to
-//! [`Conversation::address`].
+//! [`Peers::address`].
 //!
 //! # Invariants
 //! 1. Only the latest send of a request counts: answers with an older correlation are ignored.
@@ -25,9 +25,7 @@ use std::collections::VecDeque;
 
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Once, Request};
-use ramkeep_wire::{
-    Ballot, ClientLease, ClusterId, MapVersion, Micros, ProtocolVersion, postcards,
-};
+use ramkeep_wire::{ClientLease, ClusterId, MapVersion, Micros, postcards};
 
 use self::ask::{OpenRequest, Requester, Sent, once_of};
 pub use self::ask::{is_mutation, is_slow};
@@ -148,50 +146,15 @@ impl<O: PartialEq> Conversation<O> {
         self.answered.pop_front()
     }
 
-    /// The coordinator that is asked.
+    /// What is known of the coordinators.
     #[must_use]
-    pub fn current(&self) -> usize {
-        self.peers.current()
-    }
-
-    /// Where the coordinator of this number listens.
-    #[must_use]
-    pub fn address(&self, peer: usize) -> Option<&String> {
-        self.peers.address(peer)
-    }
-
-    /// The highest ballot under which an answer was taken.
-    #[must_use]
-    pub fn ballot(&self) -> Ballot {
-        self.peers.ballot()
-    }
-
-    /// The cluster version: at least that which the leader had when it last answered.
-    #[must_use]
-    pub fn cluster_version(&self) -> ProtocolVersion {
-        self.peers.cluster_version()
-    }
-
-    /// Why the coordinators are unreachable or refuse requests, if they do.
-    #[must_use]
-    pub fn last_error(&self) -> Option<&str> {
-        self.peers.last_error()
+    pub fn peers(&self) -> &Peers {
+        &self.peers
     }
 
     /// Records why the leader's answer was of no use.
     pub fn set_last_error(&mut self, last_error: String) {
         self.peers.set_last_error(last_error);
-    }
-
-    /// The same as [`Conversation::last_error`].
-    #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        self.last_error()
-    }
-
-    /// The same as [`Conversation::set_last_error`].
-    pub fn set_trouble(&mut self, error: String) {
-        self.set_last_error(error);
     }
 
     /// The coordinator to which something is to be sent now.
@@ -287,18 +250,6 @@ impl<O: PartialEq> Conversation<O> {
     /// `cluster`.
     pub fn met(&mut self, cluster: ClusterId) {
         self.peers.met(cluster);
-    }
-
-    /// Another cluster found at a coordinator's address since this process's leader last answered.
-    #[must_use]
-    pub fn foreign(&self) -> Option<ClusterId> {
-        self.peers.foreign()
-    }
-
-    /// Whether every known coordinator has failed to answer since the leader last answered.
-    #[must_use]
-    pub fn is_deserted(&self) -> bool {
-        self.peers.are_all_silent()
     }
 
     /// Requests that have a deadline end with the next tick.

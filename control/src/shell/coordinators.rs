@@ -82,11 +82,11 @@ impl Coordinators {
         Self { shared }
     }
 
-    /// See [`crate::Conversation::cluster_version`].
+    /// See [`crate::peers::Peers::cluster_version`].
     #[must_use]
     pub fn cluster_version(&self) -> ProtocolVersion {
         let state = self.shared.state.lock();
-        state.asking.conversation().cluster_version()
+        state.asking.conversation().peers().cluster_version()
     }
 
     /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more, if

@@ -41,7 +41,7 @@ fn another_clusters_leader_is_not_believed_once_the_own_is_known() {
     assert_eq!(bench.result(owner), None);
     assert_eq!(bench.closed, [1], "its connection ends");
     assert!(!bench.asked().is_empty(), "it is asked again on another");
-    assert_eq!(bench.talk.ballot().round, 1, "nor is its ballot");
+    assert_eq!(bench.talk.peers().ballot().round, 1, "nor is its ballot");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn the_leader_that_is_named_is_asked_at_once_though_it_was_unknown() {
     let redirect = not_leader(Some("c:9"), &["c:0", "c:8", ""]);
     bench.answer_at(0, correlation, 0, redirect);
     let (peer, correlation, _) = bench.asked().remove(0);
-    assert_eq!(bench.talk.address(peer).unwrap(), "c:9");
+    assert_eq!(bench.talk.peers().address(peer).unwrap(), "c:9");
     // The list was learned with it: the others are found when the leader is lost.
     bench.answer_at(peer, correlation, 1, map(1));
     bench.ask(map_after(1));
@@ -51,7 +51,7 @@ fn the_leader_that_is_named_is_asked_at_once_though_it_was_unknown() {
     let mut next = Vec::new();
     for _ in 0..2 {
         let (peer, _, _) = bench.asked().remove(0);
-        next.push(bench.talk.address(peer).unwrap().clone());
+        next.push(bench.talk.peers().address(peer).unwrap().clone());
         bench.break_link(peer);
     }
     next.sort();
@@ -71,8 +71,8 @@ fn the_list_of_coordinators_does_not_grow_without_end() {
         let redirect = not_leader(Some(addresses[0]), &addresses);
         bench.answer_at(peer, correlation, 0, redirect);
     }
-    assert!(bench.talk.address(MAX_COORDINATORS - 1).is_some());
-    assert!(bench.talk.address(MAX_COORDINATORS).is_none());
+    assert!(bench.talk.peers().address(MAX_COORDINATORS - 1).is_some());
+    assert!(bench.talk.peers().address(MAX_COORDINATORS).is_none());
 }
 
 /// How often each of three is asked in two seconds, of which the first two name each other.
@@ -235,7 +235,7 @@ fn an_answer_says_when_it_was_asked_and_under_which_ballot() {
     };
     assert_eq!(answered.outcome, Ok(led(3, map(1))));
     assert_eq!(answered.sent, begin, "when it left for the second");
-    assert_eq!(bench.talk.ballot(), ballot);
+    assert_eq!(bench.talk.peers().ballot(), ballot);
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(crate) fn asked_after_two_were_replaced() -> Vec<String> {
     let mut asked = Vec::new();
     while asked.len() < 4 {
         for (peer, ..) in bench.asked() {
-            asked.push(bench.talk.address(peer).unwrap().clone());
+            asked.push(bench.talk.peers().address(peer).unwrap().clone());
             bench.break_link(peer);
         }
         let next = bench.talk.next_timeout();
@@ -65,7 +65,7 @@ pub(crate) fn known_after_many_replacements() -> usize {
         );
     }
     (0..1_000)
-        .filter(|n| bench.talk.address(*n).is_some())
+        .filter(|n| bench.talk.peers().address(*n).is_some())
         .count()
 }
 
@@ -83,7 +83,7 @@ fn an_earlier_generation_replaces_nothing() {
     bench.asked();
     bench.break_link(0);
     let (peer, ..) = bench.asked().remove(0);
-    assert_eq!(bench.talk.address(peer).unwrap(), "d");
+    assert_eq!(bench.talk.peers().address(peer).unwrap(), "d");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn addresses_of_the_start_are_tried_again_once_no_member_answers() {
     let mut asked = Vec::new();
     for _ in 0..200 {
         for (peer, correlation, _) in bench.asked() {
-            let address = bench.talk.address(peer).unwrap().clone();
+            let address = bench.talk.peers().address(peer).unwrap().clone();
             match address.as_str() {
                 // While any member answers, even as a follower, no other address is tried.
                 "d" if asked.len() < 6 => {
@@ -120,5 +120,5 @@ fn what_is_said_with_an_answer_that_comes_too_late_counts() {
     bench.asked();
     bench.break_link(0);
     let (peer, ..) = bench.asked().remove(0);
-    assert_eq!(bench.talk.address(peer).unwrap(), "d");
+    assert_eq!(bench.talk.peers().address(peer).unwrap(), "d");
 }

@@ -68,9 +68,10 @@ impl Joining {
             return;
         }
         self.next_check = now + CHECK_EVERY;
-        let last_error = outlet.asking.conversation().last_error();
+        let last_error = outlet.asking.conversation().peers().last_error();
         // Coordinators of another cluster are reported separately.
-        let tells = self.told.len() < MAX_TOLD && outlet.asking.conversation().foreign().is_none();
+        let tells =
+            self.told.len() < MAX_TOLD && outlet.asking.conversation().peers().foreign().is_none();
         let fresh =
             last_error.filter(|&reason| tells && !self.told.iter().any(|told| told == reason));
         if let Some(reason) = fresh {

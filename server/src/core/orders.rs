@@ -39,7 +39,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let heard = self.outlet.asking.conversation().ballot();
+        let heard = self.outlet.asking.conversation().peers().ballot();
         let enlisted = match &mut self.life {
             // This process has no id yet. The sender will retry.
             Life::Unborn | Life::Joining(_) => return Err(Refusal::Party(Party::NONE)),

@@ -173,7 +173,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Reports once that the coordinators belong to another cluster. The server never takes part in
     /// that cluster (SAFETY 30).
     fn tell_foreign(&mut self) {
-        let foreign = self.outlet.asking.conversation().foreign();
+        let foreign = self.outlet.asking.conversation().peers().foreign();
         if std::mem::replace(&mut self.told_foreign, foreign) == foreign {
             return;
         }
