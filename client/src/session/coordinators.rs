@@ -54,7 +54,7 @@ impl<L: Clone> ClientSession<L> {
             self.lease.want_soon();
         }
         self.sweep_if_cut_off();
-        if self.conversation.len() >= MAX_CONTROL {
+        if self.conversation.under_way() >= MAX_CONTROL {
             return Err(NotStarted::Full);
         }
         self.last_request += 1;

@@ -77,7 +77,7 @@ impl<L: Clone> ClientSession<L> {
             slots: MAX_PENDING - self.slots.len(),
             bytes: MAX_PENDING_BYTES.saturating_sub(self.slots.bytes()),
             rpc_ids: self.rpcs.room(),
-            requests: MAX_CONTROL.saturating_sub(self.conversation.len()),
+            requests: MAX_CONTROL.saturating_sub(self.conversation.under_way()),
         }
     }
 

@@ -108,14 +108,8 @@ impl<O: PartialEq> Conversation<O> {
 
     /// The number of requests under way.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub fn under_way(&self) -> usize {
         self.asks.len()
-    }
-
-    /// Whether nothing is under way.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.asks.is_empty()
     }
 
     /// The requests that this owner has under way.

@@ -266,5 +266,5 @@ fn so_many_are_asked_at_a_time_and_what_is_cancelled_makes_room() {
     assert_eq!(ask(&mut bench), Err(99_999));
     bench.talk.cancel(&7);
     assert_eq!(ask(&mut bench), Ok(()));
-    assert_eq!(bench.talk.len(), MAX_ASKS);
+    assert_eq!(bench.talk.under_way(), MAX_ASKS);
 }

@@ -151,7 +151,7 @@ impl World {
     }
 
     fn ask(&mut self) {
-        if self.talk.len() >= UNDER_WAY {
+        if self.talk.under_way() >= UNDER_WAY {
             return;
         }
         self.next += 1;

@@ -261,7 +261,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     fn pass_on_requests(&mut self, now: Micros, master: &Master, outlet: &mut Outlet) {
-        while outlet.asking.conversation().len() < MAX_ASKS
+        while outlet.asking.conversation().under_way() < MAX_ASKS
             && let Some(request) = master.poll_request()
         {
             let until = Some(now + ASK_PATIENCE);
