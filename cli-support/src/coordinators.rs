@@ -74,7 +74,7 @@ impl CoordinatorClient {
     pub async fn answer(&self, request: &Request) -> Result<Response, Failure> {
         let ask = |time| async move {
             let answered = self.group.call_within(request, time).await;
-            answered.map_err(|error| error.0)
+            answered.map_err(|error| error.why().to_owned())
         };
         Ok(find_leader(&self.addresses, &self.identity, self.deadline, ask).await?)
     }

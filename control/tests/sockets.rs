@@ -115,7 +115,8 @@ async fn an_election_is_waited_for_and_then_each_one_is_named() {
     let gone: Address = "127.0.0.1:1".parse().unwrap();
     let all = coordinators(&[follower.clone(), gone.clone()]);
     let patience = Duration::from_millis(50);
-    let error = all.call_within(&REQUEST, patience).await.unwrap_err().0;
+    let error = all.call_within(&REQUEST, patience).await.unwrap_err();
+    let error = error.why();
     assert!(
         error.contains(&format!("{follower}: it does not lead")),
         "{error}"
@@ -137,7 +138,10 @@ async fn an_answer_under_an_older_ballot_is_not_taken() {
     new.stop(Duration::ZERO).await;
     let patience = Duration::from_millis(50);
     let error = all.call_within(&REQUEST, patience).await.unwrap_err();
-    assert!(error.0.contains("a leader that was replaced"), "{error}");
+    assert!(
+        error.why().contains("a leader that was replaced"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -56,11 +56,6 @@ struct ConversationState {
     next: u64,
 }
 
-/// No coordinator answered as the leader.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no coordinator answers: {0}")]
-pub struct Unreachable(pub String);
-
 impl Coordinators {
     /// At these addresses; others of the group are learned from them.
     #[must_use]
@@ -98,7 +93,7 @@ impl Coordinators {
         &self,
         request: &Request,
         time: Duration,
-    ) -> Result<Response, Unreachable> {
+    ) -> Result<Response, Unanswered> {
         let extra = if is_slow(request) {
             SLOW_PATIENCE
         } else {
@@ -109,12 +104,11 @@ impl Coordinators {
             self.shared.has_connected.load(Ordering::Acquire)
         };
         tokio::select! {
-            answered = self.shared.wait_for(request, time + extra) => {
-                answered.map_err(|unanswered| Unreachable(unanswered.why().to_owned()))
-            }
-            false = has_connected, if !extra.is_zero() => {
-                Err(Unreachable("no connection in time".to_owned()))
-            }
+            answered = self.shared.wait_for(request, time + extra) => answered,
+            false = has_connected, if !extra.is_zero() => Err(Unanswered {
+                maybe_applied: false,
+                reason: Some("no connection in time".to_owned()),
+            }),
         }
     }
 }

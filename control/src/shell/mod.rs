@@ -3,5 +3,5 @@
 mod coordinators;
 mod direct;
 
-pub use coordinators::{Coordinators, Unreachable};
+pub use coordinators::Coordinators;
 pub use direct::{Direct, NoAnswer};
