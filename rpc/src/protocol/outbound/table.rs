@@ -111,17 +111,6 @@ impl<K: Ord + Clone> OutboundTable<K> {
         self.entries.remove(key);
     }
 
-    /// Closes the connection to a key; the key rests as after any end.
-    pub fn close(&mut self, now: Micros, key: &K) {
-        let addresses = self.entries.get(key).map(|entry| entry.addresses.clone());
-        self.forget(key);
-        if let Some(addresses) = addresses {
-            let state = OutboundState::Resting(now + self.rules.rest);
-            self.entries
-                .insert(key.clone(), OutboundEntry { addresses, state });
-        }
-    }
-
     /// Forgets the keys that are not to be kept.
     pub fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
         let over: Vec<K> = self.entries.keys().filter(|k| !keep(k)).cloned().collect();
