@@ -141,7 +141,13 @@ fn connection_to(
 ) -> (impl Fn(&[u8]) + use<>, Receiver<Heard>) {
     let driver = OutboundDriver::on_worker(server.peer_identity(way), &pool.first_worker());
     let (tell, heard) = channel();
-    let (handler, connection) = (Arc::new(Payloads(tell)), OutboundId { room: 1, number: 1 });
+    let (handler, connection) = (
+        Arc::new(Payloads(tell)),
+        OutboundId {
+            space: 1,
+            number: 1,
+        },
+    );
     let (addresses, to) = (vec![server.address.to_string()], Party::NONE);
     driver.perform(
         OutboundAction::Connect {

@@ -71,10 +71,10 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    pub(super) fn new(room: u8, me: ServerId, scrub_every: Duration) -> Self {
+    pub(super) fn new(id_space: u8, me: ServerId, scrub_every: Duration) -> Self {
         Self {
             me,
-            calls: Calls::new(room, OUTBOUND, CALLS),
+            calls: Calls::new(id_space, OUTBOUND, CALLS),
             own: VecDeque::new(),
             offer_at: None,
             scrub_every,

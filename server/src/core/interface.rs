@@ -46,7 +46,7 @@ pub fn serves(roles: Roles) -> &'static [Kind] {
     &SERVES[..DATA_KINDS.len() + CONTROL_KINDS.len() + with_backup]
 }
 
-/// The purpose of a connection. Its number is the `room` of the connection's id.
+/// The purpose of a connection. Its number is the `space` of the connection's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum OutboundPurpose {
@@ -68,7 +68,7 @@ impl OutboundPurpose {
     pub fn of(connection: OutboundId) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .find(|purpose| *purpose as u8 == connection.room)
+            .find(|purpose| *purpose as u8 == connection.space)
     }
 }
 

@@ -36,10 +36,10 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub(super) fn new(room: u8, me: ServerId, seed: u64) -> Self {
+    pub(super) fn new(id_space: u8, me: ServerId, seed: u64) -> Self {
         Self {
             prober: Prober::new(me, seed),
-            calls: Calls::new(room, OUTBOUND, CALLS),
+            calls: Calls::new(id_space, OUTBOUND, CALLS),
         }
     }
 

@@ -9,8 +9,8 @@ use super::table::Connections;
 use crate::context::Context;
 use crate::network::{ConnectFailure, ConnectionId};
 
-/// The [`OutboundId::room`] of the connections that [`Connections::connect`] makes.
-const PLAIN_ROOM: u8 = u8::MAX;
+/// The [`OutboundId::space`] of the connections that [`Connections::connect`] makes.
+const PLAIN_SPACE: u8 = u8::MAX;
 
 impl Connections {
     /// Connects to `to` (`NONE`: any peer) at one of these addresses. No core's outbound
@@ -23,7 +23,7 @@ impl Connections {
     ) -> OutboundId {
         self.last_plain += 1;
         let outbound = OutboundId {
-            room: PLAIN_ROOM,
+            space: PLAIN_SPACE,
             number: self.last_plain,
         };
         self.make(context, outbound, addresses, to);

@@ -10,8 +10,8 @@ use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::tables::{Admin, TableBooks};
 
-/// The room in the ids of this process's connections.
-const ROOM: u8 = 0;
+/// The id space of this process's connections.
+const ID_SPACE: u8 = 0;
 
 /// A process that makes and drops tables.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl AdminNode {
             (Identity::new(None).speaking(release), coordinators.to_vec());
         Self {
             asking: Asking::new(
-                ROOM,
+                ID_SPACE,
                 identity.clone(),
                 coordinators,
                 Sequencing::AwaitsLease,

@@ -28,7 +28,7 @@ pub use table::{OutboundRules, OutboundTable};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OutboundId {
     /// The id space of the table that made the connection.
-    pub room: u8,
+    pub space: u8,
     /// The connection's number in that id space.
     pub number: u64,
 }

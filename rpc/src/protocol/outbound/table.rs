@@ -85,7 +85,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
         }
         self.last += 1;
         let connection = OutboundId {
-            room: self.id_space,
+            space: self.id_space,
             number: self.last,
         };
         let entry = OutboundEntry {
