@@ -58,14 +58,6 @@ impl Session for Part {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 /// A coordinator that plays this part on every connection.

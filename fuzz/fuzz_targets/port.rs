@@ -160,14 +160,6 @@ impl Session for FakeLeader {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 fn connect(server: &FuzzedServer) -> UnixStream {

@@ -148,14 +148,6 @@ impl Session for Counting {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 #[test]

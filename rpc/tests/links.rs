@@ -94,14 +94,6 @@ impl Session for Choosy {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 fn choosy(way: Way) -> Server {

@@ -43,14 +43,6 @@ impl Session for Generous {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 fn ask(client: &mut Raw, mebibytes: u8) {

@@ -53,14 +53,6 @@ impl Session for Part {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 fn play(pool: &WorkerPool, party: Party, part: Part) -> Serving {

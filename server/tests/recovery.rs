@@ -86,14 +86,6 @@ impl Session for FakeBackup {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 fn whole() -> TabletGrant {

@@ -58,14 +58,6 @@ impl Session for Orders {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 /// It holds a replica of whatever master, from before its machine was started anew.

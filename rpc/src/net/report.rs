@@ -89,12 +89,4 @@ impl Session for ReportSession {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }

@@ -67,10 +67,14 @@ pub trait Session: Send {
 
     /// Releases replies that were held (durable now, journal synced, ...). Called after each wake,
     /// and after replies were sent while `holds`. Says whether something was written.
-    fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool;
+    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
+        false
+    }
 
-    /// Whether replies are held. The session must then arrange for a wake.
-    fn holds(&self) -> bool;
+    /// Whether replies are held. The session must then arrange for a wake, and implement `poll`.
+    fn holds(&self) -> bool {
+        false
+    }
 
     /// Bytes of held replies. A session that holds only few need not count them.
     fn held(&self) -> usize {

@@ -87,14 +87,6 @@ impl Session for Echo {
         self.largest_out.fetch_max(out.len(), Ordering::Relaxed);
         Ok(())
     }
-
-    fn poll(&mut self, _now: Micros, _out: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 pub(crate) fn echo_service(largest_out: &Arc<AtomicUsize>) -> Arc<dyn Service> {

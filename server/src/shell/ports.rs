@@ -97,12 +97,4 @@ impl Session for ImmediateSession {
             Self::Refusing(refusal) => Err(refusal.clone()),
         }
     }
-
-    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }

@@ -125,14 +125,6 @@ impl Session for Leader {
         }
         Ok(())
     }
-
-    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
-        false
-    }
-
-    fn holds(&self) -> bool {
-        false
-    }
 }
 
 /// A master on workers of its own, enlisted.
