@@ -232,7 +232,7 @@ impl Connection {
             let direct =
                 (self.out.unsent() == 0).then(|| DirectSender::new(&send, self.out.most()));
             let (out, direct) = (&mut self.out, direct.as_ref());
-            let dispatched = self.dispatch.handle_with(now, local, pending, out, direct);
+            let dispatched = self.dispatch.handle(now, local, pending, out, direct);
             self.received.consume(dispatched.taken, dispatched.needed);
             self.moved |= dispatched.outcome?;
         }

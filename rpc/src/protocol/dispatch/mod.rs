@@ -151,19 +151,9 @@ impl Dispatch {
         wrote
     }
 
-    /// Offers the received bytes to the sessions. `local` is the current party of this process.
+    /// Offers the received bytes to the sessions. `local` is the current party of this process, and
+    /// `direct` becomes [`Batch::direct`].
     pub fn handle(
-        &mut self,
-        now: Micros,
-        local: Party,
-        bytes: &[u8],
-        out: &mut impl Outbox,
-    ) -> Dispatched {
-        self.handle_with(now, local, bytes, out, None)
-    }
-
-    /// As [`Dispatch::handle`], with a [`Batch::direct`].
-    pub(crate) fn handle_with(
         &mut self,
         now: Micros,
         local: Party,

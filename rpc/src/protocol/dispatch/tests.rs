@@ -113,7 +113,7 @@ impl Stage {
     }
 
     fn handle(&mut self, bytes: &[u8]) -> Dispatched {
-        (self.dispatch).handle(NOW, ours(), bytes, &mut self.out)
+        (self.dispatch).handle(NOW, ours(), bytes, &mut self.out, None)
     }
 
     fn offered(&self) -> Vec<(&'static str, String)> {
@@ -351,7 +351,7 @@ fn what_a_role_may_not_send_reaches_no_session() {
             let mut dispatch = Dispatch::new(Arc::new(router), peer, Wake::new());
             let mut bytes = Vec::new();
             envelope::append(&mut bytes, Header::new(*kind, 1, ours(), party), b"x");
-            let came = dispatch.handle(NOW, ours(), &bytes, &mut Vec::new());
+            let came = dispatch.handle(NOW, ours(), &bytes, &mut Vec::new(), None);
             let was_offered = !log.lock().is_empty();
             assert_eq!(was_offered, kind.may_come_from(party.role()), "{kind:?}");
             let refused = matches!(came.outcome, Err(Parting::Refuse(Refusal::Role(_))));
