@@ -1,7 +1,6 @@
 //! Sends large replies from where they lie, without a copy into the send queue.
 
 use std::cell::Cell;
-use std::fmt;
 
 /// Sends the first bytes of two parts, and returns how many.
 type SendParts<'a> = &'a dyn Fn(&[u8], &[u8]) -> usize;
@@ -41,12 +40,6 @@ impl<'a> DirectSender<'a> {
         // Doubling the buffer would waste memory on slow readers.
         out.reserve_exact(rest.len());
         out.extend_from_slice(rest);
-    }
-}
-
-impl fmt::Debug for DirectSender<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("DirectSender").field(&self.left).finish()
     }
 }
 

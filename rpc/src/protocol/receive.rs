@@ -103,7 +103,6 @@ pub(crate) fn refusal_of(error: EnvelopeError) -> Refusal {
 
 /// The envelopes of one read, in order. An invalid envelope ends the batch. The connection is then
 /// refused, after the earlier envelopes are handled.
-#[derive(Debug)]
 pub struct Batch<'a> {
     bytes: &'a [u8],
     at: usize,

@@ -220,14 +220,5 @@ impl ServiceSessions {
     }
 }
 
-impl std::fmt::Debug for Dispatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Dispatch")
-            .field("peer", self.peer())
-            .field("left", &self.left)
-            .finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests;
