@@ -24,8 +24,8 @@ pub(crate) use auth::identity::SocketSettings;
 pub use auth::{private, tls};
 pub use link::caller::{self, CallError, Caller};
 pub use link::{
-    ConnectError, Link, LookupError, OutboundDriver, OutboundHandler, SendError, WaitError,
-    poll_until, unresolved_names,
+    ConnectError, Link, LookupError, OutboundDriver, OutboundHandler, SendError, poll_until,
+    unresolved_names,
 };
 pub use polling::PollMode;
 pub use report::ProcessHealth;

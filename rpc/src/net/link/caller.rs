@@ -12,7 +12,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use crate::net::clock;
-use crate::net::link::{Link, SendError, WaitError, poll_until};
+use crate::net::link::{Link, SendError, poll_until};
 use crate::protocol::closed::Closed;
 
 /// Calls in flight on one link.
@@ -43,15 +43,6 @@ impl From<SendError> for CallError {
         match error {
             SendError::Closed(reason) => Self::Closed(reason),
             SendError::Full => Self::Busy,
-        }
-    }
-}
-
-impl From<WaitError> for CallError {
-    fn from(error: WaitError) -> Self {
-        match error {
-            WaitError::Closed(reason) => Self::Closed(reason),
-            WaitError::Deadline => Self::Deadline,
         }
     }
 }

@@ -12,4 +12,4 @@ pub use connect::ConnectError;
 pub use driver::{OutboundDriver, OutboundHandler};
 pub use names::{LookupError, unresolved_names};
 pub use sharing::{Link, SendError};
-pub use wait::{WaitError, poll_until};
+pub use wait::poll_until;

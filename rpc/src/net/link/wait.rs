@@ -16,24 +16,13 @@ use std::task::{Context, Poll};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Envelope;
 
+use super::caller::CallError;
 use super::sharing::Link;
 use crate::net::clock;
 use crate::net::polling::{Pace, pause};
-use crate::protocol::closed::Closed;
 
 /// Polls of the socket between two yields to the runtime.
 const SPINS_PER_YIELD: u32 = 16;
-
-/// Why a wait ended without its result.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WaitError {
-    /// The link is closed.
-    #[error(transparent)]
-    Closed(#[from] Closed),
-    /// The deadline has passed.
-    #[error("no answer before the deadline")]
-    Deadline,
-}
 
 /// Waits until `check` is ready, the link is closed or `deadline` has passed, receiving meanwhile:
 /// polling for as long as the link's traffic makes it worth it, then asleep.
@@ -48,7 +37,7 @@ pub async fn poll_until<T>(
     deadline: Option<Micros>,
     mut dispatch: impl FnMut(Envelope<'_>),
     mut check: impl FnMut(&mut Context<'_>) -> Poll<T>,
-) -> Result<T, WaitError> {
+) -> Result<T, CallError> {
     loop {
         if let Some(turn) = PollTurn::take(link) {
             return turn.wait(deadline, &mut dispatch, &mut check).await;
@@ -66,7 +55,7 @@ async fn sleep<T>(
     event: impl Future<Output = ()>,
     deadline: Option<Micros>,
     check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-) -> Option<Result<T, WaitError>> {
+) -> Option<Result<T, CallError>> {
     let mut event = pin!(event);
     let mut late = pin!(sleep_until(deadline));
     poll_fn(|cx| {
@@ -78,12 +67,12 @@ async fn sleep<T>(
         }
         late.as_mut()
             .poll(cx)
-            .map(|()| Some(Err(WaitError::Deadline)))
+            .map(|()| Some(Err(CallError::Deadline)))
     })
     .await
 }
 
-fn ready_or<T>(polled: Poll<T>, error: WaitError) -> Result<T, WaitError> {
+fn ready_or<T>(polled: Poll<T>, error: CallError) -> Result<T, CallError> {
     match polled {
         Poll::Ready(found) => Ok(found),
         Poll::Pending => Err(error),
@@ -114,7 +103,7 @@ impl Drop for PollTurn<'_> {
 
 /// What the polling task does next.
 enum WaitStep<T> {
-    Done(Result<T, WaitError>),
+    Done(Result<T, CallError>),
     Yield,
     Sleep,
 }
@@ -135,7 +124,7 @@ impl<'a> PollTurn<'a> {
         deadline: Option<Micros>,
         dispatch: &mut impl FnMut(Envelope<'_>),
         check: &mut impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Result<T, WaitError> {
+    ) -> Result<T, CallError> {
         loop {
             match poll_fn(|cx| Poll::Ready(self.spin(cx, dispatch, check))).await {
                 WaitStep::Done(outcome) => return outcome,
@@ -143,7 +132,7 @@ impl<'a> PollTurn<'a> {
                     tokio::task::yield_now().await;
                     if deadline.is_some_and(|deadline| clock::now() >= deadline) {
                         let last = poll_fn(|cx| Poll::Ready(check(cx))).await;
-                        return ready_or(last, WaitError::Deadline);
+                        return ready_or(last, CallError::Deadline);
                     }
                 }
                 WaitStep::Sleep => {
