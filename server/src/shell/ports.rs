@@ -3,41 +3,35 @@
 use std::sync::Arc;
 
 use ramkeep_master::store::WallClock;
-use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
+use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Session, Wake, clock};
 use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
 use super::server::ServerShell;
 use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
-/// Answers [`crate::core::DATA_KINDS`].
-#[derive(Debug)]
-struct DataService(Arc<ServerShell>);
-
-/// Answers [`crate::core::CONTROL_KINDS`].
-#[derive(Debug)]
-struct ControlService(Arc<ServerShell>);
-
 impl ServerShell {
     /// The services on the server's port. They refuse requests until the server is enlisted.
     #[must_use]
     pub fn router(self: &Arc<Self>) -> Router {
+        let shell = self.clone();
+        let data = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
+            match shell.open_data(&peer.proved, wake) {
+                Ok(connection) => Box::new(connection),
+                Err(refusal) => Box::new(ImmediateSession::Refusing(refusal)),
+            }
+        };
+        let shell = self.clone();
+        let control = move |_: &Peer, _: Wake| -> Box<dyn Session> {
+            Box::new(ImmediateSession::Control(shell.clone()))
+        };
         let router = Router::new()
             .reporting(&self.identity)
-            .route(DATA_KINDS, Arc::new(DataService(self.clone())))
-            .route(CONTROL_KINDS, Arc::new(ControlService(self.clone())));
+            .route(DATA_KINDS, Arc::new(data))
+            .route(CONTROL_KINDS, Arc::new(control));
         match &self.backup {
             Some(backup) => router.route(ramkeep_backup::KINDS, Arc::new(backup.clone())),
             None => router,
-        }
-    }
-}
-
-impl Service for DataService {
-    fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
-        match self.0.open_data(&peer.proved, wake) {
-            Ok(connection) => Box::new(connection),
-            Err(refusal) => Box::new(ImmediateSession::Refusing(refusal)),
         }
     }
 }
@@ -67,12 +61,6 @@ impl Session for DataConnection<Link> {
 
     fn held(&self) -> usize {
         self.session().held()
-    }
-}
-
-impl Service for ControlService {
-    fn open(&self, _: &Peer, _: Wake) -> Box<dyn Session> {
-        Box::new(ImmediateSession::Control(self.0.clone()))
     }
 }
 

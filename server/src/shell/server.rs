@@ -1,6 +1,5 @@
 //! The process around the core: passes events to the core, and performs its outputs.
 
-use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -79,14 +78,6 @@ pub struct ServerShell {
     acknowledged: AtomicBool,
     joined: SetOnce<ServerId>,
     ended: Mutex<Option<ServerEnd>>,
-}
-
-impl fmt::Debug for ServerShell {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerShell")
-            .field("me", &self.identity.party())
-            .finish_non_exhaustive()
-    }
 }
 
 impl LinkCarrier for Link {
