@@ -25,27 +25,6 @@ pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
 /// Kinds of envelopes for [`ServerCore::handle_requests`](super::ServerCore::handle_requests).
 pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe, Kind::Extract];
 
-/// The kinds of envelopes that a server answers: data, control and, with a backup,
-/// [`ramkeep_backup::KINDS`].
-#[must_use]
-pub fn serves(roles: Roles) -> &'static [Kind] {
-    const SERVES: &[Kind] = &[
-        Kind::DataRequest,
-        Kind::Order,
-        Kind::StatusRequest,
-        Kind::Probe,
-        Kind::Extract,
-        Kind::Replicate,
-        Kind::BackupRequest,
-    ];
-    let with_backup = if roles.backup {
-        ramkeep_backup::KINDS.len()
-    } else {
-        0
-    };
-    &SERVES[..DATA_KINDS.len() + CONTROL_KINDS.len() + with_backup]
-}
-
 /// The purpose of a connection. Its number is the `space` of the connection's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

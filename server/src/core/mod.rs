@@ -30,7 +30,7 @@ mod server;
 pub use data::DataConnection;
 pub use interface::{
     CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd,
-    ServerOutput, serves,
+    ServerOutput,
 };
 pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use plane::DataPlane;

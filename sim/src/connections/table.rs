@@ -17,7 +17,7 @@ use crate::network::{ConnectionId, NetEvent};
 #[derive(Debug)]
 pub struct Connections {
     pub(super) identity: Identity,
-    pub(super) serves: &'static [Kind],
+    pub(super) serves: Vec<Kind>,
     /// Outbound connections that are being made or up.
     pub(super) outbound: BTreeMap<OutboundId, OutboundState>,
     pub(super) ends: BTreeMap<ConnectionId, Endpoint>,
@@ -32,10 +32,10 @@ impl Connections {
     /// No connections. Requests of the kinds in `serves` are given to the process; one that serves
     /// none does not listen.
     #[must_use]
-    pub fn new(identity: Identity, serves: &'static [Kind]) -> Self {
+    pub fn new(identity: Identity, serves: &[Kind]) -> Self {
         Self {
             identity,
-            serves,
+            serves: serves.to_vec(),
             outbound: BTreeMap::new(),
             ends: BTreeMap::new(),
             deadlines: BTreeSet::new(),

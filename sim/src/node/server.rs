@@ -19,7 +19,7 @@ use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{Batch, Identity, Proved, Wake};
 use ramkeep_server::core::{
     CONTROL_KINDS, DATA_KINDS, DataConnection, OutboundPurpose, ServerConfig, ServerCore,
-    ServerEnd, ServerOutput, serves,
+    ServerEnd, ServerOutput,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -121,13 +121,16 @@ impl ServerNode {
         config.scrub_every = Duration::from_millis(*rng.choose(&SCRUBS));
         let open = |store| Backup::open(store, config.boot, now).expect("formatted by the world");
         let backup = frames.map(|store| Arc::new(Mutex::new(open(store))));
-        let serves = serves(config.roles);
+        let mut serves = [DATA_KINDS, CONTROL_KINDS].concat();
+        if config.roles.backup {
+            serves.extend(ramkeep_backup::KINDS);
+        }
         let identity = Identity::new(None).speaking(release);
         let core = ServerCore::new(config, identity.clone(), backup);
         Self {
             address,
             core,
-            connections: Connections::new(identity, serves),
+            connections: Connections::new(identity, &serves),
             clients: BTreeMap::new(),
             replays,
             cleaning,
