@@ -9,7 +9,7 @@ use std::path::Path;
 
 use common::*;
 use ramkeep_backup::Geometry;
-use ramkeep_backup::shell::{BackupService, OpenError};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock};
 use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -19,7 +19,7 @@ use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
 
 fn open(directory: &Path) -> Result<BackupService, OpenError> {
-    BackupService::open(directory, geometry(3), Micros(0))
+    BackupService::open(directory, geometry(3), Micros(0), Stock::WhenQuiet)
 }
 
 fn enlisted(directory: &Path, server: ServerId) -> BackupService {
@@ -178,7 +178,8 @@ fn a_batch_is_answered_in_order_in_one_piece() {
 #[test]
 fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
     let folder = tempfile::tempdir().unwrap();
-    let backup = BackupService::open(folder.path(), geometry(9), Micros(0)).unwrap();
+    let backup =
+        BackupService::open(folder.path(), geometry(9), Micros(0), Stock::WhenQuiet).unwrap();
     backup
         .core()
         .lock()
@@ -328,7 +329,7 @@ fn frames_of_a_newer_version_are_refused_as_such_and_left_alone() {
     for change in changes {
         let (folder, bytes) = changed_frames(change);
         // With more frames, so that the file would grow.
-        let refused = BackupService::open(folder.path(), geometry(5), Micros(0));
+        let refused = BackupService::open(folder.path(), geometry(5), Micros(0), Stock::WhenQuiet);
         let refused = refused.unwrap_err().to_string();
         assert!(refused.starts_with("a newer ramkeep wrote"), "{refused}");
         assert!(!refused.contains("another directory"), "{refused}");
@@ -382,10 +383,12 @@ fn frames_of_another_cluster_or_size_are_refused() {
     drop(backup);
     for (frames, size) in [(2, SIZE), (3, SIZE / 2)] {
         let wanted = Geometry::new(frames, size).unwrap();
-        let refused = BackupService::open(folder.path(), wanted, Micros(0)).unwrap_err();
+        let refused =
+            BackupService::open(folder.path(), wanted, Micros(0), Stock::WhenQuiet).unwrap_err();
         assert!(matches!(refused, OpenError::NotOurs { .. }), "{refused}");
     }
-    let more = BackupService::open(folder.path(), geometry(5), Micros(0)).unwrap();
+    let more =
+        BackupService::open(folder.path(), geometry(5), Micros(0), Stock::WhenQuiet).unwrap();
     assert_eq!(more.core().lock().stats().frames, 5);
     assert_eq!(more.core().lock().replaces(), Some(BACKUP));
 }
@@ -411,7 +414,8 @@ fn the_directory_is_made_for_its_owner_only() {
 #[test]
 fn frames_that_are_being_prepared_count_as_free() {
     let directory = tempfile::tempdir().unwrap();
-    let service = BackupService::open(directory.path(), geometry(4), Micros(0)).unwrap();
+    let service =
+        BackupService::open(directory.path(), geometry(4), Micros(0), Stock::WhenQuiet).unwrap();
     let core = service.core();
     let mut backup = core.lock();
     let lent: Vec<_> = std::iter::from_fn(|| backup.lend_spare(4)).collect();

@@ -277,7 +277,7 @@ async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure
     } else {
         Stock::WhenQuiet
     };
-    let open = || BackupService::open_with(&args.data, geometry, clock::now(), stock);
+    let open = || BackupService::open(&args.data, geometry, clock::now(), stock);
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
     data_watch::of_server(&args.data);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use ramkeep_backup::Geometry;
-use ramkeep_backup::shell::BackupService;
+use ramkeep_backup::shell::{BackupService, Stock};
 use ramkeep_coordinator::core::default_settings;
 use ramkeep_rpc::{
     Address, Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
@@ -79,8 +79,9 @@ fn start() -> FuzzedServer {
         .serve(&at_leader, &identity, router)
         .expect("a socket for the leader");
     let geometry = Geometry::new(4, 8 << 20).expect("a possible geometry");
-    let backup = BackupService::open(&directory.path().join("frames"), geometry, clock::now())
-        .expect("new frames");
+    let frames = directory.path().join("frames");
+    let backup =
+        BackupService::open(&frames, geometry, clock::now(), Stock::WhenQuiet).expect("new frames");
     let options = ServerOptions {
         roles: Roles {
             master: true,

@@ -211,7 +211,7 @@ impl EmbeddedServer {
         geometry: Geometry,
     ) -> Result<Self, Error> {
         let identity = Identity::new(None).with_transport(Transport::Unix);
-        let backup = BackupService::open_with(directory, geometry, clock::now(), Stock::Never);
+        let backup = BackupService::open(directory, geometry, clock::now(), Stock::Never);
         let backup = Some(backup.map_err(failed("a server's frames"))?);
         let pool = WorkerPool::start(1, PollMode::Never).map_err(failed("a server's threads"))?;
         let shell = ServerShell::new(options, backup, identity.clone(), pool.first_worker());

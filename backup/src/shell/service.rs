@@ -31,19 +31,12 @@ struct BackupState {
 }
 
 impl BackupService {
-    /// Opens the frames in `directory` at `now`, or makes them. The directory may be in tmpfs.
+    /// Opens the frames in `directory` at `now`, or makes them, and prepares them as `stock` says.
+    /// The directory may be in tmpfs.
     ///
     /// # Errors
     /// [`OpenError`] if the directory is in use, or its contents are foreign or damaged.
-    pub fn open(directory: &Path, geometry: Geometry, now: Micros) -> Result<Self, OpenError> {
-        Self::open_with(directory, geometry, now, Stock::WhenQuiet)
-    }
-
-    /// As [`BackupService::open`], with frames prepared as `stock` says.
-    ///
-    /// # Errors
-    /// As [`BackupService::open`].
-    pub fn open_with(
+    pub fn open(
         directory: &Path,
         geometry: Geometry,
         now: Micros,
