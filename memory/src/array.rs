@@ -42,16 +42,6 @@ impl AtomicArray {
     pub fn lines(&self) -> usize {
         self.lines
     }
-
-    /// The word `index`.
-    ///
-    /// # Panics
-    /// If the array has no such word.
-    #[must_use]
-    #[inline]
-    pub fn get(&self, index: usize) -> &AtomicWord {
-        &self.line(index / WORDS_PER_LINE)[index % WORDS_PER_LINE]
-    }
 }
 
 #[cfg(not(loom))]

@@ -288,12 +288,6 @@ impl SegmentMemory {
         Some(unsafe { std::slice::from_raw_parts(self.inner.mapping.base().add(start), len) })
     }
 
-    /// How many bytes of a slot a guard may read, 0 for a slot it is refused.
-    #[must_use]
-    pub fn written(&self, guard: &Guard, slot: Slot) -> usize {
-        self.tail(guard, slot, 0).map_or(0, <[u8]>::len)
-    }
-
     /// Asks the processor to fetch the cache line at an offset of a slot. Only a hint.
     #[inline]
     pub fn prefetch(&self, slot: Slot, offset: usize) {

@@ -3,16 +3,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ramkeep_memory::{AtomicArray, WORDS_PER_LINE};
+use ramkeep_memory::{AtomicArray, AtomicWord, WORDS_PER_LINE};
 
 /// Lines of the smallest page. Memory goes back in whole pages.
 const PAGE_LINES: usize = 64;
 
+fn word_of(array: &AtomicArray, index: usize) -> &AtomicWord {
+    &array.line(index / WORDS_PER_LINE)[index % WORDS_PER_LINE]
+}
+
 #[test]
 fn words_are_zero_at_first_and_keep_what_is_stored() {
     let array = AtomicArray::new(10_000_000).unwrap();
-    assert_eq!(array.get(79_999_999).load(Relaxed), 0);
-    array.get(79_999_999).store(7, Relaxed);
+    assert_eq!(word_of(&array, 79_999_999).load(Relaxed), 0);
+    word_of(&array, 79_999_999).store(7, Relaxed);
     assert_eq!(array.line(9_999_999)[WORDS_PER_LINE - 1].load(Relaxed), 7);
     assert_eq!(std::ptr::from_ref(array.line(3)).addr() % 64, 0);
     array.prefetch(usize::MAX);
@@ -30,7 +34,7 @@ fn released_lines_are_zero_and_their_neighbours_untouched() {
         (64, 128),
     ] {
         let array = AtomicArray::new(lines).unwrap();
-        (0..lines * 8).for_each(|word| array.get(word).store(word as u64 + 1, Relaxed));
+        (0..lines * 8).for_each(|word| word_of(&array, word).store(word as u64 + 1, Relaxed));
         array.release(start..end);
         for word in 0..lines * 8 {
             let kept = if (start * 8..end * 8).contains(&word) {
@@ -39,7 +43,7 @@ fn released_lines_are_zero_and_their_neighbours_untouched() {
                 word as u64 + 1
             };
             assert_eq!(
-                array.get(word).load(Relaxed),
+                word_of(&array, word).load(Relaxed),
                 kept,
                 "word {word}, {start}..{end}"
             );
@@ -50,12 +54,15 @@ fn released_lines_are_zero_and_their_neighbours_untouched() {
 #[test]
 fn populating_keeps_what_is_stored() {
     let array = AtomicArray::new(3 * PAGE_LINES).unwrap();
-    array.get(9).store(1, Relaxed);
+    word_of(&array, 9).store(1, Relaxed);
     array.populate(1..2 * PAGE_LINES);
     array.populate(3 * PAGE_LINES..4 * PAGE_LINES);
     array.populate(7..7);
-    assert_eq!(array.get(9).load(Relaxed), 1);
-    assert_eq!(array.get(2 * PAGE_LINES * WORDS_PER_LINE).load(Relaxed), 0);
+    assert_eq!(word_of(&array, 9).load(Relaxed), 1);
+    assert_eq!(
+        word_of(&array, 2 * PAGE_LINES * WORDS_PER_LINE).load(Relaxed),
+        0
+    );
 }
 
 #[test]

@@ -1,10 +1,15 @@
 //! What segment memory promises to appenders and readers.
 
 use proptest::prelude::*;
-use ramkeep_memory::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
+use ramkeep_memory::{Appender, ClosedSlot, Full, Guard, SegmentMemory, Slot};
 
 fn memory(slots: u32, size: usize) -> SegmentMemory {
     SegmentMemory::new(slots, size).expect("address space")
+}
+
+/// How many bytes of a slot a guard may read, 0 for a slot that it is refused.
+fn readable(memory: &SegmentMemory, guard: &Guard, slot: Slot) -> usize {
+    memory.tail(guard, slot, 0).map_or(0, <[u8]>::len)
 }
 
 #[test]
@@ -56,7 +61,7 @@ fn an_append_that_panics_publishes_nothing() {
         appender.append_with(4, |_| panic!("half way"))
     }));
     assert!(panicked.is_err());
-    assert_eq!(memory.written(&memory.pin(), appender.slot()), 0);
+    assert_eq!(readable(&memory, &memory.pin(), appender.slot()), 0);
 }
 
 #[test]
@@ -79,7 +84,7 @@ fn a_freed_slot_is_reused_only_after_the_guards_that_saw_it() {
     );
     drop(guard);
     let mut appender = memory.claim().expect("nothing holds the slot back");
-    assert_eq!(memory.written(&memory.pin(), slot), 0);
+    assert_eq!(readable(&memory, &memory.pin(), slot), 0);
     appender.append(b"new").unwrap();
     assert_eq!(memory.slice(&memory.pin(), slot, 0..3), Some(&b"new"[..]));
 }
@@ -216,7 +221,7 @@ fn readers_never_see_a_byte_change_while_slots_are_reused() {
                 while !done.load(Ordering::Relaxed) {
                     let guard = memory.pin();
                     let slot = Slot(newest.load(Ordering::Acquire));
-                    let written = memory.written(&guard, slot);
+                    let written = readable(&memory, &guard, slot);
                     // The slot may be reused between the two calls, but never under the slice.
                     let Some(bytes) = memory.slice(&guard, slot, 0..written) else {
                         continue;
@@ -312,7 +317,7 @@ proptest! {
             }
             let fresh = memory.pin();
             for (appender, model) in &live {
-                prop_assert_eq!(memory.written(&fresh, appender.slot()), model.len());
+                prop_assert_eq!(readable(&memory, &fresh, appender.slot()), model.len());
                 prop_assert_eq!(
                     memory.slice(&fresh, appender.slot(), 0..model.len()), Some(&model[..])
                 );
