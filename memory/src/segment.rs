@@ -170,13 +170,13 @@ impl SegmentMemory {
 
     /// Frees a slot: it is claimable again once every guard made before now is gone (and perhaps
     /// one made shortly after). Guards made before read it to their end; later ones are refused it.
-    pub fn free(&self, slot: impl Into<ClosedSlot>) {
-        let closed = slot.into();
+    pub fn free(&self, closed: ClosedSlot) {
+        let ClosedSlot { memory, slot, .. } = closed;
         assert!(
-            Arc::ptr_eq(&closed.memory, &self.inner),
+            Arc::ptr_eq(&memory, &self.inner),
             "slot freed in another memory"
         );
-        closed.memory.retire(closed.slot);
+        memory.retire(slot);
     }
 
     /// Reclaims freed slots that no guard holds back. [`claim`](Self::claim) also does this when it
@@ -455,11 +455,5 @@ impl ClosedSlot {
     #[must_use]
     pub fn written(&self) -> usize {
         self.written
-    }
-}
-
-impl From<Appender> for ClosedSlot {
-    fn from(appender: Appender) -> Self {
-        appender.close()
     }
 }

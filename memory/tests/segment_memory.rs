@@ -71,7 +71,7 @@ fn a_freed_slot_is_reused_only_after_the_guards_that_saw_it() {
     appender.append(b"old").unwrap();
     let slot = appender.slot();
     let guard = memory.pin();
-    memory.free(appender);
+    memory.free(appender.close());
     assert_eq!(memory.free_slots(), 1);
     for _ in 0..100 {
         assert!(memory.claim().is_none(), "the guard holds the slot back");
@@ -94,7 +94,7 @@ fn a_guard_made_after_a_free_does_not_see_the_next_owner_change_under_it() {
     let memory = memory(1, 8);
     let appender = memory.claim().unwrap();
     let slot = appender.slot();
-    memory.free(appender);
+    memory.free(appender.close());
     let mut appender = memory.claim().unwrap();
     appender.append(b"second").unwrap();
     let guard = memory.pin();
@@ -124,7 +124,7 @@ fn more_memories_than_a_thread_caches_work_side_by_side() {
         let mut appender = memory.claim().unwrap();
         appender.append(b"x").unwrap();
         assert_eq!(memory.slice(guard, appender.slot(), 0..1), Some(&b"x"[..]));
-        memory.free(appender);
+        memory.free(appender.close());
         assert!(memory.claim().is_none());
     }
     drop(guards);
@@ -142,7 +142,7 @@ fn the_guard_of_another_memory_is_refused() {
 #[should_panic(expected = "slot freed in another memory")]
 fn a_slot_of_another_memory_is_refused() {
     let (one, other) = (memory(1, 8), memory(1, 8));
-    one.free(other.claim().unwrap());
+    one.free(other.claim().unwrap().close());
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn slots_whose_pages_were_given_back_are_as_good_as_before() {
     let mut kept = memory.claim().unwrap();
     kept.append(&[8; 4096]).unwrap();
     assert!(!memory.release_beyond(1), "both are in use");
-    memory.free(appender);
+    memory.free(appender.close());
     let release = |most| {
         memory.reclaim();
         memory.release_beyond(most)
@@ -245,7 +245,7 @@ fn readers_never_see_a_byte_change_while_slots_are_reused() {
             }
             newest.store(appender.slot().0, Ordering::Release);
             if let Some(previous) = previous.replace(appender) {
-                memory.free(previous);
+                memory.free(previous.close());
             }
         }
         done.store(true, Ordering::Relaxed);
@@ -305,7 +305,7 @@ proptest! {
                     if guard.is_some() {
                         freed.push((appender.slot(), model));
                     }
-                    memory.free(appender);
+                    memory.free(appender.close());
                 },
                 Step::Pin => if guard.is_none() {
                     guard = Some(memory.pin());

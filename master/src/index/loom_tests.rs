@@ -237,7 +237,7 @@ fn read_while_reused() {
         // Like the cleaner: copy the entry, update the index, free the source.
         let survivor = filled(&memory, 1);
         assert!(writer.replace(hash(1), old, Reference::new(survivor.slot(), ENTRY)));
-        memory.free(source);
+        memory.free(source.close());
         memory.reclaim();
         if let Some(mut reused) = memory.claim() {
             reused.append(&[2; SLOT]).expect("it is empty");
