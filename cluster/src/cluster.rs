@@ -29,7 +29,7 @@ pub struct ClusterPlan {
     /// Makes the identity with which the parent connects to the coordinators.
     pub identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
     /// Holds the directories of the processes.
-    pub place: ClusterDirectory,
+    pub directory: ClusterDirectory,
 }
 
 /// A running cluster. Dropping it kills its processes.
@@ -46,7 +46,7 @@ pub struct Cluster {
     identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
     directs: OpenDirects,
     /// Removes temporary directories when dropped.
-    _place: ClusterDirectory,
+    _directory: ClusterDirectory,
 }
 
 impl Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
             gone: BTreeSet::new(),
             identity: plan.identity,
             directs: OpenDirects::default(),
-            _place: plan.place,
+            _directory: plan.directory,
         };
         let started = cluster.start_all(plan.coordinators, plan.servers, tell);
         if let Err(failure) = started.await {
@@ -262,9 +262,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until the death of a server is decided.
+    /// Waits until a server is declared crashed.
     pub async fn until_crashed(&self, id: u64) -> Result<(), ClusterError> {
-        let what = format!("server {id} is decided crashed");
+        let what = format!("server {id} is declared crashed");
         let crashed = |status: &ClusterStatus| state(status, id) == Some(ServerState::Crashed);
         self.until(&what, crashed).await.map(drop)
     }

@@ -123,12 +123,12 @@ impl AcceptedTail {
     }
 }
 
-/// Builds a group of `places`. The first is the survivor, and `stored` is its data.
+/// Builds a group of `seats`. The first is the survivor, and `stored` is its data.
 ///
 /// # Errors
 /// When the stored data is unusable, or the group is invalid.
-pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, RescueError> {
-    let survivor = places.first().ok_or(RescueError::Group)?;
+pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, RescueError> {
+    let survivor = seats.first().ok_or(RescueError::Group)?;
     let accepted = AcceptedTail::of(&stored);
     let (decided, mut last) = (accepted.decided, accepted.last());
     if mutants::RESCUE_FORGETS.is_planted() {
@@ -153,7 +153,7 @@ pub fn rescue(places: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescu
     if !node.is_member() {
         return Err(RescueError::NoMember);
     }
-    let group = new_group(places, was.id, was.generation, accepted.highest)?;
+    let group = new_group(seats, was.id, was.generation, accepted.highest)?;
     // Every ballot that the lost coordinators can promise is below this one.
     let first = Ballot {
         round: u64::from(group.generation) << ROUND_BITS,
@@ -203,16 +203,16 @@ fn load(survivor: &RescueSeat, stored: Stored) -> Result<Coordinator, RecoverErr
 }
 
 fn new_group(
-    places: &[RescueSeat],
+    seats: &[RescueSeat],
     id: GroupId,
     generation: u32,
     highest: Ballot,
 ) -> Result<Group, RescueError> {
     let reached = u32::try_from(highest.round >> ROUND_BITS).unwrap_or(u32::MAX);
-    let members = places.iter().map(|place| Member {
-        id: paxos::PeerId(place.owner.peer.0),
-        incarnation: paxos::Incarnation(place.owner.incarnation),
-        address: place.address.clone(),
+    let members = seats.iter().map(|seat| Member {
+        id: paxos::PeerId(seat.owner.peer.0),
+        incarnation: paxos::Incarnation(seat.owner.incarnation),
+        address: seat.address.clone(),
     });
     let mut members: Vec<Member> = members.collect();
     members.sort_by_key(|member| member.id);

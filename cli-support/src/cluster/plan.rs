@@ -120,7 +120,7 @@ pub fn plan_cluster(
         coordinators,
         servers,
         identity: Box::new(move || own.identity().map_err(ClusterError::new)),
-        place: root,
+        directory: root,
     })
 }
 

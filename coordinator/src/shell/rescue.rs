@@ -75,10 +75,10 @@ pub fn prepare(
     let owner = files::owner(directory)?.ok_or(failed(RescueError::Nothing))?;
     let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
     let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
-    let place = |owner, address| RescueSeat { owner, address };
+    let seat = |owner, address| RescueSeat { owner, address };
     // An empty address is replaced below by the survivor's old address.
-    let survivor = place(owner, address.unwrap_or_default());
-    let mut places = vec![survivor];
+    let survivor = seat(owner, address.unwrap_or_default());
+    let mut seats = vec![survivor];
     let mut directories = Vec::new();
     for other in others {
         if !files::is_blank(&other.directory)? {
@@ -89,10 +89,10 @@ pub fn prepare(
             peer: other.peer,
             incarnation,
         };
-        places.push(place(owner, other.address.clone()));
+        seats.push(seat(owner, other.address.clone()));
         directories.push((owner, other.directory.clone()));
     }
-    let mut rescued = rescue(&places, stored).map_err(failed)?;
+    let mut rescued = rescue(&seats, stored).map_err(failed)?;
     let me = paxos::PeerId(owner.peer.0);
     let was = rescued.was.member(me).map(|member| member.address.clone());
     for member in &mut rescued.snapshot.group.members {

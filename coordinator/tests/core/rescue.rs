@@ -9,7 +9,7 @@ use ramkeep_wire::{Ballot, PeerId, ServerId};
 use crate::recovery::cast;
 use crate::world::*;
 
-fn place(world: &World, peer: u32) -> RescueSeat {
+fn seat(world: &World, peer: u32) -> RescueSeat {
     RescueSeat {
         owner: JournalOwner {
             peer: PeerId(peer),
@@ -58,7 +58,7 @@ fn rescued() -> (World, u32, Ballot) {
     // What is decided is noted beside other records only: the note may lag behind.
     let notes = |record: &Record| matches!(record, Record::Decided(_));
     disk.records.retain(|record| !notes(record));
-    let rescued = rescue(&[place(&world, survivor)], disk).unwrap();
+    let rescued = rescue(&[seat(&world, survivor)], disk).unwrap();
     put(&mut world, survivor, &rescued);
     world.start(survivor);
     world.run(SETTLED);
@@ -114,13 +114,13 @@ fn a_rescue_may_make_a_whole_group() {
         // The world gives another disk with the next life.
         world.machine(*peer).incarnation = [200 + *peer as u8; 16];
     }
-    let places: Vec<RescueSeat> = [survivor]
+    let seats: Vec<RescueSeat> = [survivor]
         .iter()
         .chain(&lost)
-        .map(|at| place(&world, *at))
+        .map(|at| seat(&world, *at))
         .collect();
     let disk = world.machines[&survivor].disk.clone();
-    let rescued = rescue(&places, disk).unwrap();
+    let rescued = rescue(&seats, disk).unwrap();
     for peer in 1..=3 {
         put(&mut world, peer, &rescued);
         world.start(peer);
@@ -136,11 +136,11 @@ fn a_rescue_may_make_a_whole_group() {
 fn what_is_no_member_is_not_gone_on_from() {
     let (world, survivor, _) = last_of_three();
     let disk = world.machines[&survivor].disk.clone();
-    let mut place = place(&world, survivor);
-    place.owner.incarnation = [9; 16];
-    assert_eq!(rescue(&[place.clone()], disk), Err(RescueError::NoMember));
+    let mut seat = seat(&world, survivor);
+    seat.owner.incarnation = [9; 16];
+    assert_eq!(rescue(&[seat.clone()], disk), Err(RescueError::NoMember));
     assert_eq!(
-        rescue(&[place], Stored::default()),
+        rescue(&[seat], Stored::default()),
         Err(RescueError::Nothing)
     );
 }
@@ -167,7 +167,7 @@ fn a_rescue_reuses_no_id_of_a_table_or_client() {
 
 /// Rescues a lone coordinator from an earlier state of its disk, which lacks the later decisions.
 fn rescue_from(world: &mut World, earlier: Stored) {
-    let rescued = rescue(&[place(world, ALONE)], earlier).unwrap();
+    let rescued = rescue(&[seat(world, ALONE)], earlier).unwrap();
     world.stop(ALONE);
     put(world, ALONE, &rescued);
     world.restart();

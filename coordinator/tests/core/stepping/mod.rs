@@ -322,7 +322,7 @@ fn a_take_that_comes_after_the_drop_is_undone() {
 }
 
 #[test]
-fn a_silent_server_is_probed_and_decided_crashed() {
+fn a_silent_server_is_probed_and_declared_crashed() {
     let mut world = World::alone();
     let (silent, other) = (world.up(1), world.up(2));
     world.create("t");
