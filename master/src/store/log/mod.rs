@@ -60,8 +60,6 @@ pub struct Appended {
     pub(super) last: Reference,
     /// Bytes of the group.
     pub(super) len: usize,
-    /// The segment it is in.
-    pub segment: SegmentId,
     /// Where it ends. Durable when the durable position has come this far.
     pub end: LogPosition,
 }
@@ -194,7 +192,6 @@ impl Log {
         Ok(Appended {
             last: Reference::new(slot, last as usize),
             len,
-            segment: self.head.id,
             end: self.appended_position(),
         })
     }
