@@ -42,20 +42,6 @@ pub trait Outbox {
     }
 }
 
-impl Outbox for Vec<u8> {
-    fn buffer(&mut self) -> &mut Vec<u8> {
-        self
-    }
-
-    fn occupied(&self) -> usize {
-        self.len()
-    }
-
-    fn unsent(&self) -> usize {
-        self.len()
-    }
-}
-
 /// The sessions of a connection.
 pub struct Dispatch {
     router: Arc<Router>,

@@ -151,6 +151,20 @@ fn all_of(requests: &[(Kind, &str)]) -> Vec<u8> {
         .collect()
 }
 
+impl Outbox for Vec<u8> {
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        self
+    }
+
+    fn occupied(&self) -> usize {
+        self.len()
+    }
+
+    fn unsent(&self) -> usize {
+        self.len()
+    }
+}
+
 #[test]
 fn envelopes_are_offered_in_order_in_runs_of_one_service() {
     let mut stage = Stage::new("orders", "data");
