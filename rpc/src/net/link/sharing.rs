@@ -76,7 +76,7 @@ pub(super) struct SharedLink {
     /// Sending failed. The link closes after the peer's remaining bytes are received.
     pub(super) broken: OnceLock<Closed>,
     /// One task receives for all waiting tasks: see `wait`.
-    pub(super) led: AtomicBool,
+    pub(super) has_poller: AtomicBool,
     pub(super) turn_is_free: Notify,
     pub(super) pace: Mutex<Pace>,
 }
@@ -104,7 +104,7 @@ impl Link {
             receive: Mutex::new(ReceiveBuffer::new(&opened.rest)),
             closed: OnceLock::new(),
             broken: OnceLock::new(),
-            led: AtomicBool::new(false),
+            has_poller: AtomicBool::new(false),
             turn_is_free: Notify::new(),
             pace: Mutex::new(Pace::new(mode, clock::now())),
         }))))

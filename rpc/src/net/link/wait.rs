@@ -96,7 +96,7 @@ impl Drop for PollTurn<'_> {
     fn drop(&mut self) {
         let inner = self.link.inner();
         *inner.pace.lock() = self.pace;
-        inner.led.store(false, Ordering::Release);
+        inner.has_poller.store(false, Ordering::Release);
         inner.turn_is_free.notify_one();
     }
 }
@@ -111,7 +111,7 @@ enum WaitStep<T> {
 impl<'a> PollTurn<'a> {
     fn take(link: &'a Link) -> Option<Self> {
         let inner = link.inner();
-        if inner.led.swap(true, Ordering::Acquire) {
+        if inner.has_poller.swap(true, Ordering::Acquire) {
             return None;
         }
         let mut pace = *inner.pace.lock();
