@@ -2,6 +2,7 @@
 //!
 //! Keys are numbers and references encode them, so nothing here touches a log; what a read costs
 //! with its object is measured with the store.
+#![forbid(unsafe_code)]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

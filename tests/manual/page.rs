@@ -1,6 +1,6 @@
 //! Reads the parts of a Markdown page.
 
-/// The text of `docs/NAME.md`.
+/// The text of the page of this name in `docs/`.
 pub(crate) fn read(name: &str) -> String {
     let root = env!("CARGO_MANIFEST_DIR");
     std::fs::read_to_string(format!("{root}/docs/{name}.md")).unwrap()

@@ -115,7 +115,7 @@ async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_anoth
     put_to_sleep(sleeper.pid);
     // The server receives this when it resumes.
     ask(&link, id, &keys(), 1_000);
-    await_that("the sleeper is decided crashed", || {
+    await_that("the sleeper is declared crashed", || {
         server(&cluster, sleeper.id).is_none_or(|server| server["state"] == "crashed")
     });
     send(sleeper.pid, Signal::CONT);
