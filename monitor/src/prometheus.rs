@@ -191,9 +191,13 @@ impl Metrics {
             .set(each().map(|one| (of(one.peer.0), (one.peer == status.leader).into())));
         self.count("coordinator_member", "1 for a coordinator that votes")
             .set(each().map(|one| (of(one.peer.0), one.member.into())));
-        let help = "Time since the leader heard from the coordinator";
-        self.seconds("coordinator_silent", help)
-            .set(each().filter_map(|one| Some((of(one.peer.0), one.silent_us?))));
+        let help = "Time since the leader heard from the coordinator; infinite if it never did";
+        let silent = self.seconds("coordinator_silent", help);
+        for unheard in each().filter(|one| one.silent_us.is_none() && one.peer != status.leader) {
+            let gauge = silent.family.get_or_create(&of(unheard.peer.0));
+            gauge.set(f64::INFINITY);
+        }
+        silent.set(each().filter_map(|one| Some((of(one.peer.0), one.silent_us?))));
         self.single("ballot_round", "Grows with each new leader", ballot.round);
         self.single("decided_slot", "Last slot that is decided", status.decided);
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, await_that};
 
 #[test]
 fn what_is_put_is_got_counted_scanned_and_removed() {
@@ -246,4 +246,26 @@ fn the_status_for_prometheus_is_one_figure_a_line_of_families_told_once() {
     cluster
         .run(&["status", "--prometheus", "--json"])
         .assert_failed(2, "--json");
+}
+
+#[test]
+fn status_warns_of_a_dead_leader_that_the_next_leader_never_heard() {
+    let cluster = Cluster::start(&["--servers", "1", "--replicas", "0"]);
+    let status = |flags: &[&str]| cluster.run(&[&["status"], flags].concat()).stdout();
+    await_that("all coordinators are heard", || {
+        !status(&[]).contains("is silent")
+    });
+    let leader = cluster.json(&["status"])["leader"].as_u64().unwrap();
+    let coordinators = cluster.of_role("coordinator");
+    let dead = coordinators.iter().find(|one| one.id == leader).unwrap();
+    dead.kill();
+    let warning = format!(
+        "warning: coordinator {leader} at {} is silent",
+        dead.address
+    );
+    await_that("status warns", || status(&[]).contains(&warning));
+    let series = format!("ramkeep_coordinator_silent_seconds{{coordinator=\"{leader}\"}} ");
+    let metrics = status(&["--prometheus"]);
+    let seconds = metrics.lines().find_map(|line| line.strip_prefix(&series));
+    assert!(seconds.unwrap().parse::<f64>().unwrap() > 2.0, "{metrics}");
 }

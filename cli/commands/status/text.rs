@@ -7,7 +7,8 @@ use ramkeep_cli_support::{Columns, Size};
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
 use ramkeep_wire::coordinator::{
-    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, TabletState,
+    ClusterStatus, CoordinatorReport, DamagedReplica, MappedTable, MasterStats, ServerReport,
+    TabletState,
 };
 use ramkeep_wire::{Ballot, ServerId};
 
@@ -48,6 +49,14 @@ pub(super) fn status(
     if !status.recoveries.is_empty() {
         let _ = writeln!(text, "Recoveries\n{}", recoveries(status));
     }
+    let voters = status.coordinators.iter().filter(|one| one.member);
+    for silent in voters.filter(|one| is_silent(status, one)) {
+        let _ = writeln!(
+            text,
+            "warning: coordinator {} at {} is silent; start or replace it before you stop another\n",
+            silent.peer, silent.address
+        );
+    }
     for shortage in &status.shortages {
         let when = if shortage.is_now {
             "LACKING"
@@ -73,12 +82,16 @@ pub(super) fn status(
 /// A coordinator that the leader has not heard for this long is shown as silent.
 const SILENT_US: u64 = 2_000_000;
 
+fn is_silent(status: &ClusterStatus, coordinator: &CoordinatorReport) -> bool {
+    coordinator.peer != status.leader && coordinator.silent_us.is_none_or(|us| us > SILENT_US)
+}
+
 fn coordinators(status: &ClusterStatus) -> Columns<5> {
     let mut columns = Columns::new([">id", "address", "", ">decided", ">heard"]);
     for coordinator in &status.coordinators {
         let role = match coordinator.member {
             true if coordinator.peer == status.leader => "leads",
-            _ if coordinator.silent_us.is_none_or(|us| us > SILENT_US) => "silent",
+            _ if is_silent(status, coordinator) => "silent",
             true => "follows",
             false => "learns",
         };
