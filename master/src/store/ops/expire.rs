@@ -4,12 +4,7 @@ use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
 
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::store::answer::RefusedOp;
 use crate::store::entries::Entries;
-
-/// Bytes that one batch may copy to change deadlines. Without this limit a few bytes of requests
-/// could hold the writer's lock for longer than a lease.
-const MAX_REWRITTEN: usize = 1 << 20;
 
 impl Mutation<'_> {
     pub(super) fn expire(&mut self, expiry: Option<WallTime>) -> MutationResult {
@@ -19,11 +14,7 @@ impl Mutation<'_> {
         let Some(old) = self.current else {
             return Ok(self.unchanged(Status::Absent));
         };
-        if self.writer.rewritten >= MAX_REWRITTEN {
-            return Err(RefusedOp(Status::RetryLater));
-        }
-        self.writer.rewritten += old.len;
-        self.writer.verify(self.guard, old.reference)?;
+        self.prepare_rewrite(&old)?;
         let (hasher, memory) = (self.writer.hasher, self.writer.log.memory().clone());
         let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
         let object = object.expect("it was found under this guard");

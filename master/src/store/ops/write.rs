@@ -47,6 +47,7 @@ impl Mutation<'_> {
     pub(super) fn put(&mut self, content: ObjectContent<'_>, sum: Option<i64>) -> MutationResult {
         let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
         let (table, value) = (owned.table(), content.value);
+        assert!(value.len() <= MAX_VALUE, "no replay could read the object");
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering, .. } = writer.log.frames
             && grows
