@@ -210,7 +210,7 @@ fn enveloped(mut bytes: &[u8], from: Party) -> Vec<u8> {
     let mut out = Vec::new();
     while let [kind, len, rest @ ..] = bytes {
         let (payload, rest) = rest.split_at(usize::from(*len).min(rest.len()));
-        let kind = Kind::from_code(u16::from(kind % 42)).unwrap_or(Kind::DataRequest);
+        let kind = Kind::from_code(u16::from(kind % 64)).unwrap_or(Kind::DataRequest);
         let header = Header::new(kind, 9, Party::server(SERVER), from);
         envelope::append(&mut out, header, payload);
         bytes = rest;
