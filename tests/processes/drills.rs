@@ -1,9 +1,11 @@
 //! Small drills: every promise is kept while processes are killed, stopped and robbed of their
 //! disks. Asserts on what was found, never on how long it took.
 
+use std::process::Command;
+
 use serde_json::Value;
 
-use crate::harness::run;
+use crate::harness::{Done, run};
 
 /// Runs a drill of little data that must pass.
 fn drill(flags: &[&str]) -> Value {
@@ -248,9 +250,11 @@ fn a_link_that_was_cut_for_a_second_is_used_again() {
     let flags = [
         "drill", "cut", "--for", "1s", "--way", "both", "--size", "2MiB",
     ];
-    let done = run(&[&flags[..], &["--json"]].concat());
-    assert_eq!(done.code(), 0, "{done:?}");
-    let report = done.json();
+    let mut as_root = Command::new("unshare");
+    as_root.args(["--map-root-user", env!("CARGO_BIN_EXE_ramkeep")]);
+    as_root.env("RAMKEEP_SUSPECT_AFTER", "2s");
+    let report = Done(as_root.args(flags).arg("--json").output().unwrap()).json();
+    assert!(report["skipped"].is_null(), "{report}");
     assert_eq!(report["passed"], true, "{report}");
     assert_none(
         &report,
