@@ -14,7 +14,7 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_VA
 ///     match error {
 ///         Error::Rejected { version: Some(_) } => "read again, then decide",
 ///         Error::Rejected { version: None } => "it was removed meanwhile",
-///         Error::Timeout { maybe_applied: true } => "read to find out whether it happened",
+///         Error::Timeout { maybe_applied: true } => "repeat only with the same condition",
 ///         error if error.is_safe_to_repeat() => "try again",
 ///         _ => "give up",
 ///     }
