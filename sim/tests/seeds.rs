@@ -3,7 +3,7 @@
 use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
-/// Few, for builds without optimisation; the change pipeline runs a thousand.
+/// Few, for builds without optimisation; `.ci/run` and `.ci/soak` run more.
 const SEEDS: u64 = 4;
 
 fn play(seed: u64, lines: Lines) -> RunReport {
