@@ -223,6 +223,7 @@ impl RunArgs {
             directory: data.clone(),
             peer: PeerId(self.id),
             partition_bytes: self.partition_size.0,
+            accepts_power_losses: false,
             peers: self.group()?,
             timing: self.timing()?,
             identity,

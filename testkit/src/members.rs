@@ -188,6 +188,7 @@ fn start_coordinator(files: &ClusterDirectory) -> Result<Running, Error> {
             settings: SETTINGS,
             new_cluster: true,
             partition_bytes: 1 << 30,
+            accepts_power_losses: false,
         };
         match Running::start(&config) {
             Err(ShellError::Bind(_)) if tries < PORT_TRIES => {}

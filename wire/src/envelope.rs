@@ -31,6 +31,7 @@ const ANYBODY: &[Role] = &[
     Role::Operator,
 ];
 const CLIENTS: &[Role] = &[Role::Unknown, Role::Client, Role::Operator];
+const OPERATORS: &[Role] = &[Role::Unknown, Role::Operator];
 const SERVERS: &[Role] = &[Role::Server];
 const COORDINATORS: &[Role] = &[Role::Coordinator];
 const CLUSTER: &[Role] = &[Role::Server, Role::Coordinator];
@@ -110,6 +111,14 @@ kinds! {
     ReportRequest = 44 by ANYBODY,
     /// Its answer.
     ReportResponse = 45 by CLUSTER,
+    /// Asked of a master for a snapshot: [`crate::snapshot`].
+    SnapshotRequest = 46 by OPERATORS,
+    /// Its answer.
+    SnapshotResponse = 47 by SERVERS,
+    /// Asks a server or coordinator to stop: [`crate::stop`].
+    StopRequest = 48 by OPERATORS,
+    /// Its answer.
+    StopResponse = 49 by CLUSTER,
 }
 
 impl Kind {
@@ -117,7 +126,12 @@ impl Kind {
     #[must_use]
     pub fn since(self) -> ProtocolVersion {
         match self {
-            Self::ReportRequest | Self::ReportResponse => ProtocolVersion::V13,
+            Self::ReportRequest
+            | Self::ReportResponse
+            | Self::SnapshotRequest
+            | Self::SnapshotResponse
+            | Self::StopRequest
+            | Self::StopResponse => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }
@@ -135,6 +149,8 @@ impl Kind {
             Self::StatusResponse => Some(Self::StatusRequest),
             Self::ProbeReply => Some(Self::Probe),
             Self::ReportResponse => Some(Self::ReportRequest),
+            Self::SnapshotResponse => Some(Self::SnapshotRequest),
+            Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }
     }

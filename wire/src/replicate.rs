@@ -36,6 +36,12 @@ pub mod flags {
     /// In a [`ReplicateAck`](super::ReplicateAck): few frames are left beside those kept for
     /// recovery. The master should clean rather than grow.
     pub const FEW_FRAMES: u8 = 16;
+    /// In an acknowledgement: the replica's state is not on the backup's disk yet. A backup without
+    /// a disk, or of version 12, never sets it.
+    pub const UNSYNCED: u8 = 64;
+    /// Asks the backup to sync soon, and changes nothing. Only a backup that has said `UNSYNCED`
+    /// is asked. The acknowledgement repeats the flag, and describes the replica on the disk.
+    pub const ON_DISK: u8 = 128;
 }
 
 /// A replica's target state.
@@ -198,7 +204,8 @@ pub struct ReplicateAck {
     /// The outcome.
     pub status: ReplicateStatus,
     /// COMPLETE of [`flags`]: the certificate on record covers `length` bytes at `epoch`. CLOSED:
-    /// the replica is closed. FEW_FRAMES: see there.
+    /// the replica is closed. FEW_FRAMES, UNSYNCED, ON_DISK: see there. The other bits are a
+    /// [`DiskState`](crate::disk::DiskState).
     pub flags: u8,
     /// Lease granted to the master from when the backup received the message; 0 for none.
     pub lease_us: u32,

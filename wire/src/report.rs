@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::disk::DiskReport;
+
 /// The faults of a process that do not keep it from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessReport {
@@ -13,4 +15,6 @@ pub struct ProcessReport {
     pub has_lost_files: bool,
     /// Its certificate and its authorities: each holder, with the end in seconds since 1970.
     pub certificates: Vec<(String, u64)>,
+    /// The disk under its frames, if it has a backup.
+    pub disk: Option<DiskReport>,
 }

@@ -76,6 +76,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
             format!("put coordinator {by} in the place of {lost}")
         }
         Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
+        Request::HoldCrashes => "declare no crashes while the cluster stops".to_owned(),
         Request::Enlist(_)
         | Request::Heartbeat(_)
         | Request::RecordEpoch { .. }
@@ -87,6 +88,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
         | Request::Map { .. }
         | Request::Servers { .. }
         | Request::Status
+        | Request::PowerLosses
         | Request::Counters => return None,
     })
 }

@@ -107,6 +107,8 @@ struct LeaderState {
     deposed: bool,
     watches: BTreeMap<ServerId, Liveness>,
     grace: Grace,
+    /// No silent server is declared crashed until then, because the cluster is stopping.
+    holds_crashes_until: Micros,
     reported: BTreeMap<ServerId, PendingReports>,
     /// When to propose that a crashed server is fenced.
     fences: BTreeMap<ServerId, Micros>,
@@ -130,6 +132,8 @@ pub struct Coordinator {
     entropy: Entropy,
     /// Bytes of a crashed master's log for one recovery master.
     partition_bytes: u64,
+    /// Whether to accept what a power failure cut off without an operator.
+    accepts_power_losses: bool,
     outputs: VecDeque<CoreOutput>,
     now: Micros,
     leader: LeaderState,
@@ -176,6 +180,7 @@ impl Coordinator {
             consensus: Consensus::new(now, setup, stored)?,
             entropy,
             partition_bytes: crate::limits::PARTITION_BYTES,
+            accepts_power_losses: false,
             config,
             state: State::default(),
             outputs: VecDeque::new(),

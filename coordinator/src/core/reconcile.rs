@@ -245,13 +245,13 @@ impl Coordinator {
             }
             match watch.judge(now, after, grace) {
                 DetectorVerdict::Fine | DetectorVerdict::Wait => {}
-                DetectorVerdict::Probe => {
-                    watch.probed(now);
-                    asked.push(*server);
-                }
-                DetectorVerdict::Dead => {
+                DetectorVerdict::Dead if now >= self.leader.holds_crashes_until => {
                     watch.declaring = true;
                     dead.push(*server);
+                }
+                DetectorVerdict::Probe | DetectorVerdict::Dead => {
+                    watch.probed(now);
+                    asked.push(*server);
                 }
             }
         }

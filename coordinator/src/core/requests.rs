@@ -2,8 +2,8 @@
 
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{
-    Answer, ClusterStatus, CoordinatorReport, Enlist, GroupCounters, Heartbeat, Refused, Request,
-    ServerReport, ServerState, Symptom,
+    Answer, CRASH_HOLD, ClusterStatus, CoordinatorReport, Enlist, GroupCounters, Heartbeat,
+    Refused, Request, ServerReport, ServerState, Symptom,
 };
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
 use ramkeep_wire::{ClientId, Micros, Party, PeerId, ProtocolVersion, Secrets, ServerId};
@@ -76,6 +76,11 @@ impl Coordinator {
             }
             Request::Status => self.status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
+            Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
+            Request::HoldCrashes => {
+                self.leader.holds_crashes_until = self.now + CRASH_HOLD;
+                self.reply(token, Answer::Noted);
+            }
             // Answered already.
             Request::Counters => {}
             Request::ReplaceCoordinator { lost, by } => {

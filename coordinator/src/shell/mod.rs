@@ -65,6 +65,8 @@ pub struct ShellConfig {
     pub new_cluster: bool,
     /// The target size of a partition, while this coordinator leads.
     pub partition_bytes: u64,
+    /// Accept what a power failure cut off, without an operator.
+    pub accepts_power_losses: bool,
 }
 
 /// A coordinator that is running.
@@ -187,7 +189,11 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
             directory: config.directory.clone(),
             error,
         })?;
-    Ok((core.with_partitions_of(config.partition_bytes), files))
+    let core = core.with_partitions_of(config.partition_bytes);
+    Ok((
+        core.accepting_power_losses(config.accepts_power_losses),
+        files,
+    ))
 }
 
 /// Decodes the files' contents for `paxos`.

@@ -71,6 +71,7 @@ impl ReportSession {
             dropped_audit_lines: health.dropped_audit_lines,
             has_lost_files: health.has_lost_files,
             certificates: certificates.collect(),
+            disk: None,
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, GroupCounters, MappedTable, ServerList, Settings, TabletMap};
+use super::{
+    ClusterStatus, GroupCounters, MappedTable, PowerLoss, ServerList, Settings, TabletMap,
+};
 use crate::access::Rights;
 use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
@@ -44,7 +46,7 @@ pub enum Answer {
     },
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
     EpochRecorded,
-    /// To `Suspect`, `RenewClientLease`, `CloseClientLease` and, once it is decided,
+    /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block` and `RaiseVersion`.
     Noted,
     /// To `OpenClientLease`.
@@ -73,6 +75,8 @@ pub enum Answer {
     /// Unasked, from any coordinator: the cluster version, if it is above 12. It comes before the
     /// first answer on a connection, and before any answer that is given after a raise.
     ClusterVersion(ProtocolVersion),
+    /// To `PowerLosses`.
+    PowerLosses(Vec<PowerLoss>),
 }
 
 impl Answer {
@@ -80,9 +84,9 @@ impl Answer {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::ClusterVersion(_) | Self::Refused(Refused::NotUpgraded(_)) => {
-                ProtocolVersion::V13
-            }
+            Self::ClusterVersion(_)
+            | Self::PowerLosses(_)
+            | Self::Refused(Refused::NotUpgraded(_)) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }

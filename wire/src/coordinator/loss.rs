@@ -37,3 +37,13 @@ pub struct AcceptedLoss {
     /// The parts given up.
     pub loss: Loss,
 }
+
+/// A log that a power failure has cut short. All of it up to some position is there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PowerLoss {
+    /// The request that accepts the loss.
+    pub accept: AcceptedLoss,
+    /// Writes that were acknowledged until then are all there: microseconds since 1970, by the
+    /// clock of a backup. `None` if no backup has noted the time.
+    pub kept_until_us: Option<u64>,
+}

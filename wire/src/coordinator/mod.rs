@@ -1,5 +1,7 @@
 //! Requests to the coordinator and its answers, encoded with postcard. Every answer has the ballot.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 mod answer;
@@ -12,7 +14,7 @@ mod status;
 
 pub use answer::{Answer, GroupFacts, Refused, Response};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
-pub use loss::{AcceptedLoss, Loss};
+pub use loss::{AcceptedLoss, Loss, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};
 pub use request::{Once, Request, Symptom};
 pub use servers::{Enlist, Roles, ServerEntry, ServerList, ServerState};
@@ -20,6 +22,10 @@ pub use status::{
     ClusterStatus, CoordinatorReport, GroupCounters, RecoveryMoments, RecoveryReport, ServerReport,
     Shortage, ShortageKind, SuspicionCounts, TabletCount,
 };
+
+/// How long [`Request::HoldCrashes`] lasts. It is shorter than the deadline of clients, because a
+/// single server may ask for it and then stop alone.
+pub const CRASH_HOLD: Duration = Duration::from_secs(5);
 
 /// Constants of a cluster, chosen when its first coordinator starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -137,6 +137,11 @@ pub enum Request {
     },
     /// Raise the cluster version. Refused unless every coordinator and living server speaks it.
     RaiseVersion(ProtocolVersion),
+    /// The cluster is about to stop: for [`CRASH_HOLD`](super::CRASH_HOLD), this leader declares no
+    /// silent server crashed. So no recovery and no healing begins.
+    HoldCrashes,
+    /// The logs that have lost their latest writes to a power failure, and nothing else.
+    PowerLosses,
 }
 
 impl Request {
@@ -144,7 +149,7 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::RaiseVersion(_) => ProtocolVersion::V13,
+            Self::RaiseVersion(_) | Self::HoldCrashes | Self::PowerLosses => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }
@@ -170,7 +175,12 @@ impl Request {
             | Self::Block { .. }
             | Self::SetQuota { .. }
             | Self::RaiseVersion(_) => &[Unknown, Operator],
-            Self::Map { .. } | Self::Servers { .. } | Self::Status | Self::Counters => return true,
+            Self::HoldCrashes => &[Unknown, Server, Operator],
+            Self::Map { .. }
+            | Self::Servers { .. }
+            | Self::Status
+            | Self::PowerLosses
+            | Self::Counters => return true,
         };
         senders.contains(&role)
     }

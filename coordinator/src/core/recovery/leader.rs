@@ -22,6 +22,7 @@ impl Coordinator {
             known: self.known_to_backups(),
             backups: backups.map(|(id, server)| (id, server.boot)).collect(),
             partition_bytes: self.partition_bytes,
+            accepts_power_losses: self.accepts_power_losses,
         }
     }
 
@@ -41,6 +42,13 @@ impl Coordinator {
     #[must_use]
     pub fn with_partitions_of(mut self, bytes: u64) -> Self {
         self.partition_bytes = bytes.max(1);
+        self
+    }
+
+    /// Sets whether this coordinator, while it leads, accepts what a power failure cut off.
+    #[must_use]
+    pub fn accepting_power_losses(mut self, accepts: bool) -> Self {
+        self.accepts_power_losses = accepts;
         self
     }
 

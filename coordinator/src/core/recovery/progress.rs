@@ -7,7 +7,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
 
 use super::budget::Allotted;
-use super::end::{Finder, FoundEnd, Gone};
+use super::end::{Finder, FoundEnd, Gone, PowerCut};
 use super::search::EndSearch;
 use crate::limits::{ASK_AGAIN, ASK_AT_LEAST};
 use crate::state::State;
@@ -110,6 +110,8 @@ pub(super) struct RecoveryProgress {
     told: Option<String>,
     /// The loss that an operator would have to accept.
     pub(super) missing: Option<Loss>,
+    /// Set if `missing` is only what a power failure cut off.
+    pub(super) power_cut: Option<PowerCut>,
     /// Fewer tablets are left than at the crash, so the master's last heartbeat overstates their
     /// size.
     pub(super) is_less: bool,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{
-    AcceptedLoss, Answer, Loss, RecoveryMoments, RecoveryReport, Refused, Request, Shortage,
+    AcceptedLoss, Answer, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused, Request,
+    Shortage,
 };
 use ramkeep_wire::{Micros, ServerId};
 
@@ -80,6 +81,23 @@ impl Coordinator {
                 }
             })
             .collect()
+    }
+
+    /// The logs that wait only for the acceptance of what a power failure cut off.
+    #[must_use]
+    pub fn power_losses(&self) -> Vec<PowerLoss> {
+        let cut = self
+            .recoveries
+            .active
+            .iter()
+            .filter_map(|(master, progress)| {
+                let (master, loss) = (*master, progress.missing.clone()?);
+                Some(PowerLoss {
+                    accept: AcceptedLoss { master, loss },
+                    kept_until_us: progress.power_cut?.kept_until.map(|time| time.0),
+                })
+            });
+        cut.take(MAX_REPORTS).collect()
     }
 
     /// The resources that the cluster lacks now, or would lack if a server died.

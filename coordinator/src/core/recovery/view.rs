@@ -17,6 +17,7 @@ pub(super) struct RecoveryView<'a> {
     pub(super) known: Option<ListVersion>,
     pub(super) backups: BTreeMap<ServerId, BootId>,
     pub(super) partition_bytes: u64,
+    pub(super) accepts_power_losses: bool,
 }
 
 impl RecoveryView<'_> {

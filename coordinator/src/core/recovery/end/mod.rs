@@ -28,7 +28,9 @@ use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
-use ramkeep_wire::{BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::{
+    BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
+};
 
 use crate::mutants;
 pub(super) use explain::and_more;
@@ -80,6 +82,13 @@ pub(super) struct Stuck {
     pub(super) why: String,
     /// The loss that an operator would have to accept.
     pub(super) missing: Option<Loss>,
+}
+
+/// A log has lost its latest writes to a power failure, and nothing else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PowerCut {
+    /// Writes that were acknowledged until then are all there.
+    pub(super) kept_until: Option<WallTime>,
 }
 
 impl From<&str> for Stuck {

@@ -1,0 +1,1 @@
+//! The messages between an operator who takes a snapshot and the masters.

@@ -1,0 +1,1 @@
+//! The messages by which an operator stops a server or a coordinator.
