@@ -11,6 +11,7 @@ mod recovery;
 mod rescue;
 mod scan;
 mod server;
+mod snapshot;
 mod status;
 mod survey;
 mod table;
@@ -32,6 +33,7 @@ use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
 use self::scan::{ExportArgs, ScanArgs};
 use self::server::ServerArgs;
+use self::snapshot::SnapshotArgs;
 use self::status::StatusArgs;
 use self::table::TableArgs;
 use self::upgrade::UpgradeArgs;
@@ -93,6 +95,9 @@ pub(crate) enum CliCommand {
     Load(LoadArgs),
     /// Write a table as JSON lines that `load` takes back
     Export(ExportArgs),
+    /// Save all tables as they are at one instant, or restore them
+    #[command(subcommand)]
+    Snapshot(SnapshotArgs),
     /// Put load on a cluster and measure it
     Bench(BenchArgs),
     /// Start a test cluster, break it on purpose and check that it keeps its promises
@@ -131,6 +136,7 @@ impl CliCommand {
             Self::Scan(args) => block_on(scan::scan(&args, output)),
             Self::Load(args) => block_on(args.run(output)),
             Self::Export(args) => block_on(scan::export(&args, output)),
+            Self::Snapshot(args) => snapshot::run(&args, output),
             Self::Bench(args) => args.run(global),
             Self::Drill(args) => ramkeep_drills::run(&args, &global.of_drill()),
             Self::Config(ConfigArgs::Show(args)) => block_on(args.run(layers, output)),

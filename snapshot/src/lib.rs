@@ -1,0 +1,6 @@
+//! Snapshots: all tables of a cluster at one instant.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
+#![forbid(unsafe_code)]
+
+pub mod take;

@@ -1,0 +1,1 @@
+//! Takes a snapshot from the masters. Pure.
