@@ -233,6 +233,8 @@ pub enum Command {
         /// The server list whose servers all speak it. Refused if the list has changed.
         list: ListVersion,
     },
+    /// Gives tables other names, all of them or none.
+    RenameTables(Vec<(TableId, String)>),
 }
 
 impl Command {
@@ -243,6 +245,7 @@ impl Command {
             Self::BootstrapAt { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
+            Self::RenameTables(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }

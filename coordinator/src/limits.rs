@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::coordinator::MAX_RENAMED;
 use ramkeep_wire::limits::{
     MAX_ADDRESS, MAX_ASSERTED_DEAD, MAX_GIVEN_UP, MAX_PAYLOAD, MAX_REPLICAS, MAX_SEGMENTS_PER_LOG,
     MAX_TABLE_NAME, MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_ORDER, MAX_TABLETS_PER_TABLE,
@@ -155,7 +156,7 @@ const _: () = assert!(MOST_GRACE.as_millis() < NEWCOMER_WAIT.as_millis());
 const _: () = assert!(MAX_TABLETS_PER_ORDER * TABLET_BYTES + COMMAND_BYTES <= MAX_COMMAND);
 // What a request may bring fits a command, and a full batch of the longest ones fits a record.
 const _: () = assert!(MAX_ADDRESSES * (MAX_ADDRESS + 2) + COMMAND_BYTES <= MAX_COMMAND);
-const _: () = assert!(MAX_TABLE_NAME + COMMAND_BYTES <= MAX_COMMAND);
+const _: () = assert!(MAX_RENAMED * (MAX_TABLE_NAME + 7) + COMMAND_BYTES <= MAX_COMMAND);
 // A plan in which every partition has one tablet.
 const _: () = assert!(MAX_PLANNED_TABLETS * (25 + 13) + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_PARTITIONS <= MAX_PLANNED_TABLETS);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use ramkeep_rpc::Proved;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
-use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use ramkeep_wire::coordinator::{Answer, MAX_RENAMED, Refused, Request};
 
 use crate::state::State;
 
@@ -68,6 +68,11 @@ fn act(request: &Request, state: &State) -> Option<String> {
             format!("set the quota of {} to {quota}", named(*table, state))
         }
         Request::DropTable { name, .. } => format!("drop table {name}"),
+        Request::RenameTables(names) => {
+            let each = names.iter().take(MAX_RENAMED);
+            let each = each.map(|(table, name)| format!("{} to {name}", named(*table, state)));
+            format!("rename {}", each.collect::<Vec<_>>().join(", "))
+        }
         Request::AcceptLoss(accepted) => {
             let (master, loss) = (accepted.master, &accepted.loss);
             format!("accept what is lost of server {master}'s log: {loss:?}")

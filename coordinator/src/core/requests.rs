@@ -13,7 +13,7 @@ use super::{Coordinator, Origin, Replacing};
 use crate::command::{Command, Principal};
 use crate::limits::CLIENT_LEASE;
 use crate::mutants;
-use crate::state::{check_change, check_enlist, check_loss, check_name};
+use crate::state::{check_change, check_enlist, check_loss, check_name, check_renames};
 
 impl Coordinator {
     /// Handles a request. The sender claims to be `from`, has authenticated as `proved`, and speaks
@@ -94,6 +94,7 @@ impl Coordinator {
                 self.refuse(token, Refused::Invalid(why.into()));
             }
             Request::RecordEpoch { .. }
+            | Request::RenameTables(_)
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
             | Request::ChangeAccess { .. }
@@ -107,6 +108,10 @@ impl Coordinator {
     pub(super) fn propose_request(&mut self, token: u64, user: Option<String>, request: Request) {
         if let Err(why) = fits(&request) {
             return self.refuse(token, why);
+        }
+        if request.since() > self.state.cluster_version() {
+            let why = "the cluster version is too low for that; see `ramkeep upgrade`";
+            return self.refuse(token, Refused::Invalid(why.into()));
         }
         if !self.consensus.has_room() || self.backlog.is_full() {
             return self.refuse(token, Refused::Limit("commands under way".into()));
@@ -141,6 +146,7 @@ impl Coordinator {
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
+            Request::RenameTables(names) => Command::RenameTables(names),
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
                 let command = Command::CreateTable {
@@ -377,6 +383,7 @@ fn fits(request: &Request) -> Result<(), Refused> {
         }
         Request::AcceptLoss(accepted) => check_loss(&accepted.loss),
         Request::ChangeAccess { change, .. } => check_change(change),
+        Request::RenameTables(names) => check_renames(names),
         Request::Block { who, .. } => check_name(who.name()),
         Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => Err(
             Refused::Invalid(format!("{} backups for a segment", backups.len())),

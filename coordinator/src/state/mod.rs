@@ -38,7 +38,7 @@ pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
 pub use tables::{TableRecord, Tables};
-pub(crate) use tables::{grant, takeover_of};
+pub(crate) use tables::{check_renames, grant, takeover_of};
 
 /// More servers, tables or tries of one recovery than lost coordinators can have numbered without
 /// the survivor of a rescue.
@@ -161,6 +161,7 @@ impl State {
             }
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
+            Command::RenameTables(names) => self.rename_tables(names),
         }
     }
 

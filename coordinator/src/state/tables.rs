@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A table's tablets, in order, run from the first hash to the last without gap or overlap.
-//! 2. A name belongs to one table until that table is gone.
+//! 2. A name belongs to one table until that table is gone or renamed.
 //! 3. A table is gone when each of its owners has confirmed the drop or is fenced: before that,
 //!    one of them might still answer reads.
 //! 4. A tablet that was given to a master is never given to another without its log: the master
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ramkeep_wire::coordinator::{
-    MappedTable, Refused, Tablet, TabletCount, TabletMap, TabletState,
+    MAX_RENAMED, MappedTable, Refused, Tablet, TabletCount, TabletMap, TabletState,
 };
 use ramkeep_wire::limits::{MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_TABLE, is_table_name};
 use ramkeep_wire::order::TabletGrant;
@@ -220,11 +220,18 @@ impl Tables {
             true => self.unsettled.remove(&table),
             false => self.unsettled.insert(table),
         };
-        self.version.0 += 1;
-        self.by_change.remove(&record.changed);
-        self.by_change.insert(self.version, table);
-        record.changed = self.version;
+        self.note_change(table);
         true
+    }
+
+    /// Gives a table's change a map version of its own.
+    fn note_change(&mut self, table: TableId) {
+        if let Some(record) = self.by_id.get_mut(&table) {
+            self.version.0 += 1;
+            self.by_change.remove(&record.changed);
+            self.by_change.insert(self.version, table);
+            record.changed = self.version;
+        }
     }
 
     /// Calls `edit` for each tablet of these tables. Returns whether any tablet changed.
@@ -309,6 +316,23 @@ fn cut(table: TableId, owners: &[ServerId]) -> Vec<Tablet> {
         state: TabletState::Assigning,
     };
     (0..pieces).zip(owners).map(tablet).collect()
+}
+
+/// Refuses renames that no state could take.
+pub(crate) fn check_renames(names: &[(TableId, String)]) -> Result<(), Refused> {
+    if names.len() > MAX_RENAMED {
+        return Err(Refused::Limit(format!("{MAX_RENAMED} tables at once")));
+    }
+    let (mut tables, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    for (table, name) in names {
+        if !is_table_name(name) {
+            return Err(Refused::TableName);
+        }
+        if !tables.insert(table) || !taken.insert(name) {
+            return Err(Refused::Invalid("a table or a name is given twice".into()));
+        }
+    }
+    Ok(())
 }
 
 impl State {
@@ -421,6 +445,31 @@ impl State {
         }
         self.map_changed();
         Ok(Applied::Table(table))
+    }
+
+    pub(super) fn rename_tables(&mut self, names: &[(TableId, String)]) -> CommandOutcome {
+        check_renames(names)?;
+        let tables = &mut self.tables;
+        let mut changes = Vec::new();
+        for (table, name) in names {
+            let record = tables.by_id(*table).filter(|one| one.dropping.is_none());
+            let old = &record.ok_or(Refused::NoSuchTable)?.table.name;
+            let stays = |holder: &TableId| names.iter().all(|(renamed, _)| renamed != holder);
+            if tables.names.get(name).is_some_and(stays) {
+                return Err(Refused::Invalid(format!("table {name} exists")));
+            }
+            changes.extend((old != name).then(|| (*table, old.clone(), name)));
+        }
+        for (_, old, _) in &changes {
+            tables.names.remove(old);
+        }
+        for (table, _, name) in changes {
+            tables.names.insert(name.clone(), table);
+            let record = tables.by_id.entry(table);
+            record.and_modify(|record| record.table.name.clone_from(name));
+            tables.note_change(table);
+        }
+        Ok(Applied::Done)
     }
 
     pub(super) fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId]) -> CommandOutcome {

@@ -5,6 +5,7 @@ mod clients;
 mod many_tables;
 mod properties;
 mod recoveries;
+mod renames;
 mod rights;
 mod tries;
 

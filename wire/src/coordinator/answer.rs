@@ -47,7 +47,7 @@ pub enum Answer {
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
-    /// `ReplaceCoordinator`, `AcceptLoss`, `Block` and `RaiseVersion`.
+    /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion` and `RenameTables`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {

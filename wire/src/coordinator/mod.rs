@@ -16,7 +16,7 @@ pub use answer::{Answer, GroupFacts, Refused, Response};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};
-pub use request::{Once, Request, Symptom};
+pub use request::{MAX_RENAMED, Once, Request, Symptom};
 pub use servers::{Enlist, Roles, ServerEntry, ServerList, ServerState};
 pub use status::{
     ClusterStatus, CoordinatorReport, GroupCounters, RecoveryMoments, RecoveryReport, ServerReport,

@@ -10,6 +10,9 @@ use crate::ids::{
 use crate::lease::ClientLease;
 use crate::version::ProtocolVersion;
 
+/// Tables that one request renames.
+pub const MAX_RENAMED: usize = 512;
+
 /// Makes a request run once however often it is sent, by the results that are kept with the
 /// client's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +145,9 @@ pub enum Request {
     HoldCrashes,
     /// The logs that have lost their latest writes to a power failure, and nothing else.
     PowerLosses,
+    /// Give tables other names, all at once or not at all. One may take the name that another gives
+    /// up. Ids, objects, rights and quotas stay. At most [`MAX_RENAMED`].
+    RenameTables(Vec<(TableId, String)>),
 }
 
 impl Request {
@@ -149,7 +155,10 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::RaiseVersion(_) | Self::HoldCrashes | Self::PowerLosses => ProtocolVersion::V13,
+            Self::RaiseVersion(_)
+            | Self::HoldCrashes
+            | Self::PowerLosses
+            | Self::RenameTables(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }
@@ -174,6 +183,7 @@ impl Request {
             Self::AcceptLoss(_)
             | Self::Block { .. }
             | Self::SetQuota { .. }
+            | Self::RenameTables(_)
             | Self::RaiseVersion(_) => &[Unknown, Operator],
             Self::HoldCrashes => &[Unknown, Server, Operator],
             Self::Map { .. }
