@@ -96,6 +96,7 @@ pub struct RestoredObject<'a> {
     pub(crate) version: Version,
     /// The time from 1970 until the object expires.
     pub(crate) deadline: Option<Duration>,
+    pub(crate) is_first: bool,
 }
 
 impl<'a> RestoredObject<'a> {
@@ -106,7 +107,19 @@ impl<'a> RestoredObject<'a> {
             value,
             version,
             deadline: None,
+            is_first: false,
         }
+    }
+
+    /// The same object, for a key that has never had one in this table. Removals and expiries of
+    /// other keys then never cause [`Error::BelowRemoval`]. A key that has an object is rejected.
+    ///
+    /// Use it only to fill a new table that nobody else writes. If the key was removed at this
+    /// version or above, the object can vanish when its master crashes.
+    #[must_use]
+    pub fn first_of_its_key(self) -> Self {
+        let is_first = true;
+        Self { is_first, ..self }
     }
 }
 
@@ -202,7 +215,8 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
         },
         // The fields are those that `Item::restored` reads.
         AnyOperation::Restore { table, key, object } => {
-            let version = Reject::unless_version(object.version);
+            let mut version = Reject::unless_version(object.version);
+            version.0.exists = object.is_first;
             let put = put(table, key, object.value, object.deadline, version);
             Item {
                 op: Op::Restore,

@@ -77,7 +77,7 @@ fn errors_of_new_operations(feature: &'static str, removed: Version) -> [Error; 
 fn restored() -> RestoredObject<'static> {
     fn plain(_: impl Copy + Debug + Eq + Send + Sync) {}
     let object = RestoredObject::new(NewValue::Counter(1), Version(7));
-    plain(object);
+    plain(RestoredObject::first_of_its_key(object));
     RestoredObject::expiring_at(object, SystemTime::now())
 }
 

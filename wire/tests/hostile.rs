@@ -186,7 +186,7 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
         assert_eq!(read_back(plain), Ok(Some(op)));
         for rules in rules {
             let read = read_back(Item { rules, ..plain });
-            if op.mutates() && (op != Op::Restore || rules.unless_version.is_some()) {
+            if op.mutates() && (op != Op::Restore || !rules.absent) {
                 assert_eq!(read, Ok(Some(op)));
             } else {
                 assert!(matches!(read, Err(DataError::Flags(_))), "{op:?} {rules:?}");

@@ -129,6 +129,22 @@ fn an_object_that_expires_during_a_restore_keeps_only_its_own_key_out() {
 }
 
 #[test]
+fn the_first_object_of_a_key_is_restored_below_the_removals_of_other_keys() {
+    let store = store(true, 4_096, 8);
+    assert_eq!(restore(&store, b"k", 50), (Status::Ok, 50));
+    assert_eq!(run(&store, ask(Op::Remove, b"k", b"")).0, Status::Ok);
+    let store = recovered(&store);
+    let first = |version| {
+        let mut ask = restoring(b"other", b"", version);
+        ask.rules.exists = true;
+        run(&store, ask)
+    };
+    assert_eq!(restore(&store, b"other", 2), (Status::BelowRemoval, 50));
+    assert_eq!(first(2), (Status::Ok, 2));
+    assert_eq!(first(3), (Status::Rejected, 2));
+}
+
+#[test]
 fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
     let store = store(false, 1 << 20, 8);
     assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));

@@ -267,6 +267,7 @@ impl<'a> Item<'a> {
 
     /// The version and the deadline that a restore gives its object. The version travels in the
     /// field of `rules.unless_version`, and the deadline as a time to live that counts from 1970.
+    /// With `rules.exists` the sender vouches that the key has never had an object.
     #[must_use]
     pub fn restored(&self) -> (Version, Option<WallTime>) {
         let deadline = self.attributes.ttl.map(|since| WallTime(0) + since);
@@ -295,7 +296,7 @@ impl<'a> Item<'a> {
             Op::Remove => flags::MUTATION,
             Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,
             Op::WriteKeepingTtl => flags::MUTATION | flags::COUNTER,
-            Op::Restore => flags::RPC | flags::VERSION | flags::TTL | flags::COUNTER,
+            Op::Restore => (flags::MUTATION & !flags::IF_EXISTS) | flags::TTL | flags::COUNTER,
             Op::Write => flags::MUTATION | flags::TTL | flags::COUNTER,
         };
         if flags & !known != 0 {

@@ -1,7 +1,8 @@
 //! The restore: an operator's write that brings its own version and deadline.
 //!
 //! # Invariants
-//! 1. A restored version is above every entry of its key in the log, so it wins in a replay.
+//! 1. A restored version is above every entry of its key in the log, so it wins in a replay. Where the
+//!    master cannot tell, it refuses, unless the operator vouches that the key has no entry.
 //! 2. The log records a safe version above a restored object before it has the object.
 
 use ramkeep_wire::data::{RejectRules, Status};
@@ -45,9 +46,11 @@ impl Mutation<'_> {
         let (removals, owned) = (&self.writer.removals, self.owned);
         let removed = removals.of_table(owned.table());
         match self.current {
+            Some(old) if self.rules.exists => Some((Status::Rejected, old.version)),
             Some(old) => (version <= old.version).then_some((Status::Rejected, old.version)),
             None if mutants::RESTORE_BELOW_REMOVAL.is_planted() => None,
             None if version <= removals.of_key(owned) => Some((Status::Rejected, Version(0))),
+            None if self.rules.exists => None,
             None => (version <= removed).then_some((Status::BelowRemoval, removed)),
         }
     }
