@@ -3,4 +3,5 @@
 //! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
 
+pub mod mutants;
 pub mod take;

@@ -137,6 +137,20 @@ pub const ASSURED_CONNECTIONS: usize = 16;
 pub const MAX_HELLO: usize = 1_024;
 /// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;
+/// A master ends its pause for a snapshot after this time. A client repeats a refused write within
+/// 8 ms, so no write waits for 50 ms.
+pub const MAX_SNAPSHOT_PAUSE: Duration = Duration::from_millis(30);
+/// A master forgets a snapshot of which it has heard nothing for so long.
+pub const MAX_SNAPSHOT_SILENCE: Duration = Duration::from_secs(10);
+/// The longest time for which an operator can let writes wait for memory that a snapshot holds.
+pub const MAX_SNAPSHOT_WRITE_DELAY: Duration = Duration::from_secs(5);
+/// Bytes of a segment in one answer for a snapshot. Clients of the same worker wait for the copy.
+pub const SNAPSHOT_PART: usize = 128 << 10;
+/// Segments in one page of a cut.
+pub const MAX_SNAPSHOT_LISTED: usize = 4_096;
+/// For a snapshot, a master copies at most one in this many of its segments aside, beyond its
+/// memory budget.
+pub const SNAPSHOT_ASIDE_PART: usize = 8;
 
 /// The size of segments that suits masters with so much memory.
 #[must_use]
@@ -158,6 +172,9 @@ const _: () = assert!(MAX_CLIENTS_NAMED * 10 + 64 < (64 << 10));
 const _: () = assert!(MAX_TABLETS_PER_ORDER * 45 + 1_024 < MAX_PAYLOAD);
 const _: () = assert!(MIN_UNSENT < MAX_UNSENT && MAX_UNSENT <= MAX_UNREAD);
 const _: () = assert!(HANDSHAKE_CONNECTIONS + ASSURED_CONNECTIONS < RESERVED_CONNECTIONS);
+// One request can let all segments go; an id takes at most 6 bytes.
+const _: () = assert!(MAX_SEGMENTS_PER_LOG * 6 + 64 < MAX_PAYLOAD);
+const _: () = assert!(SNAPSHOT_PART + 64 < MAX_PAYLOAD && MAX_SNAPSHOT_LISTED * 16 < MAX_PAYLOAD);
 const _: () = assert!(MAX_ITEMS <= MAX_IN_FLIGHT_ITEMS);
 
 /// The largest accepted step of a number that only grows: a ballot's round, a list version, a

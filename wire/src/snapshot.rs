@@ -1,1 +1,128 @@
-//! The messages between an operator who takes a snapshot and the masters.
+//! The messages between an operator who takes a snapshot and the masters
+//! (`docs/design/snapshots.md`).
+//!
+//! A master answers each request at once. The state of a snapshot belongs to its [`CutId`], not to
+//! a connection, and every request may be repeated.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::SegmentId;
+
+/// One try to cut all logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutId {
+    /// Random bytes of the snapshot.
+    pub snapshot: [u8; 16],
+    /// Grows with each try. A later try replaces an earlier one.
+    pub attempt: u32,
+}
+
+/// Names one master's log among the logs of all clusters, also of two that began as copies of the
+/// same coordinators. It is no secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LogId(pub [u8; 16]);
+
+/// The payload of a `SnapshotRequest`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotRequest {
+    /// The try that the step belongs to.
+    pub cut: CutId,
+    /// What the master is to do.
+    pub step: SnapshotStep,
+}
+
+/// The steps of a snapshot, in their order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotStep {
+    /// Reserve the master for this try.
+    Prepare {
+        /// The master gives the snapshot up when writes have waited so long for the memory that it
+        /// holds. At most [`MAX_SNAPSHOT_WRITE_DELAY`](crate::limits::MAX_SNAPSHOT_WRITE_DELAY)
+        /// counts.
+        write_delay_us: u64,
+    },
+    /// Accept no mutations, and cut the log here.
+    Pause,
+    /// Accept mutations again, and confirm that none has run since the cut.
+    Resume,
+    /// Name the segments of the cut, once it is durable.
+    List {
+        /// The first id that is wanted.
+        from: SegmentId,
+    },
+    /// Let segments go, and name the one to fetch next.
+    Advance {
+        /// Segments that the operator has.
+        done: Vec<SegmentId>,
+    },
+    /// Send up to [`SNAPSHOT_PART`](crate::limits::SNAPSHOT_PART) bytes of a segment.
+    Fetch {
+        /// The segment.
+        segment: SegmentId,
+        /// The first byte.
+        offset: u32,
+    },
+    /// Forget the try.
+    End {
+        /// A segment in which the operator found an entry that does not fit its checksum.
+        corrupt: Option<SegmentId>,
+    },
+}
+
+/// The payload of a `SnapshotResponse`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotResponse {
+    /// To `Prepare`, `Pause`, `Resume` and `End`.
+    Done,
+    /// To `List`: the cut is not durable yet, or the master waits for its lease.
+    NotYet,
+    /// To `List`.
+    Segments {
+        /// The log.
+        log: LogId,
+        /// Ids in ascending order, each with its bytes up to the cut.
+        page: Vec<(SegmentId, u32)>,
+        /// Whether more segments follow.
+        more: bool,
+    },
+    /// To `Advance`.
+    Next {
+        /// The segment whose memory the master needs first; `None` if all are done.
+        segment: Option<SegmentId>,
+        /// For how long writes have waited for this snapshot's memory, in all.
+        delayed_us: u64,
+    },
+    /// To `Fetch`. The bytes follow this message in the payload.
+    Part,
+    /// The master does not take part in this try.
+    Refused(SnapshotRefusal),
+}
+
+/// Why a master does not take part in a try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum SnapshotRefusal {
+    /// A master takes part in one snapshot at a time.
+    #[error("another snapshot is being taken")]
+    Busy,
+    /// The pause ended by itself, and the log has grown since the cut.
+    #[error(
+        "the pause of writes ended before all masters had paused; \
+         take the snapshot from a machine that is nearer to the servers or less busy"
+    )]
+    PauseEnded,
+    /// Writes waited for too long.
+    #[error(
+        "writes waited too long for memory that the snapshot held; \
+         use a faster store, take it under fewer writes, or give the servers more memory"
+    )]
+    TooSlow,
+    /// The master has forgotten the try, or never knew it.
+    #[error("the master gave the snapshot up, because it heard nothing of it for too long")]
+    Forgotten,
+    /// The server has no master, or was declared crashed.
+    #[error("the server is not a serving master")]
+    NoMaster,
+    /// The request is not the next step, or names bytes that the master does not hold for it.
+    #[error("the request does not fit the state of the snapshot")]
+    OutOfTurn,
+}

@@ -1,0 +1,140 @@
+//! A copy of the tablet map and of the rights, which is brought up to date on request.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_control::{Asking, Sequencing};
+use ramkeep_rpc::Identity;
+use ramkeep_wire::coordinator::{
+    Answer, MappedTable, Request, ServerList, TabletOwner, TabletState,
+};
+use ramkeep_wire::{HashSeed, ListVersion, MapVersion, Micros, ProtocolVersion, ServerId};
+
+use super::cut::{Cut, MasterCut};
+use super::error::Obstacle;
+
+/// The id space of the connections to coordinators.
+pub(super) const ID_SPACE: u8 = 0;
+/// How long a request waits for a leader: long enough for an election.
+const ASK_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Equal versions mean that no table, tablet, server or right has changed in between.
+pub(super) type CatalogVersion = (MapVersion, ListVersion);
+
+/// What the coordinators know.
+#[derive(Debug)]
+pub(super) struct Catalog {
+    pub(super) asking: Asking<()>,
+    identity: Identity,
+    version: MapVersion,
+    hash_seed: HashSeed,
+    tables: Vec<MappedTable>,
+    owners: Vec<TabletOwner>,
+    list: ServerList,
+}
+
+impl Catalog {
+    pub(super) fn new(identity: Identity, coordinators: Vec<String>) -> Self {
+        Self {
+            asking: Asking::new(
+                ID_SPACE,
+                identity.clone(),
+                coordinators,
+                Sequencing::AsGiven,
+            ),
+            identity,
+            version: MapVersion::default(),
+            hash_seed: HashSeed::default(),
+            tables: Vec::new(),
+            owners: Vec::new(),
+            list: ServerList::default(),
+        }
+    }
+
+    /// Begins to ask for the changes. [`Catalog::poll_refreshed`] tells the end.
+    pub(super) fn refresh(&mut self, now: Micros) {
+        let known = self.version;
+        self.ask(now, Request::Map { known });
+    }
+
+    fn ask(&mut self, now: Micros, request: Request) {
+        let asked = self.asking.ask(now, (), request, Some(now + ASK_PATIENCE));
+        asked.expect("one request is under way at a time");
+    }
+
+    /// Takes in an answer. Returns the outcome of a refresh that is over.
+    pub(super) fn poll_refreshed(&mut self, now: Micros) -> Option<Result<(), Obstacle>> {
+        let answer = match self.asking.poll_answered()?.outcome {
+            Ok(response) => response.answer,
+            Err(error) => return Some(Err(Obstacle::Coordinators(error.to_string()))),
+        };
+        match answer {
+            Answer::Map(page) => {
+                let more = page.as_ref().is_some_and(|page| page.more);
+                if let Some(mut page) = page {
+                    (self.version, self.hash_seed) = (page.version, page.hash_seed);
+                    self.owners = std::mem::take(&mut page.owners);
+                    page.apply_to(&mut self.tables);
+                }
+                let known = self.list.version;
+                match more {
+                    true => self.refresh(now),
+                    false => self.ask(now, Request::Servers { known }),
+                }
+                None
+            }
+            Answer::Servers(list) => {
+                if let Some(list) = list {
+                    let names = list.servers.iter();
+                    (self.identity).know_servers(names.map(|one| (one.server, one.name.clone())));
+                    self.list = list;
+                }
+                Some(Ok(()))
+            }
+            Answer::Refused(why) => {
+                let why = format!("the coordinators refuse: {why}");
+                Some(Err(Obstacle::Coordinators(why)))
+            }
+            _ => {
+                let why = "the coordinators' answer does not fit the request";
+                Some(Err(Obstacle::Coordinators(why.into())))
+            }
+        }
+    }
+
+    pub(super) fn version(&self) -> CatalogVersion {
+        (self.version, self.list.version)
+    }
+
+    pub(super) fn cluster_version(&self) -> ProtocolVersion {
+        self.asking.conversation().peers().cluster_version()
+    }
+
+    /// The owners of all tablets with their addresses, if all tablets are served.
+    pub(super) fn owners(&self) -> Result<BTreeMap<ServerId, Vec<String>>, Obstacle> {
+        let mut owners = BTreeMap::new();
+        for table in &self.tables {
+            for tablet in &table.tablets {
+                if tablet.state != TabletState::Normal {
+                    let (table, state) = (table.name.clone(), tablet.state);
+                    return Err(Obstacle::NotServed { table, state });
+                }
+                owners.entry(tablet.owner).or_insert_with(|| {
+                    let owner = self.owners.iter().find(|one| one.server == tablet.owner);
+                    owner.map_or_else(Vec::new, |one| one.addresses.clone())
+                });
+            }
+        }
+        Ok(owners)
+    }
+
+    pub(super) fn cut(&self, masters: Vec<MasterCut>) -> Cut {
+        Cut {
+            cluster: self.identity.cluster(),
+            hash_seed: self.hash_seed,
+            tables: self.tables.clone(),
+            access: self.list.access.clone(),
+            masters,
+        }
+    }
+}

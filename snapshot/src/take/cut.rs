@@ -1,0 +1,48 @@
+//! What a snapshot consists of, beside the bytes of its segments.
+
+use ramkeep_wire::access::Access;
+use ramkeep_wire::coordinator::MappedTable;
+use ramkeep_wire::snapshot::LogId;
+use ramkeep_wire::{ClusterId, HashSeed, SegmentId, ServerId};
+
+/// A cluster at one instant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Tells which tablet a key is in. It is the only secret here, and every client knows it.
+    pub hash_seed: HashSeed,
+    /// All tables by id, with the owner and the takeover of each tablet.
+    pub tables: Vec<MappedTable>,
+    /// Rights, quotas and blocked names.
+    pub access: Access,
+    /// The owners of the tablets, by id.
+    pub masters: Vec<MasterCut>,
+}
+
+/// One master's log at the instant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MasterCut {
+    /// The master.
+    pub master: ServerId,
+    /// Its segments by id. The last is the head.
+    pub segments: Vec<SegmentName>,
+}
+
+/// The first bytes of a segment. A log only appends, so equal names mean equal bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SegmentName {
+    /// The log.
+    pub log: LogId,
+    /// The segment.
+    pub segment: SegmentId,
+    /// Bytes up to the cut.
+    pub length: u32,
+}
+
+impl Cut {
+    /// The segments of all masters.
+    pub fn segments(&self) -> impl Iterator<Item = &SegmentName> {
+        self.masters.iter().flat_map(|master| &master.segments)
+    }
+}

@@ -1,0 +1,211 @@
+//! One try to cut all logs at one instant.
+//!
+//! # Invariants
+//! 1. No master is asked to resume before all have paused, and each confirms that it ran no mutation
+//!    in between. So all cuts show the instant at which the last master paused (SAFETY 50).
+//! 2. The tablet map is the same after that instant as before it. So the masters that were cut owned
+//!    all tablets then (SAFETY 51).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
+use ramkeep_wire::snapshot::{LogId, SnapshotResponse, SnapshotStep};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
+
+use super::catalog::{Catalog, CatalogVersion};
+use super::cut::{MasterCut, SegmentName};
+use super::error::Obstacle;
+use super::masters::{ANSWER_PATIENCE, Heard, Masters, obstacle};
+use crate::mutants;
+
+/// The pause before a master whose cut is not durable is asked again.
+const LIST_AGAIN: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CutPhase {
+    /// Connections are opened, so that the pause lasts only one round trip.
+    Preparing,
+    Pausing,
+    Resuming,
+    /// The catalog is read again.
+    Checking,
+    /// Masters name their segments. They have until this time.
+    Listing(Micros),
+}
+
+/// A try.
+#[derive(Debug)]
+pub(super) struct Cutting {
+    phase: CutPhase,
+    catalog: CatalogVersion,
+    /// The masters that have not finished the phase.
+    awaited: BTreeSet<ServerId>,
+    /// Masters that are asked for their segments again, and when.
+    again: BTreeMap<ServerId, Micros>,
+    segments: BTreeMap<ServerId, Vec<SegmentName>>,
+    /// When the masters were asked to pause.
+    pub(super) paused_at: Option<Micros>,
+    pub(super) paused: Duration,
+}
+
+impl Cutting {
+    pub(super) fn new(
+        now: Micros,
+        masters: &mut Masters,
+        catalog: CatalogVersion,
+        write_delay: Duration,
+    ) -> Self {
+        let mut cutting = Self {
+            phase: CutPhase::Preparing,
+            catalog,
+            awaited: BTreeSet::new(),
+            again: BTreeMap::new(),
+            segments: BTreeMap::new(),
+            paused_at: None,
+            paused: Duration::ZERO,
+        };
+        let write_delay_us = (Micros(0) + write_delay).0;
+        cutting.ask_all(now, masters, &SnapshotStep::Prepare { write_delay_us });
+        cutting
+    }
+
+    fn ask_all(&mut self, now: Micros, masters: &mut Masters, step: &SnapshotStep) {
+        self.awaited = masters.servers();
+        let at_once = match *step == SnapshotStep::Pause && mutants::CUT_ONE_BY_ONE.is_planted() {
+            true => 1,
+            false => usize::MAX,
+        };
+        for server in self.awaited.iter().take(at_once) {
+            masters.ask(now, *server, step.clone());
+        }
+    }
+
+    /// Begins the next phase if all masters have finished this one. Returns the cuts after the last.
+    pub(super) fn advance(
+        &mut self,
+        now: Micros,
+        masters: &mut Masters,
+        catalog: &mut Catalog,
+    ) -> Option<Vec<MasterCut>> {
+        while self.awaited.is_empty() {
+            match self.phase {
+                CutPhase::Preparing => {
+                    (self.phase, self.paused_at) = (CutPhase::Pausing, Some(now));
+                    self.ask_all(now, masters, &SnapshotStep::Pause);
+                }
+                CutPhase::Pausing => {
+                    self.phase = CutPhase::Resuming;
+                    self.ask_all(now, masters, &SnapshotStep::Resume);
+                }
+                CutPhase::Resuming => {
+                    self.phase = CutPhase::Checking;
+                    self.paused = now.since(self.paused_at.unwrap_or(now));
+                    catalog.refresh(now);
+                }
+                CutPhase::Checking => break,
+                CutPhase::Listing(_) => {
+                    let all = std::mem::take(&mut self.segments).into_iter();
+                    let cut = |(master, segments)| MasterCut { master, segments };
+                    return Some(all.map(cut).collect());
+                }
+            }
+        }
+        None
+    }
+
+    /// The catalog was read after the pause.
+    pub(super) fn handle_refreshed(
+        &mut self,
+        now: Micros,
+        masters: &mut Masters,
+        catalog: CatalogVersion,
+    ) -> Result<(), Obstacle> {
+        if catalog != self.catalog && !mutants::CUT_IGNORES_MAP.is_planted() {
+            return Err(Obstacle::Changed);
+        }
+        self.phase = CutPhase::Listing(now + ANSWER_PATIENCE);
+        self.ask_all(now, masters, &SnapshotStep::List { from: SegmentId(0) });
+        Ok(())
+    }
+
+    pub(super) fn handle_heard(
+        &mut self,
+        now: Micros,
+        masters: &mut Masters,
+        server: ServerId,
+        heard: Heard<'_>,
+    ) -> Result<(), Obstacle> {
+        use CutPhase::{Listing, Pausing, Preparing, Resuming};
+        match (self.phase, &heard) {
+            (Pausing, Ok((SnapshotResponse::Done, _))) if mutants::CUT_ONE_BY_ONE.is_planted() => {
+                self.resume_alone(now, masters, server);
+            }
+            (Preparing | Pausing | Resuming, Ok((SnapshotResponse::Done, _))) => {
+                self.awaited.remove(&server);
+            }
+            (Listing(until), Ok((SnapshotResponse::NotYet, _))) => {
+                if now >= until {
+                    return Err(Obstacle::NotDurable(server));
+                }
+                self.again.insert(server, now + LIST_AGAIN);
+            }
+            (Listing(_), Ok((SnapshotResponse::Segments { log, page, more }, _))) => {
+                if !self.add_page(server, *log, page) {
+                    return Err(obstacle(server, heard));
+                } else if *more {
+                    self.list(now, masters, server);
+                } else {
+                    self.awaited.remove(&server);
+                }
+            }
+            _ => return Err(obstacle(server, heard)),
+        }
+        Ok(())
+    }
+
+    /// The planted fault: a master resumes before the next one pauses.
+    fn resume_alone(&mut self, now: Micros, masters: &mut Masters, server: ServerId) {
+        if self.awaited.first() == Some(&server) && self.segments.insert(server, vec![]).is_none() {
+            return masters.ask(now, server, SnapshotStep::Resume);
+        }
+        self.awaited.remove(&server);
+        if let Some(next) = self.awaited.first() {
+            masters.ask(now, *next, SnapshotStep::Pause);
+        }
+    }
+
+    /// Returns whether the page can be a part of a log.
+    fn add_page(&mut self, server: ServerId, log: LogId, page: &[(SegmentId, u32)]) -> bool {
+        let all = self.segments.entry(server).or_default();
+        all.extend(page.iter().map(|&(segment, length)| SegmentName {
+            log,
+            segment,
+            length,
+        }));
+        let fits = |one: &SegmentName| {
+            one.segment < SegmentId::END && (1..=SEGMENT_SIZE).contains(&(one.length as usize))
+        };
+        !page.is_empty()
+            && all.len() <= MAX_SEGMENTS_PER_LOG
+            && all.iter().all(fits)
+            && all.is_sorted_by(|one, next| one.segment < next.segment)
+    }
+
+    fn list(&self, now: Micros, masters: &mut Masters, server: ServerId) {
+        let last = self.segments.get(&server).and_then(|all| all.last());
+        let from = SegmentId(last.map_or(0, |last| last.segment.0 + 1));
+        masters.ask(now, server, SnapshotStep::List { from });
+    }
+
+    pub(super) fn handle_tick(&mut self, now: Micros, masters: &mut Masters) {
+        let due: Vec<_> = self.again.extract_if(.., |_, at| *at <= now).collect();
+        for (server, _) in due {
+            self.list(now, masters, server);
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Micros> {
+        self.again.values().copied().min()
+    }
+}

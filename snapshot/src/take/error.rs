@@ -1,0 +1,84 @@
+//! Why a snapshot was not taken.
+
+use ramkeep_wire::coordinator::TabletState;
+use ramkeep_wire::snapshot::SnapshotRefusal;
+use ramkeep_wire::{ProtocolVersion, ServerId};
+
+use super::reader::ReadError;
+
+/// What ends one try.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// The coordinators gave no map or server list.
+    #[error("{0}")]
+    Coordinators(String),
+    /// A tablet is not served.
+    #[error("table {table:?} has a tablet that is not served ({state:?}); see `ramkeep status`")]
+    NotServed {
+        /// The table's name.
+        table: String,
+        /// The tablet's state.
+        state: TabletState,
+    },
+    /// The map or the server list is not the same after the pause as before it.
+    #[error("tables, servers or rights changed during the pause of writes")]
+    Changed,
+    /// A master does not answer, or its answer makes no sense.
+    #[error("no answer from {server:?}: {why}")]
+    Unreachable {
+        /// The master.
+        server: ServerId,
+        /// What happened to the connection.
+        why: String,
+    },
+    /// A master does not take part.
+    #[error("{server:?}: {refusal}")]
+    Refused {
+        /// The master.
+        server: ServerId,
+        /// Its reason.
+        refusal: SnapshotRefusal,
+    },
+    /// A master's cut does not become durable, or it lacks its lease.
+    #[error("{0:?} waits for its backups or its lease; see `ramkeep status`")]
+    NotDurable(ServerId),
+}
+
+/// Why there is no snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TakeError {
+    /// The cluster's version has no snapshots.
+    #[error(
+        "the cluster is at version {0}, which has no snapshots: \
+         upgrade all processes, then run `ramkeep upgrade finish`"
+    )]
+    NotUpgraded(ProtocolVersion),
+    /// A server refuses the role of this process.
+    #[error("{0:?} gives snapshots only to operators: use an operator's certificate")]
+    Denied(ServerId),
+    /// All tries to cut have failed.
+    #[error("cannot cut the logs at one instant (tries: {tries}): {last}")]
+    NoCut {
+        /// The number of tries.
+        tries: u32,
+        /// What ended the last.
+        last: Obstacle,
+    },
+    /// A master was lost, or gave up, before all its segments were fetched.
+    #[error("the snapshot is incomplete, so take it again: {0}")]
+    Interrupted(Obstacle),
+    /// A master's memory is corrupt.
+    #[error(
+        "the memory of {server:?} is corrupt ({error}); \
+         take the snapshot again when the server has repaired the segment from a backup"
+    )]
+    Corrupt {
+        /// The master.
+        server: ServerId,
+        /// The damage.
+        error: ReadError,
+    },
+    /// The caller has called [`Taker::cancel`](super::Taker::cancel).
+    #[error("the snapshot was cancelled")]
+    Cancelled,
+}

@@ -1,0 +1,165 @@
+//! The requests of the current try to its masters.
+//!
+//! # Invariants
+//! 1. Answers of one master come in the order of the requests. When one is lost, all that are under
+//!    way to that master are lost, and this is told once.
+//! 2. Nothing is told of a try, or of a master, for which it has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
+use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::limits::MAX_SNAPSHOT_SILENCE;
+use ramkeep_wire::snapshot::{CutId, SnapshotRequest, SnapshotResponse, SnapshotStep};
+use ramkeep_wire::{Micros, Party, SegmentId, ServerId, postcards};
+
+use super::error::Obstacle;
+
+/// The id space of the connections to masters.
+const ID_SPACE: u8 = 1;
+/// How long an answer is waited for. There is time for another connection before the master
+/// forgets the snapshot.
+pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(4);
+
+const _: () = assert!(ANSWER_PATIENCE.as_secs() * 2 < MAX_SNAPSHOT_SILENCE.as_secs());
+
+/// What became of a request: the answer with the bytes after it, or the end of its connection.
+pub(super) type Heard<'a> = Result<(SnapshotResponse, &'a [u8]), OutboundEnd>;
+
+/// The connections to masters. The tag of a call is its try; `None` for an `End`.
+#[derive(Debug)]
+pub(super) struct Masters {
+    pub(super) calls: Calls<ServerId, Option<u32>>,
+    cut: CutId,
+    /// The masters that take part.
+    addresses: BTreeMap<ServerId, Vec<String>>,
+    /// The masters whose answer to an `End` is due.
+    ending: BTreeSet<ServerId>,
+}
+
+impl Masters {
+    pub(super) fn new(snapshot: [u8; 16]) -> Self {
+        // The callers pace their requests, and bound their number.
+        let outbound = OutboundRules {
+            rest: Duration::ZERO,
+            max_waiting: usize::MAX,
+        };
+        let rules = CallRules {
+            patience: ANSWER_PATIENCE,
+            max_in_flight: usize::MAX,
+        };
+        Self {
+            calls: Calls::new(ID_SPACE, outbound, rules),
+            cut: CutId {
+                snapshot,
+                attempt: 0,
+            },
+            addresses: BTreeMap::new(),
+            ending: BTreeSet::new(),
+        }
+    }
+
+    /// Begins the next try, with these masters.
+    pub(super) fn begin(&mut self, addresses: BTreeMap<ServerId, Vec<String>>) {
+        self.cut.attempt += 1;
+        self.addresses = addresses;
+    }
+
+    pub(super) fn servers(&self) -> BTreeSet<ServerId> {
+        self.addresses.keys().copied().collect()
+    }
+
+    pub(super) fn ask(&mut self, now: Micros, server: ServerId, step: SnapshotStep) {
+        let tag = (!matches!(step, SnapshotStep::End { .. })).then_some(self.cut.attempt);
+        let cut = self.cut;
+        let payload = postcards::encode(&SnapshotRequest { cut, step });
+        let (addresses, to) = (&self.addresses[&server], Party::server(server));
+        let kind = Kind::SnapshotRequest;
+        let asked = (self.calls).call(now, &server, addresses, to, kind, &payload, tag);
+        asked.expect("the rules refuse no call");
+    }
+
+    /// Ends the try for one master.
+    pub(super) fn end(&mut self, now: Micros, server: ServerId, corrupt: Option<SegmentId>) {
+        self.ask(now, server, SnapshotStep::End { corrupt });
+        self.addresses.remove(&server);
+        self.ending.insert(server);
+    }
+
+    pub(super) fn end_all(&mut self, now: Micros) {
+        for server in self.servers() {
+            self.end(now, server, None);
+        }
+    }
+
+    /// Whether every `End` is answered or lost.
+    pub(super) fn have_ended(&self) -> bool {
+        self.ending.is_empty()
+    }
+
+    fn counts(&self, server: ServerId, tag: Option<u32>) -> bool {
+        tag == Some(self.cut.attempt) && self.addresses.contains_key(&server)
+    }
+
+    pub(super) fn handle_received<'a>(
+        &mut self,
+        connection: OutboundId,
+        envelope: &Envelope<'a>,
+    ) -> Option<(ServerId, Heard<'a>)> {
+        let (server, tag) = self.calls.handle_received(connection, envelope)?;
+        if tag.is_none() {
+            self.ending.remove(&server);
+        }
+        if !self.counts(server, tag) {
+            return None;
+        }
+        let heard = postcards::decode_front(envelope.payload).map_err(|error| {
+            self.calls.forget(&server);
+            OutboundEnd::Unclear(error.to_string())
+        });
+        Some((server, heard))
+    }
+
+    /// Returns the master if requests of the try were lost.
+    pub(super) fn handle_down(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        end: &OutboundEnd,
+    ) -> Option<ServerId> {
+        let ended = self.calls.handle_down(now, connection, end)?;
+        self.lose(ended.key, ended.calls)
+    }
+
+    /// Closes the connections on which an answer is overdue. Returns the masters as `handle_down`.
+    pub(super) fn handle_tick(&mut self, now: Micros) -> Vec<ServerId> {
+        let mut late: BTreeMap<ServerId, Vec<Option<u32>>> = BTreeMap::new();
+        for (server, tag) in self.calls.handle_tick(now) {
+            late.entry(server).or_default().push(tag);
+        }
+        let lose = |(server, mut tags): (ServerId, Vec<_>)| {
+            tags.extend(self.calls.forget(&server));
+            self.lose(server, tags)
+        };
+        late.into_iter().filter_map(lose).collect()
+    }
+
+    fn lose(&mut self, server: ServerId, tags: Vec<Option<u32>>) -> Option<ServerId> {
+        self.ending.remove(&server);
+        let counts = tags.into_iter().any(|tag| self.counts(server, tag));
+        counts.then_some(server)
+    }
+}
+
+/// The obstacle that anything but the expected answer means.
+pub(super) fn obstacle(server: ServerId, heard: Heard<'_>) -> Obstacle {
+    let why = match heard {
+        Ok((SnapshotResponse::Refused(refusal), _)) => {
+            return Obstacle::Refused { server, refusal };
+        }
+        Ok(_) => "its answer does not fit the request".to_owned(),
+        Err(end) => end.to_string(),
+    };
+    Obstacle::Unreachable { server, why }
+}

@@ -1,0 +1,288 @@
+//! The driver of one snapshot: tries to cut until it succeeds or gives up, then copies.
+//!
+//! # Invariants
+//! 1. Writes are paused at most [`MAX_PAUSES`] times, with [`RETRY`] or more between two pauses.
+//! 2. Every master of a try is told when the try ends, before the last output.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ramkeep_rpc::Identity;
+use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
+use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
+
+use super::catalog::{self, Catalog};
+use super::copying::Copying;
+use super::cut::SegmentName;
+use super::cutting::Cutting;
+use super::error::{Obstacle, TakeError};
+use super::masters::{Heard, Masters};
+use super::options::{TakeOptions, TakeOutput, TakeReport};
+
+/// The most tries that pause writes.
+const MAX_PAUSES: u32 = 16;
+/// The shortest time between two tries. Up to 255 ms are added, so that two snapshots that
+/// have each reserved some masters do not meet again.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long the masters' answers to the end are waited for. They also forget by themselves.
+const END_PATIENCE: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+enum TakePhase {
+    /// The catalog is read before a try.
+    Looking,
+    Cutting(Cutting),
+    /// The next try begins at this time.
+    Resting(Micros),
+    Copying(Copying),
+    /// The masters are told of the end, until this time.
+    Ending(Micros, Option<TakeError>),
+    Over,
+}
+
+/// Takes one snapshot. After any input the caller drains [`Taker::poll_output`], then looks at
+/// [`Taker::next_timeout`]. Inputs must go on while segments are stored.
+#[derive(Debug)]
+pub struct Taker {
+    options: TakeOptions,
+    catalog: Catalog,
+    masters: Masters,
+    phase: TakePhase,
+    tries: u32,
+    gives_up_at: Micros,
+    report: TakeReport,
+    outputs: VecDeque<TakeOutput>,
+}
+
+impl Taker {
+    /// Begins a snapshot of the cluster of these coordinators. The connections must be made with
+    /// `identity`, or a clone of it.
+    #[must_use]
+    pub fn new(
+        now: Micros,
+        identity: Identity,
+        coordinators: Vec<String>,
+        options: TakeOptions,
+    ) -> Self {
+        let mut catalog = Catalog::new(identity, coordinators);
+        catalog.refresh(now);
+        Self {
+            catalog,
+            masters: Masters::new(options.nonce),
+            phase: TakePhase::Looking,
+            tries: 0,
+            gives_up_at: now + options.patience,
+            report: TakeReport::default(),
+            outputs: VecDeque::new(),
+            options,
+        }
+    }
+
+    /// A connection is up between these parties of this cluster.
+    pub fn handle_up(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        (local, peer): (Party, Party),
+        cluster: ClusterId,
+    ) {
+        if connection.space == catalog::ID_SPACE {
+            (self.catalog.asking).handle_up(now, connection, (local, peer), cluster);
+        } else {
+            self.masters.calls.handle_up(connection, local, peer);
+        }
+        self.advance(now);
+    }
+
+    /// An envelope came.
+    pub fn handle_received(
+        &mut self,
+        now: Micros,
+        connection: OutboundId,
+        envelope: &Envelope<'_>,
+    ) {
+        if connection.space == catalog::ID_SPACE {
+            (self.catalog.asking).handle_received(now, connection, envelope);
+        } else if let Some((server, heard)) = self.masters.handle_received(connection, envelope) {
+            self.hear(now, server, heard);
+        }
+        self.advance(now);
+    }
+
+    /// A connection has ended, or could not be made.
+    pub fn handle_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
+        if connection.space == catalog::ID_SPACE {
+            self.catalog.asking.handle_down(now, connection, end);
+        } else if let Some(server) = self.masters.handle_down(now, connection, end) {
+            match end {
+                OutboundEnd::Refused(Refusal::Role(_)) => {
+                    self.end(now, Some(TakeError::Denied(server)));
+                }
+                _ => self.hear(now, server, Err(end.clone())),
+            }
+        }
+        self.advance(now);
+    }
+
+    /// The store has a segment of a [`TakeOutput::Segment`].
+    pub fn handle_stored(&mut self, now: Micros, name: &SegmentName) {
+        if let TakePhase::Copying(copying) = &mut self.phase {
+            copying.handle_stored(now, &mut self.masters, name);
+        }
+        self.advance(now);
+    }
+
+    /// Gives the snapshot up, as when the store fails. [`TakeOutput::End`] follows within a second.
+    pub fn cancel(&mut self, now: Micros) {
+        self.end(now, Some(TakeError::Cancelled));
+        self.advance(now);
+    }
+
+    /// Advances time. May be called at any time.
+    pub fn handle_tick(&mut self, now: Micros) {
+        self.catalog.asking.handle_tick(now);
+        for server in self.masters.handle_tick(now) {
+            let late = OutboundEnd::Unclear("the request has timed out".into());
+            self.hear(now, server, Err(late));
+        }
+        match &mut self.phase {
+            TakePhase::Cutting(cutting) => cutting.handle_tick(now, &mut self.masters),
+            TakePhase::Copying(copying) => copying.handle_tick(now, &mut self.masters),
+            TakePhase::Resting(until) if *until <= now => {
+                self.phase = TakePhase::Looking;
+                self.catalog.refresh(now);
+            }
+            _ => {}
+        }
+        self.advance(now);
+    }
+
+    /// When [`Taker::handle_tick`] is next due.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<Micros> {
+        let own = match &self.phase {
+            TakePhase::Over => return None,
+            TakePhase::Looking => None,
+            TakePhase::Cutting(cutting) => cutting.next_timeout(),
+            TakePhase::Copying(copying) => copying.next_timeout(),
+            TakePhase::Resting(until) | TakePhase::Ending(until, _) => Some(*until),
+        };
+        let (catalog, masters) = (&self.catalog.asking, &self.masters.calls);
+        let all = [own, catalog.next_timeout(), masters.next_timeout()];
+        all.into_iter().flatten().min()
+    }
+
+    /// The next output. After [`TakeOutput::End`] the caller closes all connections.
+    pub fn poll_output(&mut self) -> Option<TakeOutput> {
+        if matches!(self.phase, TakePhase::Over) && self.outputs.is_empty() {
+            return None;
+        }
+        let action = self.masters.calls.outbound().poll_output();
+        let action = action.or_else(|| self.catalog.asking.poll_output());
+        (action.map(TakeOutput::Outbound)).or_else(|| self.outputs.pop_front())
+    }
+
+    fn hear(&mut self, now: Micros, server: ServerId, heard: Heard<'_>) {
+        let masters = &mut self.masters;
+        match &mut self.phase {
+            TakePhase::Cutting(cutting) => {
+                if let Err(obstacle) = cutting.handle_heard(now, masters, server, heard) {
+                    self.try_again(now, obstacle);
+                }
+            }
+            TakePhase::Copying(copying) => {
+                match copying.handle_heard(now, masters, server, heard) {
+                    Ok(None) => {}
+                    Ok(Some((name, bytes))) => {
+                        self.outputs.push_back(TakeOutput::Segment(name, bytes));
+                    }
+                    Err(error) => self.end(now, Some(error)),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes all steps that the state allows.
+    fn advance(&mut self, now: Micros) {
+        if let Some(refreshed) = self.catalog.poll_refreshed(now)
+            && let Err(obstacle) = refreshed.and_then(|()| self.use_catalog(now))
+        {
+            self.try_again(now, obstacle);
+        }
+        if let TakePhase::Cutting(cutting) = &mut self.phase
+            && let Some(cuts) = cutting.advance(now, &mut self.masters, &mut self.catalog)
+        {
+            self.report.pauses += 1;
+            self.report.paused = cutting.paused;
+            let cut = self.catalog.cut(cuts);
+            let copying = Copying::new(now, &mut self.masters, &cut, &self.options);
+            self.phase = TakePhase::Copying(copying);
+            self.outputs.push_back(TakeOutput::Cut(Box::new(cut)));
+        }
+        if let TakePhase::Copying(copying) = &self.phase
+            && copying.is_done()
+        {
+            self.report.delayed = copying.delayed;
+            self.end(now, None);
+        }
+        if let TakePhase::Ending(until, error) = &mut self.phase
+            && (*until <= now || self.masters.have_ended())
+        {
+            let outcome = error.take().map_or(Ok(self.report), Err);
+            self.outputs.push_back(TakeOutput::End(outcome));
+            self.phase = TakePhase::Over;
+        }
+    }
+
+    /// Goes on with a catalog that is up to date.
+    fn use_catalog(&mut self, now: Micros) -> Result<(), Obstacle> {
+        let (version, speaks) = (self.catalog.version(), self.catalog.cluster_version());
+        match &mut self.phase {
+            TakePhase::Looking if speaks < Kind::SnapshotRequest.since() => {
+                self.end(now, Some(TakeError::NotUpgraded(speaks)));
+            }
+            TakePhase::Looking => {
+                self.masters.begin(self.catalog.owners()?);
+                let delay = self.options.write_delay;
+                let cutting = Cutting::new(now, &mut self.masters, version, delay);
+                self.phase = TakePhase::Cutting(cutting);
+            }
+            TakePhase::Cutting(cutting) => {
+                cutting.handle_refreshed(now, &mut self.masters, version)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn try_again(&mut self, now: Micros, obstacle: Obstacle) {
+        match &self.phase {
+            TakePhase::Looking => {}
+            TakePhase::Cutting(cutting) => {
+                self.report.pauses += u32::from(cutting.paused_at.is_some());
+            }
+            _ => return,
+        }
+        self.tries += 1;
+        if now >= self.gives_up_at || self.report.pauses >= MAX_PAUSES {
+            let (tries, last) = (self.tries, obstacle);
+            return self.end(now, Some(TakeError::NoCut { tries, last }));
+        }
+        self.masters.end_all(now);
+        let nonce = self.options.nonce;
+        let jitter = Duration::from_millis(nonce[self.tries as usize % nonce.len()].into());
+        self.phase = TakePhase::Resting(now + RETRY + jitter);
+        self.outputs.push_back(TakeOutput::Waits(obstacle));
+    }
+
+    fn end(&mut self, now: Micros, error: Option<TakeError>) {
+        if !matches!(self.phase, TakePhase::Ending(..) | TakePhase::Over) {
+            self.catalog.asking.cancel(&());
+            self.masters.end_all(now);
+            self.phase = TakePhase::Ending(now + END_PATIENCE, error);
+        }
+    }
+}
