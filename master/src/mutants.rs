@@ -1,6 +1,20 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Master: cuts its log for a snapshot, and goes on with mutations.
+    CUT_WITHOUT_PAUSE = "cut-without-pause",
+    /// Master: confirms a pause that has ended by itself.
+    ACCEPT_BROKEN_PAUSE = "accept-broken-pause",
+    /// Master: a pause ends only when the operator says so.
+    PAUSE_FOR_EVER = "pause-for-ever",
+    /// Master: exports a cut that is not durable.
+    EXPORT_NOT_DURABLE = "export-not-durable",
+    /// Master: exports a cut without its lease.
+    EXPORT_WITHOUT_LEASE = "export-without-lease",
+    /// Master: frees a cleaned segment that a snapshot has not fetched.
+    FREE_BEFORE_EXPORT = "free-before-export",
+    /// Master: never gives a snapshot up.
+    SNAPSHOT_HOLDS_FOR_EVER = "snapshot-holds-for-ever",
     /// Master: restores an absent key at a version that a tombstone in the log kills.
     RESTORE_BELOW_REMOVAL = "restore-below-removal",
     /// Master: writes are answered at once, not when they are durable.

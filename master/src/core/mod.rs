@@ -1,9 +1,9 @@
 //! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
-//! 1. Lock order: control, recoveries, the store's writer, the head's certifier. Messages to one
-//!    backup leave in the order in which replication derived them, because they are handed over
-//!    under the control lock.
+//! 1. Lock order: control, recoveries or snapshot, the store's writer, the head's certifier.
+//!    Messages to one backup leave in the order in which replication derived them, because they are
+//!    handed over under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
 //! 3. Once fenced, always fenced: nothing is replicated, granted or recorded any more.
 //! 4. The end of the lease is published before the messages that shorten it are sent.
@@ -18,6 +18,8 @@ mod replicated_log;
 mod reports;
 mod scrub;
 mod scrub_state;
+mod snapshot;
+mod snapshot_state;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,6 +45,7 @@ use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
 use scrub_state::Scrub;
+use snapshot_state::SnapshotTry;
 
 /// Index buckets that one tick sweeps for objects of dropped tables.
 const SWEEP_BUCKETS: usize = 4_096;
@@ -78,6 +81,7 @@ pub struct Master {
     control: Mutex<ControlPlane>,
     lease: LeaseEnd,
     recoveries: Mutex<RecoveryMaster>,
+    snapshot: Mutex<Option<SnapshotTry>>,
     /// Version of the latest server list. The shell polls it to find new servers to connect to.
     list_version: AtomicU64,
     is_calm: AtomicBool,
@@ -171,6 +175,7 @@ impl Master {
         };
         Ok(Self {
             recoveries: Mutex::new(RecoveryMaster::new(config.cluster)),
+            snapshot: Mutex::default(),
             config,
             store,
             control: Mutex::new(control),
@@ -327,9 +332,11 @@ impl Master {
         let waited = control.waited.us;
         control.waited.note(now, self.store.writer().waits());
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
+        let takes_part = self.watch_snapshot(now);
         let appended = self.store.writer().log().appended_position();
         let is_calm = std::mem::replace(&mut control.appended, appended) == appended
             && !sweeps
+            && !takes_part
             && control.waited.us == waited
             && control.replication.is_calm()
             && self.recoveries().is_idle();

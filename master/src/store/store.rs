@@ -22,6 +22,7 @@ use ramkeep_wire::{
 use super::account::{Account, LEAST_SEGMENTS};
 use super::cleaner::Cleaner;
 use super::completions::Completions;
+use super::cut::CutFlags;
 use super::deadlines::Deadlines;
 use super::durability::Durability;
 use super::entries::Entries;
@@ -104,6 +105,7 @@ pub struct Store {
     access: ArcSwap<Access>,
     tablets: ArcSwap<Tablets>,
     gate: AtomicU8,
+    pub(super) cut: CutFlags,
     /// Locked before the writer.
     pub(super) cleaner: Mutex<Cleaner>,
     /// Padded, so that locking does not invalidate the cache lines of readers.
@@ -158,6 +160,7 @@ impl Store {
             access: ArcSwap::default(),
             tablets: ArcSwap::from_pointee(Tablets::new(hasher)),
             gate: AtomicU8::new(Gate::Open as u8),
+            cut: CutFlags::default(),
             cleaner: Mutex::default(),
             writer: CachePadded::new(Mutex::new(Writer {
                 log,
@@ -262,12 +265,12 @@ impl Store {
         self.gate.store(gate as u8, Ordering::Release);
     }
 
-    /// The status that refuses mutations now, if the gate is closed.
+    /// The status that refuses mutations now, if the gate is closed or a snapshot pauses them.
     #[must_use]
     #[inline]
     pub fn write_refusal(&self) -> Option<Status> {
         match self.gate.load(Ordering::Acquire) {
-            0 => None,
+            0 if !self.cut.is_paused() => None,
             2 => Some(Status::NotEnoughBackups),
             3 => Some(Status::OutOfMemory),
             _ => Some(Status::RetryLater),

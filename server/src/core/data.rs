@@ -80,6 +80,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
         let is_data = |batch: &mut Batch<'_>| batch.peek() == Some(Kind::DataRequest);
         session.set_room(room);
+        master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= room && is_data(batch) {
             let lease = &|| master.lease(clock());
             let send = batch

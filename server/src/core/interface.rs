@@ -23,7 +23,13 @@ pub const SCRUB_EVERY: Duration = Duration::from_millis(50);
 /// Kinds of envelopes for [`DataConnection::handle`](super::DataConnection::handle).
 pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
 /// Kinds of envelopes for [`ServerCore::handle_requests`](super::ServerCore::handle_requests).
-pub const CONTROL_KINDS: &[Kind] = &[Kind::Order, Kind::StatusRequest, Kind::Probe, Kind::Extract];
+pub const CONTROL_KINDS: &[Kind] = &[
+    Kind::Order,
+    Kind::StatusRequest,
+    Kind::Probe,
+    Kind::Extract,
+    Kind::SnapshotRequest,
+];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Answers control requests: orders of the coordinators, status requests, probes and extracts.
+//! Answers control requests: orders of the coordinators, status requests, probes, extracts and
+//! the steps of snapshots.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
@@ -7,6 +8,7 @@ use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::is_in_reach;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
+use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
 use ramkeep_wire::{Ballot, Micros, Party, TableId, postcards};
 
 use super::enlisted::Enlisted;
@@ -65,6 +67,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
                 envelope::append(out, header.reply(Kind::ExtractReply), &reply);
             }
+            Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             other => {
                 return Err(Refusal::Malformed(format!(
                     "{other:?} is not a control request"
@@ -115,6 +118,28 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return Ok(ExtractReply::Unwanted);
         };
         Ok(plane.master().recoveries().handle_part(from, &part, bytes))
+    }
+
+    fn handle_snapshot(
+        &mut self,
+        now: Micros,
+        envelope: &Envelope<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let request = postcards::decode(envelope.payload);
+        let request = request.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        // Ticks end an overdue pause, and renew a lease that rests.
+        self.calm_until = None;
+        let start = envelope::begin(out, envelope.header.reply(Kind::SnapshotResponse));
+        match &self.plane {
+            Some(plane) => plane.master().handle_snapshot(now, &request, out),
+            None => {
+                let refusal = SnapshotResponse::Refused(SnapshotRefusal::NoMaster);
+                out.extend(postcards::encode(&refusal));
+            }
+        }
+        envelope::seal(out, start);
+        Ok(())
     }
 
     fn status(&self, table: Option<TableId>) -> ServerStatus {

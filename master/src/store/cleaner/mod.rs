@@ -12,6 +12,7 @@
 //!
 //! The cleaner has no thread of its own: the shell or the simulator drives it.
 
+mod aside;
 mod batch;
 
 use ramkeep_wire::{SegmentId, entry};
@@ -20,6 +21,7 @@ use super::Store;
 use super::log::{CleanableSegment, FrameBudget, OpenSegment};
 use super::writer::Writer;
 use crate::mutants;
+use aside::AsideCopy;
 use batch::{RelocationBatch, RelocationProgress};
 
 /// A survivor is sealed early once this many emptied segments wait for it. A larger log allows 1 /
@@ -52,7 +54,7 @@ pub enum Cleaned {
     Worked,
     /// A survivor is to be replicated. There is more to do.
     Sealed,
-    /// The cleaner waits for answers from backups.
+    /// The cleaner waits for answers from backups, or for a snapshot to be fetched.
     Waits,
     /// Enough is free, or nothing can be gained.
     Rests,
@@ -69,6 +71,7 @@ pub(super) struct Cleaner {
     survivor: Option<OpenSegment>,
     /// What is relocated next.
     batch: RelocationBatch,
+    aside: AsideCopy,
     /// While the cleaner is idle: the bytes of help offered since its last step.
     spared: Option<u64>,
 }
@@ -102,6 +105,7 @@ impl Store {
             done += verified
                 .zip(cleaner.verifying)
                 .map_or(batch, |(from, to)| (to - from) as u64 / HELP);
+            done += u64::from(cleaner.aside.is_under_way()) * aside::STEP as u64;
             if cleaned != Cleaned::Worked || done >= owes {
                 return cleaned;
             }
@@ -155,6 +159,7 @@ impl Writer {
 impl Cleaner {
     fn step(&mut self, store: &Store, free: Option<usize>) -> Cleaned {
         let cleaned = match self.source {
+            _ if self.aside.step(store) => Cleaned::Worked,
             None if self.copy.is_some() => self.begin_repairing(store),
             None => self.begin(store, free),
             Some(source) => match self.verifying.take() {
@@ -183,7 +188,8 @@ impl Cleaner {
             // Where frames are few the head comes first: nothing leaves the log before that is
             // durable.
             let head_waits = writer.log.frames.are_few() && writer.log.previous_head().is_some();
-            if head_waits || writer.log.unsafe_survivors() >= MOST_UNSAFE {
+            let is_ahead = writer.log.unsafe_survivors() >= MOST_UNSAFE;
+            if head_waits || is_ahead || writer.log.waits_for_export() {
                 return Cleaned::Waits;
             }
             let (waiting, held) = writer.log.waiting_sources();

@@ -141,15 +141,8 @@ impl Log {
             }
             let choice = CleanableSegment::of(*id, closed);
             oldest = oldest.or(Some(choice));
-            let gain = free.saturating_sub(self.usage.waste_of(slot));
-            // Use the segment's age. The age of its contents causes 50 % more copying under uniform
-            // overwrites.
-            let age = (self.head.id.0 - id.0).max(1);
-            let score = match live {
-                0 => u128::MAX,
-                _ => u128::from(gain) * u128::from(age) / u128::from(size + live),
-            };
-            if gain > 0 && best.is_none_or(|(known, _)| score > known) {
+            let score = self.score(*id, slot, live);
+            if free > self.usage.waste_of(slot) && best.is_none_or(|(known, _)| score > known) {
                 best = Some((score, choice));
             }
         }
@@ -159,6 +152,19 @@ impl Log {
             // A segment without live entries is always worth cleaning.
             Some((score, best)) if all >= kept || score == u128::MAX => Some(best),
             _ => oldest.filter(|_| all + tombstones >= kept),
+        }
+    }
+
+    /// The ratio of gain times age to cost of a segment with `live` bytes.
+    pub(super) fn score(&self, id: SegmentId, slot: Slot, live: u64) -> u128 {
+        let size = self.segment_size() as u64;
+        let gain = size.saturating_sub(live + self.usage.waste_of(slot));
+        // Use the segment's age. The age of its contents causes 50 % more copying under uniform
+        // overwrites.
+        let age = self.head.id.0.saturating_sub(id.0).max(1);
+        match live {
+            0 => u128::MAX,
+            _ => u128::from(gain) * u128::from(age) / u128::from(size + live),
         }
     }
 
@@ -275,14 +281,18 @@ impl Log {
         self.leaving.steps.left_out += u64::from(ready > 0);
     }
 
-    /// Frees the segments that the last digest omits, once that digest is durable.
+    /// Frees the segments that the last digest omits, once that digest is durable and no snapshot
+    /// holds them.
     pub(in crate::store) fn free_omitted(&mut self) {
         let durable = self.durability.position();
         let early = mutants::FREE_BEFORE_DURABLE.is_planted();
         let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable || early;
-        let Some((count, _)) = self.leaving.left_out.take_if(is_due) else {
+        let Some((omitted, end)) = self.leaving.left_out.take_if(is_due) else {
             return;
         };
+        let sources = self.leaving.sources.iter().take(omitted);
+        let count = sources.take_while(|one| !self.export.holds(one.id)).count();
+        self.leaving.left_out = (count < omitted).then_some((omitted - count, end));
         for source in self.leaving.sources.drain(..count) {
             let closed = self.closed.remove(&source.id);
             let closed = closed.expect("a source is in the log until it has left");

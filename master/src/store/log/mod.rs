@@ -15,6 +15,7 @@
 //! nothing, and appended entries are durable at once.
 
 mod config;
+mod export;
 mod frames;
 mod large;
 mod leaving;
@@ -38,11 +39,13 @@ use super::durability::Durability;
 use crate::index::Reference;
 use crate::mutants;
 use crate::store::need::Need;
+use export::Export;
 use leaving_state::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
 use usage::Usage;
 
 pub use config::LogConfig;
+pub(super) use export::ExportedBytes;
 pub(super) use frames::FrameBudget;
 pub(super) use large::{Large, SizeClasses};
 pub(super) use leaving::CleanableSegment;
@@ -112,6 +115,7 @@ pub struct Log {
     safe_version: Version,
     usage: Usage,
     leaving: Leaving,
+    export: Export,
     pub(super) frames: FrameBudget,
 }
 
@@ -158,6 +162,7 @@ impl Log {
             safe_version: Version(1),
             usage: Usage::new(slots, size),
             leaving: Leaving::new(first),
+            export: Export::default(),
             frames: FrameBudget::default(),
         };
         log.begin_head();

@@ -1,0 +1,185 @@
+//! Answers the operator who takes a snapshot (`docs/design/snapshots.md`).
+//!
+//! # Invariants
+//! 1. A master takes part in one try at a time.
+//! 2. Nothing of a cut is shown before its pause is confirmed, it is durable, and the master has
+//!    held its lease after that pause (SAFETY 52).
+//! 3. A try holds nothing after [`MAX_SNAPSHOT_SILENCE`] without a request, or after writes have
+//!    waited for it longer than it allows (SAFETY 53).
+
+use std::time::Duration;
+
+use ramkeep_wire::limits::{
+    MAX_SNAPSHOT_LISTED, MAX_SNAPSHOT_PAUSE, MAX_SNAPSHOT_SILENCE, MAX_SNAPSHOT_WRITE_DELAY,
+};
+use ramkeep_wire::snapshot::{
+    CutId, LogId, SnapshotRefusal, SnapshotRequest, SnapshotResponse, SnapshotStep,
+};
+use ramkeep_wire::{LogPosition, Micros, SegmentId, TableId, postcards};
+
+use super::Master;
+use super::snapshot_state::{SnapshotPhase, SnapshotTry};
+use crate::mutants;
+use crate::store::MasterLease;
+
+type SnapshotAnswer = Result<SnapshotResponse, SnapshotRefusal>;
+
+impl Master {
+    /// Takes a step of a snapshot, and appends the payload of the answer to `out`.
+    pub fn handle_snapshot(&self, now: Micros, request: &SnapshotRequest, out: &mut Vec<u8>) {
+        let answer = self.snapshot_step(now, request);
+        let answer = match (answer, &request.step) {
+            (Ok(part), SnapshotStep::Fetch { segment, offset }) => {
+                let send = |bytes: &[u8]| {
+                    out.extend(postcards::encode(&part));
+                    out.extend_from_slice(bytes);
+                };
+                match self.store.exported_part(*segment, *offset, send) {
+                    Some(()) => return,
+                    None => Err(SnapshotRefusal::OutOfTurn),
+                }
+            }
+            (answer, _) => answer,
+        };
+        let answer = answer.unwrap_or_else(SnapshotResponse::Refused);
+        out.extend(postcards::encode(&answer));
+    }
+
+    fn snapshot_step(&self, now: Micros, request: &SnapshotRequest) -> SnapshotAnswer {
+        let current = &mut *self.snapshot.lock();
+        if self.is_fenced() {
+            return Err(SnapshotRefusal::NoMaster);
+        }
+        if let SnapshotStep::Prepare { write_delay_us } = request.step {
+            self.prepare(now, current, request.cut, write_delay_us)?;
+        }
+        let Some(one) = current.as_mut().filter(|one| one.cut == request.cut) else {
+            return Err(SnapshotRefusal::Forgotten);
+        };
+        one.heard = now;
+        match (&request.step, one.phase) {
+            (SnapshotStep::End { corrupt }, _) => {
+                self.store.forget_cut();
+                corrupt.inspect(|segment| self.store.set_rotten(*segment));
+                *current = None;
+            }
+            (_, SnapshotPhase::GivenUp(why)) => return Err(why),
+            (SnapshotStep::Pause, SnapshotPhase::Prepared) => {
+                one.phase = SnapshotPhase::Paused(self.store.cut(now + MAX_SNAPSHOT_PAUSE));
+            }
+            (SnapshotStep::Resume, SnapshotPhase::Paused(at)) => {
+                if !self.store.resume(at) {
+                    return Err(self.give_up(one, SnapshotRefusal::PauseEnded));
+                }
+                one.phase = SnapshotPhase::Resumed(at);
+            }
+            (SnapshotStep::List { from }, SnapshotPhase::Resumed(at)) => {
+                if !self.may_show(now, at) {
+                    return Ok(SnapshotResponse::NotYet);
+                }
+                one.phase = SnapshotPhase::Exporting;
+                return Ok(self.list_cut(*from));
+            }
+            (SnapshotStep::List { from }, SnapshotPhase::Exporting) => {
+                return Ok(self.list_cut(*from));
+            }
+            (SnapshotStep::Advance { done }, SnapshotPhase::Exporting) => {
+                return Ok(self.advance_export(done, one.delayed));
+            }
+            (SnapshotStep::Fetch { .. }, SnapshotPhase::Exporting) => {
+                return Ok(SnapshotResponse::Part);
+            }
+            // A request that is repeated.
+            (SnapshotStep::Prepare { .. }, _)
+            | (SnapshotStep::Pause, SnapshotPhase::Paused(_))
+            | (SnapshotStep::Resume, SnapshotPhase::Resumed(_)) => {}
+            _ => return Err(SnapshotRefusal::OutOfTurn),
+        }
+        Ok(SnapshotResponse::Done)
+    }
+
+    /// Makes `cut` the current try, unless another snapshot or a later try has the master.
+    fn prepare(
+        &self,
+        now: Micros,
+        current: &mut Option<SnapshotTry>,
+        cut: CutId,
+        write_delay_us: u64,
+    ) -> Result<(), SnapshotRefusal> {
+        if let Some(one) = current {
+            if one.cut == cut {
+                return Ok(());
+            } else if one.cut.snapshot == cut.snapshot && one.cut.attempt > cut.attempt {
+                return Err(SnapshotRefusal::OutOfTurn);
+            } else if one.cut.snapshot != cut.snapshot && !one.is_given_up() {
+                return Err(SnapshotRefusal::Busy);
+            }
+            self.store.forget_cut();
+        }
+        let write_delay = Duration::from_micros(write_delay_us).min(MAX_SNAPSHOT_WRITE_DELAY);
+        *current = Some(SnapshotTry::new(now, cut, write_delay));
+        Ok(())
+    }
+
+    /// Asking for a lease that rests also makes the next tick renew it.
+    fn may_show(&self, now: Micros, cut: LogPosition) -> bool {
+        let is_held = self.lease(now) == MasterLease::Held;
+        let is_durable = self.store.durability().reached(cut).is_some();
+        (is_held || mutants::EXPORT_WITHOUT_LEASE.is_planted())
+            && (is_durable || mutants::EXPORT_NOT_DURABLE.is_planted())
+    }
+
+    fn list_cut(&self, from: SegmentId) -> SnapshotResponse {
+        // The seed differs between processes, even if copies of the coordinators issue one key.
+        let seed = self.config.seed.to_le_bytes();
+        let log = LogId(self.config.key.fingerprint(TableId(0), &seed).to_le_bytes());
+        let writer = self.store.writer();
+        let mut all = writer.log().exported(from);
+        let page = all.by_ref().take(MAX_SNAPSHOT_LISTED).collect();
+        let more = all.next().is_some();
+        SnapshotResponse::Segments { log, page, more }
+    }
+
+    fn advance_export(&self, done: &[SegmentId], delayed: Duration) -> SnapshotResponse {
+        let mut writer = self.store.writer();
+        let release = |id: &SegmentId| writer.log_mut().release_exported(*id);
+        let copies: Vec<_> = done.iter().filter_map(release).collect();
+        let segment = writer.log().next_exported();
+        // Freeing the copies takes system calls.
+        drop(writer);
+        drop(copies);
+        SnapshotResponse::Next {
+            segment,
+            delayed_us: (Micros(0) + delayed).0,
+        }
+    }
+
+    fn give_up(&self, one: &mut SnapshotTry, why: SnapshotRefusal) -> SnapshotRefusal {
+        tracing::warn!(%why, "giving up a snapshot");
+        self.store.forget_cut();
+        one.phase = SnapshotPhase::GivenUp(why);
+        why
+    }
+
+    /// Ends what has lasted too long. Returns whether a snapshot is under way.
+    pub(super) fn watch_snapshot(&self, now: Micros) -> bool {
+        let mut current = self.snapshot.lock();
+        let Some(one) = current.as_mut().filter(|one| !one.is_given_up()) else {
+            return false;
+        };
+        self.store.end_overdue_pause(|| now);
+        let writer = self.store.writer();
+        let log = writer.log();
+        let waited = one.note_waits(now, writer.waits(), log.head(), log.waits_for_export());
+        drop(writer);
+        if mutants::SNAPSHOT_HOLDS_FOR_EVER.is_planted() {
+            return true;
+        }
+        if now.since(one.heard) >= MAX_SNAPSHOT_SILENCE {
+            self.give_up(one, SnapshotRefusal::Forgotten);
+        } else if waited.is_some_and(|waited| waited >= one.write_delay) {
+            self.give_up(one, SnapshotRefusal::TooSlow);
+        }
+        true
+    }
+}

@@ -1,0 +1,43 @@
+//! Copies the segments that a snapshot still needs, so that they can leave the log when they are
+//! cleaned. The writer is not locked during the copy.
+
+use ramkeep_wire::SegmentId;
+
+use crate::store::Store;
+
+/// Bytes that one step copies.
+pub(super) const STEP: usize = 64 << 10;
+
+/// The copy under way: the segment, and its first bytes.
+#[derive(Debug, Default)]
+pub(super) struct AsideCopy(Option<(SegmentId, Vec<u8>)>);
+
+impl AsideCopy {
+    pub(super) fn is_under_way(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Copies some bytes. Returns false if there is nothing to copy.
+    pub(super) fn step(&mut self, store: &Store) -> bool {
+        let begun = self.0.take();
+        if !store.is_exporting() {
+            return false;
+        }
+        // The guard is older than the look at the log, so the slot stays readable.
+        let guard = store.pin();
+        let Some(source) = store.writer().log.wanted_aside() else {
+            return false;
+        };
+        let length = source.length as usize;
+        let begun = begun.filter(|(id, copy)| *id == source.id && copy.len() < length);
+        let mut copy = begun.map_or_else(|| Vec::with_capacity(length), |(_, copy)| copy);
+        let range = copy.len()..length.min(copy.len() + STEP);
+        let bytes = store.memory().slice(&guard, source.slot, range);
+        copy.extend_from_slice(bytes.expect("the segment was in the log under this guard"));
+        match copy.len() == length {
+            true => store.writer().log.put_aside(source.id, copy),
+            false => self.0 = Some((source.id, copy)),
+        }
+        true
+    }
+}
