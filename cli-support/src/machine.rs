@@ -70,9 +70,28 @@ pub fn raise_file_limit() -> Result<u64, Failure> {
     Ok(most)
 }
 
+/// Whether `directory` is in tmpfs or ramfs.
+pub fn is_in_memory(directory: &Path) -> bool {
+    statfs(directory).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)))
+}
+
+/// Warns if `directory` is in memory, and returns whether it is.
+pub fn warn_if_in_memory(directory: &Path) -> bool {
+    let is_in_memory = is_in_memory(directory);
+    if is_in_memory {
+        tracing::warn!(
+            ?directory,
+            "--data is in memory (tmpfs) and does not outlive a reboot: put it on a disk, unless \
+             the data can be made again"
+        );
+    }
+    is_in_memory
+}
+
 /// Warns if full masters, and full frames in `directory`, would not fit. This is no error, because
-/// both take memory only when data arrives.
-pub fn check_room(masters: Size, frames: Size, directory: &Path) {
+/// both take memory only when data arrives. Frames on a disk need `replica_memory`. Without it they
+/// do not count, because the kernel takes their pages back when memory is short.
+pub fn check_room(masters: Size, frames: Size, replica_memory: Option<Size>, directory: &Path) {
     let room = statvfs(directory).map(|found| Size(found.f_blocks.saturating_mul(found.f_frsize)));
     // A file system without a limit reports no blocks.
     if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
@@ -82,8 +101,11 @@ pub fn check_room(masters: Size, frames: Size, directory: &Path) {
             directory.display()
         );
     }
-    let in_memory = statfs(directory).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)));
-    let frames = if in_memory { frames } else { Size(0) };
+    let (frames, flags) = match replica_memory {
+        _ if is_in_memory(directory) => (frames, "--memory"),
+        Some(most) => (frames.min(most), "--memory or --replica-memory"),
+        None => (Size(0), "--memory"),
+    };
     let sum = Size(masters.0.saturating_add(frames.0));
     let limits = [
         (cgroup_limit(), "the cgroup allows"),
@@ -95,7 +117,7 @@ pub fn check_room(masters: Size, frames: Size, directory: &Path) {
     if let Some((limit, whose)) = known.min().filter(|(limit, _)| *limit < sum) {
         tracing::warn!(
             "{masters} for masters and {frames} of frames in memory make {sum}, but {whose} \
-             {limit}, so the system may kill a server as it fills: lower --memory, or give it more"
+             {limit}, so the system may kill a server as it fills: lower {flags}, or give it more"
         );
     }
 }

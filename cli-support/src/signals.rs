@@ -1,42 +1,108 @@
 //! The signals that stop a command.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// The signals that ask a process to stop: SIGINT (Ctrl-C), SIGTERM and SIGHUP. A SIGHUP that the
-/// parent set to be ignored, as `nohup` does, stays ignored here and in all children.
+/// Long enough for the runtime to look for signals once.
+const ONE_TURN: Duration = Duration::from_millis(1);
+
+/// A signal that asks a process to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopSignal {
+    /// SIGINT: Ctrl-C.
+    Interrupt,
+    /// SIGTERM.
+    Terminate,
+    /// SIGHUP.
+    Hangup,
+    /// SIGPWR: the power is failing.
+    Power,
+}
+
+impl StopSignal {
+    /// The name, as in `SIGTERM`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Interrupt => "SIGINT",
+            Self::Terminate => "SIGTERM",
+            Self::Hangup => "SIGHUP",
+            Self::Power => "SIGPWR",
+        }
+    }
+}
+
+/// Receives each [`StopSignal`]. A SIGHUP that the parent set to be ignored, as `nohup` does, stays
+/// ignored here and in all children.
 pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
+    power: tokio::signal::unix::Signal,
     hangup: Option<tokio::signal::unix::Signal>,
 }
 
 impl StopSignals {
     /// Installs handlers, so that the signals no longer end the process.
     pub fn listen() -> Result<Self, Failure> {
-        let why = |error| Failure::new(format_args!("cannot listen for signals: {error}"));
-        let handle = |which: Signal| signal(SignalKind::from_raw(which.as_raw())).map_err(why);
+        let handle =
+            |which: Signal| signal(SignalKind::from_raw(which.as_raw())).map_err(cannot_listen);
         // The handler stays. So a write beyond `ulimit -f` is an error, not a death without a word.
         drop(handle(Signal::XFSZ)?);
         let hangup = (!is_ignored(Signal::HUP)).then(|| handle(Signal::HUP));
         Ok(Self {
             interrupt: handle(Signal::INT)?,
             terminate: handle(Signal::TERM)?,
+            power: handle(Signal::POWER)?,
             hangup: hangup.transpose()?,
         })
     }
 
     /// Waits for one of the signals.
     pub async fn recv(&mut self) {
+        self.next().await;
+    }
+
+    /// Waits for one of the signals, and says which.
+    pub async fn next(&mut self) -> StopSignal {
         let hangup = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            Some(()) = hangup => {}
+            biased;
+            _ = self.power.recv() => StopSignal::Power,
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = self.terminate.recv() => StopSignal::Terminate,
+            Some(()) = hangup => StopSignal::Hangup,
         }
     }
+
+    /// A signal that has arrived already.
+    pub async fn pending(&mut self) -> Option<StopSignal> {
+        tokio::time::timeout(ONE_TURN, self.next()).await.ok()
+    }
+
+    /// From now on, each of the signals ends the process at once with 0. A process that executes
+    /// itself again needs this, or it would forget a signal that it has not looked at.
+    pub fn exit_at_once(&self) -> Result<(), Failure> {
+        let hangup = self.hangup.as_ref().map(|_| Signal::HUP);
+        for which in [Signal::INT, Signal::TERM, Signal::POWER]
+            .into_iter()
+            .chain(hangup)
+        {
+            let always = Arc::new(AtomicBool::new(true));
+            signal_hook::flag::register_conditional_shutdown(which.as_raw(), 0, always)
+                .map_err(cannot_listen)?;
+        }
+        Ok(())
+    }
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn cannot_listen(error: std::io::Error) -> Failure {
+    Failure::new(format_args!("cannot listen for signals: {error}"))
 }
 
 /// Whether the parent has set this signal to be ignored.

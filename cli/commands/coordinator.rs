@@ -89,6 +89,10 @@ struct RunArgs {
     /// A crashed master gets one recovery master for each such amount of its data
     #[arg(long, value_name = "SIZE", default_value = "1536MiB")]
     partition_size: units::Size,
+    /// After a power failure, give up the latest writes without an operator; use the same value
+    /// everywhere
+    #[arg(long)]
+    accept_power_loss: bool,
     /// Copies of each write in addition to the master's. This flag and the durations below take
     /// effect only when the cluster is made
     #[arg(long, default_value_t = 2,
@@ -223,7 +227,7 @@ impl RunArgs {
             directory: data.clone(),
             peer: PeerId(self.id),
             partition_bytes: self.partition_size.0,
-            accepts_power_losses: false,
+            accepts_power_losses: self.accept_power_loss,
             peers: self.group()?,
             timing: self.timing()?,
             identity,
@@ -237,6 +241,10 @@ impl RunArgs {
                 error => Failure::new(error),
             })?;
             data_watch::of_coordinator(data);
+            // A parent warns for all its children.
+            if self.parent.is_none() {
+                machine::warn_if_in_memory(data);
+            }
             let (asked, kept) = (config.settings.clone(), running.settings());
             tokio::spawn(async move { cluster::warn_of_ignored(&asked, kept.wait().await) });
             let announcement = Announcement {

@@ -140,7 +140,7 @@ impl ServerArgs {
             let memory = if self.no_master { Size(0) } else { self.memory };
             let found = geometry(&self.data).filter(|_| !self.no_backup);
             let frames = found.map_or(0, |found| found.file_len() as u64);
-            machine::check_room(memory, Size(frames), &self.data);
+            machine::check_room(memory, Size(frames), None, &self.data);
         }
     }
 

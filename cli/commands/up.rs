@@ -1,5 +1,7 @@
 //! `ramkeep up`: a whole cluster of real processes on loopback.
 
+use std::time::Duration;
+
 use ramkeep_cli_support::cluster::plan::plan_cluster;
 use ramkeep_cli_support::{Failure, Global, Printer, StopSignals, UpArgs, runtime};
 use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
@@ -8,7 +10,12 @@ use serde_json::json;
 
 use crate::process;
 
-/// Runs `up` until a signal.
+/// How long the other coordinators may take to end when `ramkeep shutdown` has stopped one.
+const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
+/// The text of [`ClusterEvent::Shutdown`].
+pub(super) const SHUT_DOWN: &str = "an operator has shut the cluster down";
+
+/// Runs `up` until a signal, or `ramkeep shutdown`.
 pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
         // SIGTERM, not SIGKILL: `up` must stop its children and remove their files.
@@ -22,23 +29,50 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
 
 async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
+    // Servers that must seal are not killed in mid-start: the signal waits until they can be stopped.
+    let must_seal = plan.servers.iter().any(|one| !one.battery.is_zero());
     let mut cluster = tokio::select! {
         started = Cluster::start(plan, |event| print_event(output, event)) => started?,
-        () = signals.recv() => return Ok(()),
+        () = signals.recv(), if !must_seal => return Ok(()),
     };
     let coordinators = cluster.addresses.clone();
     print_event(output, &ClusterEvent::Ready { coordinators });
-    let ended = loop {
-        tokio::select! {
-            () = signals.recv() => break Ok(()),
-            event = cluster.next_event() => match event {
-                Some(event) => print_event(output, &event),
-                None => break Err(Failure::new("every process of the cluster has ended; stopping")),
-            },
+    let ended = tokio::select! {
+        biased;
+        () = signals.recv() => Ok(()),
+        ended = until_shutdown(&mut cluster, output) => ended,
+    };
+    match cluster.stop_checked().await {
+        Err(failure) if must_seal => ended.and(Err(failure.into())),
+        _ => ended,
+    }
+}
+
+/// Prints the cluster's events until `ramkeep shutdown` has stopped it.
+async fn until_shutdown(cluster: &mut Cluster, output: Printer) -> Result<(), Failure> {
+    loop {
+        let Some(event) = cluster.next_event().await else {
+            return Err(Failure::new(
+                "every process of the cluster has ended; stopping",
+            ));
+        };
+        print_event(output, &event);
+        if event == ClusterEvent::Shutdown {
+            break;
+        }
+    }
+    // The other coordinators answer `shutdown` first.
+    let rest = async {
+        while cluster.has_coordinator()
+            && let Some(event) = cluster.next_event().await
+        {
+            if event != ClusterEvent::Shutdown {
+                print_event(output, &event);
+            }
         }
     };
-    cluster.stop().await;
-    ended
+    let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, rest).await;
+    Ok(())
 }
 
 fn print_event(output: Printer, event: &ClusterEvent) {
@@ -47,6 +81,7 @@ fn print_event(output: Printer, event: &ClusterEvent) {
         ClusterEvent::Ready { coordinators } => {
             format!("cluster ready, coordinators {}", coordinators.join(","))
         }
+        ClusterEvent::Shutdown => SHUT_DOWN.to_owned(),
         ClusterEvent::Exited {
             role,
             id,

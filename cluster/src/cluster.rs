@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a process ends or enlists again. Returns `None` when all processes have ended.
+    /// Waits for the next event of a process. Returns `None` when all processes have ended.
     pub async fn next_event(&mut self) -> Option<ClusterEvent> {
         let members = self.coordinators.iter_mut().chain(&mut self.servers);
         let running = members.filter(|member| !member.is_down());
@@ -144,10 +144,24 @@ impl Cluster {
     /// Stops all processes and waits for them. The coordinators stop first, so that they do not
     /// treat a stopping server as crashed.
     pub async fn stop(self) {
-        for members in [self.coordinators, self.servers] {
-            let stopping: JoinSet<()> = members.into_iter().map(ChildProcess::stop).collect();
-            stopping.join_all().await;
+        if let Err(failure) = self.stop_checked().await {
+            tracing::debug!(%failure);
         }
+    }
+
+    /// As [`Self::stop`]. Fails if a process that ran did not stop well, as after a failed seal.
+    pub async fn stop_checked(self) -> Result<(), ClusterError> {
+        let mut ends = Vec::new();
+        for members in [self.coordinators, self.servers] {
+            let stopping: JoinSet<_> = members.into_iter().map(ChildProcess::stop).collect();
+            ends.extend(stopping.join_all().await);
+        }
+        ends.into_iter().collect()
+    }
+
+    /// Whether a coordinator has not been seen to end.
+    pub fn has_coordinator(&self) -> bool {
+        self.coordinators.iter().any(|member| !member.is_down())
     }
 
     /// Kills the server with this index, and returns its id.

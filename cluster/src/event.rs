@@ -14,6 +14,8 @@ pub enum ClusterEvent {
         /// Where the coordinators listen.
         coordinators: Vec<String>,
     },
+    /// A coordinator stops because of `ramkeep shutdown`, which has dealt with the servers.
+    Shutdown,
     /// A process has ended.
     Exited {
         /// The role of the process.

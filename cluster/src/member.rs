@@ -17,12 +17,13 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::timeout;
 
 use crate::error::{ClusterError, PARENT_REPORTS};
 use crate::event::{Announcement, ClusterEvent, ProcessRole};
 use crate::namespace::Namespace;
 
-/// Time between SIGTERM and SIGKILL.
+/// Time between SIGTERM and SIGKILL, beyond the battery of a server.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// Longest wait for a new process to announce itself.
 const START_PATIENCE: Duration = Duration::from_secs(20);
@@ -40,6 +41,8 @@ pub struct Planned {
     pub directory: PathBuf,
     /// Its network namespace. `None` for that of the parent.
     pub namespace: Option<Namespace>,
+    /// How long it may take to seal its replicas. Zero if they are not kept on a disk.
+    pub battery: Duration,
 }
 
 impl Planned {
@@ -98,7 +101,7 @@ impl ChildProcess {
         let name = planned.arguments[0].to_string_lossy();
         let stdout = process.stdout.take().expect("standard output is piped");
         let mut lines = BufReader::new(stdout).lines();
-        let Ok(line) = tokio::time::timeout(START_PATIENCE, lines.next_line()).await else {
+        let Ok(line) = timeout(START_PATIENCE, lines.next_line()).await else {
             return Err(ClusterError::new(format!(
                 "a {name} is not in service after {START_PATIENCE:?}; RAMKEEP_TRACE=debug shows more"
             )));
@@ -156,25 +159,24 @@ impl ChildProcess {
         self.process.id().is_none()
     }
 
-    /// Waits until the process ends, or announces itself again as a new server. Cancel safe.
+    /// Waits for the next event that the process prints, or else for its end. Cancel safe.
     pub(crate) async fn next(&mut self) -> ClusterEvent {
-        let mut talks = true;
-        loop {
-            tokio::select! {
-                status = self.process.wait() => return ClusterEvent::Exited {
-                    role: self.announcement.role,
-                    id: self.announcement.id,
-                    pid: self.announcement.pid,
-                    status: status.map_or_else(|error| format!("unknown ({error})"), describe),
-                },
-                line = self.lines.next_line(), if talks => match line {
-                    Ok(Some(line)) => if let Some(announcement) = Announcement::parse(&line) {
-                        self.announcement = announcement.clone();
-                        return ClusterEvent::Process(announcement);
-                    },
-                    Ok(None) | Err(_) => talks = false,
-                },
+        while let Ok(Some(line)) = self.lines.next_line().await {
+            match serde_json::from_str(&line) {
+                Ok(ClusterEvent::Process(announcement)) => {
+                    self.announcement = announcement.clone();
+                    return ClusterEvent::Process(announcement);
+                }
+                Ok(event @ ClusterEvent::Shutdown) => return event,
+                _ => {}
             }
+        }
+        let status = self.process.wait().await;
+        ClusterEvent::Exited {
+            role: self.announcement.role,
+            id: self.announcement.id,
+            pid: self.announcement.pid,
+            status: status.map_or_else(|error| format!("unknown ({error})"), describe),
         }
     }
 
@@ -204,20 +206,43 @@ impl ChildProcess {
         })
     }
 
-    /// Ends the process for good.
-    pub(crate) async fn stop(mut self) {
+    /// Ends the process for good. Fails if it ran, and did not stop well.
+    pub(crate) async fn stop(mut self) -> Result<(), ClusterError> {
+        if self.ended().is_some() {
+            return Ok(());
+        }
         self.terminate().await;
+        let Announcement { role, id, .. } = self.announcement;
+        match self.process.try_wait() {
+            Ok(Some(status)) if !status.success() => Err(ClusterError::new(format!(
+                "{} {id} did not stop well: {}",
+                role.name(),
+                describe(status)
+            ))),
+            _ => Ok(()),
+        }
     }
 
-    /// Sends SIGTERM and waits. Kills the process if it takes too long.
+    /// Sends SIGTERM and waits. Kills the process if it takes longer than its battery allows.
     pub async fn terminate(&mut self) {
         if self.is_down() {
             return;
         }
-        if self.signal(Signal::TERM).is_ok() {
-            let stopped = tokio::time::timeout(STOP_PATIENCE, self.process.wait());
-            if stopped.await.is_ok() {
+        // A paused process must run to seal.
+        if self
+            .signal(Signal::TERM)
+            .and(self.signal(Signal::CONT))
+            .is_ok()
+        {
+            if timeout(STOP_PATIENCE, self.process.wait()).await.is_ok() {
                 return;
+            }
+            let (server, battery) = (self.announcement.id, self.planned.battery);
+            if !battery.is_zero() {
+                tracing::warn!("waiting up to {battery:?} for server {server} to seal");
+                if timeout(battery, self.process.wait()).await.is_ok() {
+                    return;
+                }
             }
         }
         tracing::warn!(process = ?self.announcement, "the process ignores SIGTERM; killing it");

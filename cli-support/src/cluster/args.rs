@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Command, FromArgMatches};
 use ramkeep_rpc::{PollMode, Transport};
 
+use crate::disk::DiskArgs;
 use crate::units::{self, Size};
 
 /// Flags of `up`.
@@ -35,6 +36,12 @@ pub struct UpArgs {
     /// Directory for frames and journals [default: a directory in memory, removed when `up` ends]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
+    /// How the backups use the disk under `--data`.
+    #[command(flatten)]
+    pub disk: DiskArgs,
+    /// After a power failure, give up the latest writes without an operator
+    #[arg(long)]
+    pub accept_power_loss: bool,
     /// Make a new cluster although --data holds frames of an old cluster whose journals are lost
     #[arg(long)]
     pub new_cluster: bool,

@@ -10,6 +10,8 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::time::Duration;
 
 use humantime::format_duration;
 use paxos::limits::GROUP_SIZES;
@@ -81,6 +83,7 @@ pub fn plan_cluster(
         let name = format!("coordinator-{id}");
         let mut one = common(Role::Coordinator, name, host.namespace)?;
         one.switch("--new-cluster", makes)
+            .switch("--accept-power-loss", args.accept_power_loss)
             .flag("--listen", format!("{}:{port}", host.ip))
             .flag("--id", id.to_string())
             .flag("--peers", &peers)
@@ -104,17 +107,11 @@ pub fn plan_cluster(
         let name = format!("{}-{n}", role.name());
         let mut one = common(Role::Server, name, host.namespace.clone())?;
         one.flag("--listen", format!("{}:{port}", host.ip))
-            .flag("--transport", args.transport.to_string())
-            .flag("--memory", args.memory.0.to_string())
-            .flag("--frames", frames_each(args).to_string())
-            .flag("--workers", args.workers.to_string())
-            .flag("--poll", args.poll.to_string())
-            .switch("--no-master", role == ProcessRole::Backup)
-            .switch("--prefault", args.prefault);
+            .switch("--no-master", role == ProcessRole::Backup);
+        add_server_flags(args, &mut one);
         servers.push(one);
     }
-    let memory = Size(args.memory.0.saturating_mul(args.servers.into()));
-    machine::check_room(memory, Size(bytes_of_frames(args)), &servers[0].directory);
+    warn_of_machine(args, &servers[0].directory);
     let own = credentials(args, Role::Operator, "operator", &root)?;
     Ok(ClusterPlan {
         coordinators,
@@ -122,6 +119,38 @@ pub fn plan_cluster(
         identity: Box::new(move || own.identity().map_err(ClusterError::new)),
         directory: root,
     })
+}
+
+/// Adds the flags that all servers and backups share.
+fn add_server_flags(args: &UpArgs, one: &mut Planned) {
+    one.flag("--transport", args.transport.to_string())
+        .flag("--memory", args.memory.0.to_string())
+        .flag("--frames", frames_each(args).to_string())
+        .flag("--workers", args.workers.to_string())
+        .flag("--poll", args.poll.to_string())
+        .switch("--prefault", args.prefault);
+    for (flag, value) in args.disk.changed() {
+        one.flag(flag, value);
+    }
+    if args.data.is_some() && !machine::is_in_memory(&one.directory) {
+        one.battery = args.disk.battery;
+    }
+}
+
+/// Warns once for all children of what their machine lacks. `frames` is a server's directory.
+fn warn_of_machine(args: &UpArgs, frames: &Path) {
+    let times = |size: Size, count: u32| Size(size.0.saturating_mul(count.into()));
+    let memory = times(args.memory, args.servers);
+    let resident = args.disk.replica_memory;
+    let resident = resident.map(|each| times(each, args.servers + args.backups));
+    machine::check_room(memory, Size(bytes_of_frames(args)), resident, frames);
+    match &args.data {
+        Some(data) => args.disk.warn_if_in_memory(data),
+        None if machine::is_in_memory(frames) => {
+            (args.disk).warn_of_no_effect("the frames are on no disk without --data");
+        }
+        None => {}
+    }
 }
 
 /// Refuses to start fewer processes than `--data` has directories for. The cluster would wait for
@@ -164,6 +193,7 @@ fn planned(
         arguments: vec![command.into(), "--json".into()],
         directory: root.directory(name)?,
         namespace,
+        battery: Duration::ZERO,
     };
     let credentials = credentials(args, role, name, root)?;
     one.flag("--data", one.directory.clone())
@@ -209,7 +239,7 @@ fn credentials(
     })
 }
 
-/// Refuses numbers of processes and copies that make no cluster.
+/// Refuses numbers of processes and copies, and sizes, that make no cluster.
 pub fn check(args: &UpArgs) -> Result<(), Failure> {
     if !GROUP_SIZES.contains(&(args.coordinators as usize)) {
         return Err(Failure::usage(format_args!(
@@ -237,7 +267,7 @@ pub fn check(args: &UpArgs) -> Result<(), Failure> {
             args.replicas
         )));
     }
-    Ok(())
+    args.disk.check(segment_size(args))
 }
 
 fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
