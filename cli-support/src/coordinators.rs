@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use ramkeep_client::Error;
-use ramkeep_control::shell::Coordinators as Group;
+use ramkeep_control::shell::{Coordinators as Group, Direct};
 use ramkeep_rpc::{Address, Identity};
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Refused, Request, Response};
+use ramkeep_wire::coordinator::{
+    Answer, ClusterStatus, MappedTable, PowerLoss, Refused, Request, Response,
+};
 use ramkeep_wire::{MapVersion, ProtocolVersion};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
@@ -52,6 +54,31 @@ impl CoordinatorClient {
         match self.ask(&Request::Status).await?.answer {
             Answer::Status(status) => Ok(status),
             other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// The logs that wait for the acceptance of what a power failure cut off. `status` is the latest.
+    pub async fn power_losses(&self, status: &ClusterStatus) -> Result<Vec<PowerLoss>, Failure> {
+        let request = Request::PowerLosses;
+        if status.recoveries.is_empty() {
+            return Ok(Vec::new());
+        }
+        if self.cluster_version() >= request.since() {
+            return match self.ask(&request).await?.answer {
+                Answer::PowerLosses(losses) => Ok(losses),
+                other => Err(Failure::unexpected(&other)),
+            };
+        }
+        // The next leader may be too old for the request. One that is knows no such losses.
+        let mut listed = status.coordinators.iter();
+        let leader = listed.find(|one| one.peer == status.leader);
+        let Some(address) = leader.and_then(|one| one.address.parse().ok()) else {
+            return Ok(Vec::new());
+        };
+        let mut leader = Direct::new(address, self.identity.clone());
+        match leader.ask(&request).await.map(|response| response.answer) {
+            Ok(Answer::PowerLosses(losses)) => Ok(losses),
+            _ => Ok(Vec::new()),
         }
     }
 

@@ -10,6 +10,7 @@ use ramkeep_wire::order::ServerStatus;
 use serde_json::{Value, json};
 
 use crate::Process;
+use crate::disks::disk;
 use crate::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
 use crate::recoveries::{losses, recovery};
 
@@ -70,7 +71,7 @@ pub fn server_status(status: &ServerStatus) -> Value {
     });
     let backup = status
         .backup
-        .map(|stats| json!({ "frames": stats.frames, "used": stats.used }));
+        .map(|stats| json!({ "frames": stats.frames, "used": stats.used, "disk_full": stats.lacks_room }));
     json!({
         "server": status.server.0,
         "tablets": status.tablets,
@@ -90,6 +91,7 @@ pub fn processes(processes: &[Process]) -> Value {
             "dropped_lines": report.map(|report| report.dropped_lines),
             "dropped_audit_lines": report.map(|report| report.dropped_audit_lines),
             "lost_files": report.map(|report| report.has_lost_files),
+            "disk": process.disk().map(disk),
         })
     };
     processes.iter().map(object).collect()
@@ -212,7 +214,14 @@ fn cleaning(stats: &CleaningStats) -> Value {
 }
 
 fn frames(stats: &BackupStats) -> Value {
-    json!({ "total": stats.frames, "used": stats.used, "inherited": stats.inherited, "damaged": stats.damaged, "kept": stats.kept })
+    json!({
+        "total": stats.frames,
+        "used": stats.used,
+        "inherited": stats.inherited,
+        "damaged": stats.damaged,
+        "kept": stats.kept,
+        "disk_full": stats.lacks_room,
+    })
 }
 
 fn shortage(shortage: &Shortage) -> Value {

@@ -5,6 +5,7 @@
 //! The encoders do no IO and know nothing of the command line, so a server can use them too.
 #![forbid(unsafe_code)]
 
+pub mod disks;
 pub mod figures;
 pub mod json;
 mod process;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::ProcessReport;
 
 /// A coordinator or a server.
@@ -18,6 +19,13 @@ pub struct Process {
     pub version: Option<ProtocolVersion>,
     /// `None`: it did not answer in time, or its version has no reports.
     pub report: Option<ProcessReport>,
+}
+
+impl Process {
+    /// The disk under its frames, if it has a backup and has reported.
+    pub fn disk(&self) -> Option<&DiskReport> {
+        self.report.as_ref()?.disk.as_ref()
+    }
 }
 
 impl fmt::Display for Process {

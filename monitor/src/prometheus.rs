@@ -13,14 +13,17 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry, Unit};
 use ramkeep_wire::coordinator::{
-    BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
+    BackupStats, ClusterStatus, MasterStats, PowerLoss, ServerReport, ServerState, TabletState,
 };
+use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{Ballot, ProtocolVersion};
 
 use crate::Process;
+use crate::disks::{self, disk_state, limit_flag};
 use crate::figures::frames_bound;
 use crate::json::{server_state, shortage_kind, tablet_state};
+use crate::recoveries::ACCEPT_POWER_LOSS;
 
 const PREFIX: &str = "ramkeep";
 /// In the order of a server's and of a tablet's life.
@@ -72,11 +75,29 @@ const MASTER_COUNTS: [Figure<MasterStats>; 5] = [
     ("cleaner_waits", "Times that a mutation had to wait for the cleaner", |m| m.cleaning.waits),
 ];
 #[rustfmt::skip]
-const BACKUP_COUNTS: [Figure<BackupStats>; 4] = [
+const BACKUP_COUNTS: [Figure<BackupStats>; 5] = [
+    ("disk_full", "1 if the file system has no room for more frames", |b| b.lacks_room.into()),
     ("frames", "Frames that the backup has", |b| b.frames.into()),
     ("frames_used", "Frames that hold a replica", |b| b.used.into()),
     ("frames_inherited", "Frames with a replica from before a restart", |b| b.inherited.into()),
     ("frames_damaged", "Frames found torn or damaged when they were opened", |b| b.damaged.into()),
+];
+
+/// As a [`Figure`], for a backup's disk.
+type DiskFigure = (&'static str, &'static str, fn(&DiskReport) -> u64);
+
+#[rustfmt::skip]
+const DISK_BYTES: [DiskFigure; 4] = [
+    ("disk_unwritten", "Replicas that are not synced", |d| d.unwritten),
+    ("disk_budget", "What the disk writes within --battery", |d| d.budget),
+    ("disk_written", "Replicas synced since the server started", |d| d.written),
+    ("replicas_resident", "Replicas in RAM", |d| d.resident),
+];
+#[rustfmt::skip]
+const DISK_COUNTS: [DiskFigure; 3] = [
+    ("disk_in_memory", "1 if the frames are in tmpfs and outlive no reboot", |d| d.is_in_memory.into()),
+    ("disk_rate_bytes_per_second", "Measured speed of the disk", |d| d.rate),
+    ("disk_syncs", "Syncs since the server started", |d| d.syncs),
 ];
 
 type Labels = Vec<(&'static str, String)>;
@@ -88,15 +109,19 @@ pub fn status(
     ballot: Ballot,
     certificates: &[(&str, u64)],
     (version, processes): (ProtocolVersion, &[Process]),
+    power_losses: &[PowerLoss],
 ) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
     metrics.servers(status);
     metrics.masters(status);
     metrics.backups(status);
+    metrics.disks(processes);
     metrics.health(status);
     metrics.tablets(status);
     metrics.recoveries(status);
+    let help = format!("Recoveries that wait for `{ACCEPT_POWER_LOSS}`");
+    metrics.single("power_losses", &help, power_losses.len() as u64);
     metrics.shortages(status);
     metrics.certificates(certificates);
     metrics.processes(version, processes);
@@ -259,6 +284,38 @@ impl Metrics {
         }
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));
+    }
+
+    fn disks(&mut self, processes: &[Process]) {
+        let all = || {
+            let reported = processes.iter();
+            reported.filter_map(|one| Some((label("server", &one.id), one.disk()?)))
+        };
+        let each = |figure: fn(&DiskReport) -> u64| all().map(move |(of, disk)| (of, figure(disk)));
+        for (name, help, figure) in DISK_BYTES {
+            self.bytes(name, help).set(each(figure));
+        }
+        for (name, help, figure) in DISK_COUNTS {
+            self.count(name, help).set(each(figure));
+        }
+        self.seconds("disk_lag", "Age of the oldest write that is not synced")
+            .set(each(|disk| disk.lag_us));
+        let (mut states, mut limits) = (Vec::new(), Vec::new());
+        for (of, disk) in all() {
+            let with = |name, value: &str| [of.clone(), label(name, &value)].concat();
+            states.extend(disks::STATES.map(|state| {
+                let is_so = disk.state == state;
+                (with("state", disk_state(state)), is_so.into())
+            }));
+            limits.extend(disks::LIMITS.map(|limit| {
+                let is_so = disk.limited_by == Some(limit);
+                (with("by", limit_flag(limit)), is_so.into())
+            }));
+        }
+        self.count("disk_state", "1 for the state that the disk is in")
+            .set(states);
+        let help = "1 for the setting that has slowed masters down in the last seconds";
+        self.count("disk_limited", help).set(limits);
     }
 
     /// The twin differs in a label's value, so it is a metric of its own.

@@ -1,8 +1,15 @@
 //! Recoveries and losses as JSON, and the command that accepts a loss.
 
-use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, RecoveryReport};
+use std::time::{Duration, UNIX_EPOCH};
+
+use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, PowerLoss, RecoveryReport};
 use ramkeep_wire::{LogPosition, ServerId};
 use serde_json::{Value, json};
+
+/// The command that gives up all that a power failure cut off.
+pub const ACCEPT_POWER_LOSS: &str = "ramkeep recovery accept-power-loss";
+/// The last microsecond of the year 9999, which ends the times that can be shown.
+const LAST_TIME_US: u64 = 253_402_300_799_999_999;
 
 /// As `--after` takes it.
 fn position(at: LogPosition) -> String {
@@ -51,6 +58,35 @@ pub fn losses(status: &ClusterStatus) -> Vec<Value> {
     status.losses.iter().map(accepted_json).collect()
 }
 
+/// Until when a log has all acknowledged writes, in UTC.
+fn kept_until(loss: &PowerLoss) -> Option<String> {
+    let time = UNIX_EPOCH + Duration::from_micros(loss.kept_until_us?.min(LAST_TIME_US));
+    Some(humantime::format_rfc3339_millis(time).to_string())
+}
+
+/// The interval that a power failure may have cut off a log, for people.
+pub fn power_loss_text(loss: &PowerLoss) -> String {
+    let master = loss.accept.master;
+    match kept_until(loss) {
+        Some(time) => {
+            format!("server {master}: writes from {time} until the power failed may be lost")
+        }
+        None => format!("server {master}: the latest writes may be lost; no backup noted a time"),
+    }
+}
+
+/// The losses of a power failure, for programs.
+pub fn power_losses(all: &[PowerLoss]) -> Value {
+    let object = |loss: &PowerLoss| {
+        let mut json = accepted_json(&loss.accept);
+        json["kept_until"] = kept_until(loss).into();
+        json["kept_until_ms"] = loss.kept_until_us.map(|us| us / 1_000).into();
+        json["accept"] = ACCEPT_POWER_LOSS.into();
+        json
+    };
+    all.iter().map(object).collect()
+}
+
 /// One accepted loss, for programs.
 pub fn accepted_json(accepted: &AcceptedLoss) -> Value {
     let mut json = loss_json(&accepted.loss);
@@ -72,6 +108,25 @@ mod tests {
     use ramkeep_wire::SegmentId;
 
     use super::*;
+
+    #[test]
+    fn a_power_loss_shows_its_interval_whatever_a_backups_clock_said() {
+        for (kept_until_us, words) in [
+            (Some(1_798_279_200_123_999), "from 2026-12-26T10:00:00.123Z"),
+            (Some(u64::MAX), "from 9999-12-31"),
+            (None, "no backup noted a time"),
+        ] {
+            let (master, loss) = (ServerId(3), Loss::default());
+            let loss = PowerLoss {
+                accept: AcceptedLoss { master, loss },
+                kept_until_us,
+            };
+            assert!(power_loss_text(&loss).contains(words), "{loss:?}");
+            let json = &power_losses(&[loss])[0];
+            assert_eq!(json["master"], 3);
+            assert_eq!(json["kept_until"].is_string(), kept_until_us.is_some());
+        }
+    }
 
     #[test]
     fn the_command_names_all_that_is_missing_and_nothing_else() {

@@ -4,9 +4,11 @@
 //! 1. The operator must name exactly the missing data. The coordinator refuses any other request
 //!    (SAFETY 19).
 
+mod power;
+
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer};
-use ramkeep_monitor::recoveries::{accepted_json, losses, recovery};
+use ramkeep_monitor::recoveries::{accepted_json, losses, power_losses, recovery};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, ClusterStatus, Loss, Request};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
@@ -27,6 +29,12 @@ pub(crate) enum RecoveryArgs {
     /// and that their frames cannot be restored. A server that still runs could keep acknowledging
     /// writes that are then lost.
     AcceptLoss(AcceptLoss),
+    /// Give up the latest writes that a power failure cut off, for all servers
+    ///
+    /// Start all servers first, because one that comes later may hold more. For each server this
+    /// prints from when on its writes may be lost. It gives up nothing else, and ends when no
+    /// recovery waits for it. Then it names the recoveries that are stuck for other reasons.
+    AcceptPowerLoss(ConnectArgs),
 }
 
 /// Arguments of `recovery accept-loss`.
@@ -55,6 +63,7 @@ pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Fail
     match args {
         RecoveryArgs::List(connect) => list(connect, output).await,
         RecoveryArgs::AcceptLoss(accept) => accept.run(output).await,
+        RecoveryArgs::AcceptPowerLoss(connect) => power::accept_all(connect, output).await,
     }
 }
 
@@ -71,16 +80,19 @@ fn position(text: &str) -> Result<LogPosition, &'static str> {
 }
 
 async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
-    let status = CoordinatorClient::of(connect)?.status().await?;
+    let coordinators = CoordinatorClient::of(connect)?;
+    let status = coordinators.status().await?;
+    let cut = coordinators.power_losses(&status).await?;
     let json = json!({
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "losses": losses(&status),
+        "power_losses": power_losses(&cut),
     });
     let mut text = match status.recoveries.len() {
         0 => "no recoveries under way\n".to_owned(),
         _ => recoveries(&status).to_string(),
     };
-    text += &notes(&status);
+    text += &notes(&status, &cut);
     Ok(output.line(text.trim_end(), &json)?)
 }
 

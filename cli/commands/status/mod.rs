@@ -1,6 +1,7 @@
 //! `ramkeep status`: the state of the cluster.
 
 mod certificates;
+mod disks;
 mod health;
 pub(crate) mod recoveries;
 mod server;
@@ -8,6 +9,7 @@ mod text;
 
 use clap::Args;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
+use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::{Process, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
@@ -61,7 +63,10 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
     let party = Party::server(status.server);
     let certificates = Certificates::collect(credentials, [address.clone()]).await?;
     let processes = [ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
-    let shown = (server::text(&status), json::server_status(&status));
+    let is_full = status.backup.is_some_and(|stats| stats.lacks_room);
+    let disk = disks::text(&processes, is_full.then_some(status.server).as_slice());
+    let text = format!("{}\n{disk}", server::text(&status));
+    let shown = (text, json::server_status(&status));
     print(
         args,
         output,
@@ -78,6 +83,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let Answer::Status(status) = &mut response.answer else {
         return Err(Failure::unexpected(&response.answer));
     };
+    let cut = coordinators.power_losses(status).await?;
     let (identity, listed) = (credentials.identity()?, status.clone());
     let ((certificates, processes), ()) = tokio::join!(
         async {
@@ -97,7 +103,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let (version, ballot) = (coordinators.cluster_version(), response.ballot);
     if args.prometheus {
         let expiries = certificates.unix_times();
-        let text = prometheus::status(status, ballot, &expiries, (version, &processes));
+        let text = prometheus::status(status, ballot, &expiries, (version, &processes), &cut);
         return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
     }
     let lists_tables = args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
@@ -108,9 +114,10 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let shown = if output.is_json() {
         let mut json = json::status(status, &tables, ballot);
         json["cluster_version"] = version.0.into();
+        json["power_losses"] = power_losses(&cut);
         (String::new(), json)
     } else {
-        let text = text::status(status, &tables, args.all, ballot);
+        let text = text::status(status, &tables, args.all, ballot, (&processes, &cut));
         (health::upgrade(version, &processes) + &text, Value::Null)
     };
     print(args, output, shown, &certificates, &processes)

@@ -1,8 +1,8 @@
 //! Recoveries and losses as text, for `status` and `recovery`.
 
 use ramkeep_cli_support::Columns;
-use ramkeep_monitor::recoveries::accept_command;
-use ramkeep_wire::coordinator::{ClusterStatus, Loss};
+use ramkeep_monitor::recoveries::{ACCEPT_POWER_LOSS, accept_command, power_loss_text};
+use ramkeep_wire::coordinator::{ClusterStatus, Loss, PowerLoss};
 
 /// The recoveries under way.
 pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
@@ -33,9 +33,25 @@ pub(crate) fn describe(loss: &Loss) -> String {
     parts.join(" and ")
 }
 
-/// One line for each loss that an operator can accept or has accepted.
-pub(crate) fn notes(status: &ClusterStatus) -> String {
-    let missing = status.recoveries.iter().filter_map(|report| {
+/// The losses of a power failure, and the one command for all of them.
+fn power_note(cut: &[PowerLoss]) -> Option<String> {
+    let lines = cut
+        .iter()
+        .map(|loss| format!("  {}\n", power_loss_text(loss)));
+    let lines: String = lines.collect();
+    (!cut.is_empty()).then(|| {
+        format!(
+            "The power failed without warning:\n{lines}Start all servers. Then give these writes up \
+             for good, and serve the rest: {ACCEPT_POWER_LOSS}\n"
+        )
+    })
+}
+
+/// The losses that an operator can accept or has accepted. `cut` are those of a power failure.
+pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss]) -> String {
+    let others = status.recoveries.iter();
+    let others = others.filter(|report| cut.iter().all(|one| one.accept.master != report.master));
+    let missing = others.filter_map(|report| {
         let command = accept_command(report.master, report.missing.as_ref()?);
         let master = report.master;
         Some(format!(
@@ -47,5 +63,9 @@ pub(crate) fn notes(status: &ClusterStatus) -> String {
         let what = describe(&accepted.loss);
         format!("Given up from server {}'s log: {what}\n", accepted.master)
     });
-    missing.chain(lost).collect()
+    power_note(cut)
+        .into_iter()
+        .chain(missing)
+        .chain(lost)
+        .collect()
 }

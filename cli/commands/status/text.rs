@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ramkeep_cli_support::{Columns, Size};
+use ramkeep_monitor::Process;
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
 use ramkeep_wire::coordinator::{
-    ClusterStatus, CoordinatorReport, DamagedReplica, MappedTable, MasterStats, ServerReport,
-    TabletState,
+    ClusterStatus, CoordinatorReport, DamagedReplica, MappedTable, MasterStats, PowerLoss,
+    ServerReport, TabletState,
 };
 use ramkeep_wire::{Ballot, ServerId};
 
+use super::disks;
 use super::recoveries::{notes, recoveries};
 
 const NOTHING: &str = "-";
@@ -22,6 +24,7 @@ pub(super) fn status(
     listed: &[MappedTable],
     all: bool,
     ballot: Ballot,
+    (processes, cut): (&[Process], &[PowerLoss]),
 ) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -37,6 +40,7 @@ pub(super) fn status(
     );
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    text += &disks::text(processes, &with_full_disks(status));
     if !listed.is_empty() {
         let _ = writeln!(text, "Tables\n{}", tables(listed));
         let _ = writeln!(text, "Tablets\n{}", tablets(listed));
@@ -71,12 +75,21 @@ pub(super) fn status(
     if !status.damaged.is_empty() {
         let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
     }
-    match notes(status) {
+    match notes(status, cut) {
         notes if notes.is_empty() => {}
         notes => drop(writeln!(text, "{notes}")),
     }
     let _ = writeln!(text, "{}", summary(status));
     text
+}
+
+fn with_full_disks(status: &ClusterStatus) -> Vec<ServerId> {
+    let reports = status
+        .servers
+        .iter()
+        .filter_map(|one| one.heartbeat.as_ref());
+    let full = reports.filter(|one| one.backup.is_some_and(|stats| stats.lacks_room));
+    full.map(|one| one.server).collect()
 }
 
 /// A coordinator that the leader has not heard for this long is shown as silent.

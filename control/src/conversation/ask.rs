@@ -161,7 +161,11 @@ pub fn is_slow(request: &Request) -> bool {
 fn is_question(request: &Request) -> bool {
     matches!(
         request,
-        Request::Map { .. } | Request::Servers { .. } | Request::Status | Request::Counters
+        Request::Map { .. }
+            | Request::Servers { .. }
+            | Request::Status
+            | Request::Counters
+            | Request::PowerLosses
     )
 }
 

@@ -60,7 +60,7 @@ impl Direct {
     /// Sends a request and returns the answer.
     ///
     /// # Errors
-    /// If the coordinator does not answer in time.
+    /// If the coordinator does not answer in time, or its version lacks the request.
     pub async fn ask(&mut self, request: &Request) -> Result<Response, NoAnswer> {
         let answer = self.call(request).await;
         answer.map_err(|why| {
@@ -75,6 +75,10 @@ impl Direct {
             Some(caller) => caller,
             None => self.caller.insert(self.connect().await?),
         };
+        let version = caller.link().version();
+        if version < request.since() {
+            return Err(format!("it speaks only version {version}"));
+        }
         let payload = postcards::encode(request);
         let answer = caller.call(Kind::CoordinatorRequest, &payload, self.patience);
         let answer = answer.await.map_err(|error| error.to_string())?;
