@@ -11,17 +11,20 @@ use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, CredentialArgs, Failure, FailureKind, Printer, StopSignals,
     machine, units,
 };
-use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_cluster::{Announcement, ClusterEvent, ProcessRole};
 use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
-use ramkeep_rpc::Address;
+use ramkeep_rpc::{Address, StopRequests};
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Settings};
 use ramkeep_wire::limits::MAX_REPLICAS;
+use ramkeep_wire::stop::{StopResponse, StopTerms};
 use ramkeep_wire::{Party, PeerId};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::rescue::RescueArgs;
+use super::up::SHUT_DOWN;
+use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch};
 use crate::settings::cluster;
 
@@ -199,7 +202,7 @@ fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
     }
 }
 
-/// Runs a coordinator until a signal, replaces one, or rescues a group.
+/// Runs a coordinator until it is stopped, replaces one, or rescues a group.
 pub(crate) fn run(args: &CoordinatorArgs, output: Printer) -> Result<(), Failure> {
     match &args.action {
         Some(CoordinatorSubcommand::Replace(replace)) => block_on(replace.run(output)),
@@ -234,32 +237,43 @@ impl RunArgs {
             settings: self.settings()?,
             new_cluster: self.new_cluster,
         };
-        block_on(async {
-            let mut signals = StopSignals::listen()?;
-            let running = start(&config).map_err(|error| match error {
-                ShellError::Bind(error) => error.into(),
-                error => Failure::new(error),
-            })?;
-            data_watch::of_coordinator(data);
-            // A parent warns for all its children.
-            if self.parent.is_none() {
-                machine::warn_if_in_memory(data);
+        block_on(self.serve(&config, output))
+    }
+
+    async fn serve(&self, config: &ShellConfig, output: Printer) -> Result<(), Failure> {
+        let mut signals = StopSignals::listen()?;
+        let running = start(config).map_err(|error| match error {
+            ShellError::Bind(error) => error.into(),
+            error => Failure::new(error),
+        })?;
+        let requests = StopRequests::accept(StopTerms {
+            storage: stopping::storage(&config.directory),
+            battery_us: 0,
+        });
+        data_watch::of_coordinator(&config.directory);
+        // A parent warns for all its children.
+        if self.parent.is_none() {
+            machine::warn_if_in_memory(&config.directory);
+        }
+        let (asked, kept) = (config.settings.clone(), running.settings());
+        tokio::spawn(async move { cluster::warn_of_ignored(&asked, kept.wait().await) });
+        let announcement = Announcement {
+            role: ProcessRole::Coordinator,
+            id: self.id.into(),
+            pid: std::process::id(),
+            address: running.address().to_string(),
+        };
+        // The coordinator already serves, so a closed standard output must not end it.
+        let _ = output.line(announcement.text(), &announcement.json());
+        let stop = async {
+            if let StopCause::Operator(who) = StopCause::next(&mut signals, requests).await {
+                tracing::info!(target: "audit", who, what = "stop", outcome = "done");
+                let _ = output.line(SHUT_DOWN, &json!(ClusterEvent::Shutdown));
             }
-            let (asked, kept) = (config.settings.clone(), running.settings());
-            tokio::spawn(async move { cluster::warn_of_ignored(&asked, kept.wait().await) });
-            let announcement = Announcement {
-                role: ProcessRole::Coordinator,
-                id: self.id.into(),
-                pid: std::process::id(),
-                address: running.address().to_string(),
-            };
-            // The coordinator already serves, so a closed standard output must not end it.
-            let _ = output.line(announcement.text(), &announcement.json());
-            running
-                .run_until(signals.recv())
-                .await
-                .map_err(Failure::new)
-        })
+            // The journal has all that was acknowledged.
+            requests.answer(StopResponse::Stopped);
+        };
+        running.run_until(stop).await.map_err(Failure::new)
     }
 }
 

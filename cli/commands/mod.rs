@@ -11,6 +11,7 @@ mod recovery;
 mod rescue;
 mod scan;
 mod server;
+mod shutdown;
 mod snapshot;
 mod status;
 mod survey;
@@ -33,6 +34,7 @@ use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
 use self::scan::{ExportArgs, ScanArgs};
 use self::server::ServerArgs;
+use self::shutdown::ShutdownArgs;
 use self::snapshot::SnapshotArgs;
 use self::status::StatusArgs;
 use self::table::TableArgs;
@@ -67,6 +69,12 @@ pub(crate) enum CliCommand {
     Coordinator(CoordinatorArgs),
     /// Run one server: a master and a backup, or one of them
     Server(ServerArgs),
+    /// Stop the whole cluster, so that it can start again on rebooted machines
+    ///
+    /// Every server seals its replicas and exits, and then every coordinator exits. No recovery
+    /// begins meanwhile. Needs an operator. Fails if a process did not stop well; the others have
+    /// stopped even so.
+    Shutdown(ShutdownArgs),
     /// Make certificates, for clusters of several machines or users
     #[command(subcommand)]
     Cert(CertArgs),
@@ -124,6 +132,7 @@ impl CliCommand {
             Self::Up(args) => up::run(&args, global),
             Self::Coordinator(args) => coordinator::run(&args, output),
             Self::Server(args) => server::run(&args, output),
+            Self::Shutdown(args) => block_on(shutdown::run(&args, output)),
             Self::Cert(args) => cert::run(&args, output),
             Self::Status(args) => block_on(status::run(&args, output)),
             Self::Recovery(args) => block_on(recovery::run(&args, output)),

@@ -1,1 +1,47 @@
-//! The messages by which an operator stops a server or a coordinator.
+//! The messages by which an operator stops a server or a coordinator, in postcard.
+//!
+//! # Invariants
+//! 1. One request both seals and ends a process. So an operator's command that dies leaves no
+//!    process that is sealed and goes on.
+
+use serde::{Deserialize, Serialize};
+
+/// The payload of `Kind::StopRequest`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopRequest {
+    /// What would a stop do? Changes nothing, and shows that the sender may stop the process.
+    Check,
+    /// Seal, answer and exit. Each repetition gets the same answer.
+    Stop,
+}
+
+/// The payload of `Kind::StopResponse`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopResponse {
+    /// To `Check`.
+    Ready(StopTerms),
+    /// To `Stop`: the files have all that the process has acknowledged, and it exits with 0.
+    Stopped,
+    /// The seal has failed and the process exits, or the process cannot be stopped.
+    Failed(String),
+}
+
+/// What a stop of a process does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopTerms {
+    /// Where its files are.
+    pub storage: Storage,
+    /// The longest time that it takes to seal, microseconds.
+    pub battery_us: u64,
+}
+
+/// Where a process keeps its frames or its journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Storage {
+    /// On a disk.
+    Disk,
+    /// In tmpfs or ramfs, which outlives no reboot.
+    Memory,
+    /// Nowhere: a server without a backup.
+    Nothing,
+}

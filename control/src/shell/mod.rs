@@ -2,6 +2,8 @@
 
 mod coordinators;
 mod direct;
+mod hold;
 
 pub use coordinators::Coordinators;
 pub use direct::{Direct, NoAnswer};
+pub use hold::CrashHold;

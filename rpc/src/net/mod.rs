@@ -15,6 +15,7 @@ mod link;
 pub mod polling;
 mod report;
 mod server;
+mod stop;
 mod throttle;
 mod transport;
 mod worker;
@@ -30,5 +31,6 @@ pub use link::{
 pub use polling::PollMode;
 pub use report::ProcessHealth;
 pub use server::{BindError, Serving};
+pub use stop::StopRequests;
 pub use transport::{Transport, TransportError};
 pub use worker::{WorkerHandle, WorkerPool};

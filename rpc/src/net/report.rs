@@ -1,15 +1,17 @@
 //! The health of this process, and its report. A server or a coordinator answers
 //! `Kind::ReportRequest` also before it has a cluster or a leader.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
+use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{Micros, postcards};
 
+use crate::net::stop::StopSession;
 use crate::protocol::identity::Identity;
 use crate::protocol::receive::Batch;
 use crate::protocol::service::{Peer, Router, Session};
@@ -20,6 +22,9 @@ static HEALTH: Mutex<ProcessHealth> = Mutex::new(ProcessHealth {
     dropped_audit_lines: 0,
     has_lost_files: false,
 });
+
+/// Describes the disk under this process's frames.
+static DISK: OnceLock<Box<dyn Fn() -> DiskReport + Send + Sync>> = OnceLock::new();
 
 /// The faults of a process that do not keep it from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,26 +48,37 @@ impl ProcessHealth {
     pub fn update(change: impl FnOnce(&mut Self)) {
         change(&mut HEALTH.lock());
     }
-}
 
-impl Router {
-    /// Also reports on this process, which has `identity`.
-    #[must_use]
-    pub fn reporting(self, identity: &Identity) -> Self {
-        let identity = identity.clone();
-        let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
-            Box::new(ReportSession(identity.clone()))
-        };
-        self.route(&[Kind::ReportRequest], Arc::new(open))
+    /// Adds the disk of this process's backup to its reports. Call it once. `describe` must not block.
+    pub fn report_disk(describe: impl Fn() -> DiskReport + Send + Sync + 'static) {
+        DISK.get_or_init(|| Box::new(describe));
     }
 }
 
-struct ReportSession(Identity);
+impl Router {
+    /// Also reports on this process, which has `identity`, and takes requests to stop it.
+    #[must_use]
+    pub fn reporting(self, identity: &Identity) -> Self {
+        let identity = identity.clone();
+        let open = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
+            Box::new(ProcessSession {
+                identity: identity.clone(),
+                stop: StopSession::new(peer.proved.clone(), wake),
+            })
+        };
+        self.route(&[Kind::ReportRequest, Kind::StopRequest], Arc::new(open))
+    }
+}
 
-impl ReportSession {
+struct ProcessSession {
+    identity: Identity,
+    stop: StopSession,
+}
+
+impl ProcessSession {
     fn report(&self) -> ProcessReport {
         let health = ProcessHealth::now();
-        let certificates = self.0.own_expiries().into_iter().map(|expiry| {
+        let certificates = self.identity.own_expiries().into_iter().map(|expiry| {
             let end = expiry.at.duration_since(UNIX_EPOCH).unwrap_or_default();
             (expiry.holder, end.as_secs())
         });
@@ -71,12 +87,12 @@ impl ReportSession {
             dropped_audit_lines: health.dropped_audit_lines,
             has_lost_files: health.has_lost_files,
             certificates: certificates.collect(),
-            disk: None,
+            disk: DISK.get().map(|describe| describe()),
         }
     }
 }
 
-impl Session for ReportSession {
+impl Session for ProcessSession {
     fn handle_batch(
         &mut self,
         _now: Micros,
@@ -85,9 +101,21 @@ impl Session for ReportSession {
     ) -> Result<(), Refusal> {
         while out.len() <= batch.room() {
             let Some(request) = batch.next() else { break };
+            if request.header.kind == Kind::StopRequest {
+                self.stop.handle(&request, out)?;
+                continue;
+            }
             let header = request.header.reply(Kind::ReportResponse);
             envelope::append(out, header, &postcards::encode(&self.report()));
         }
         Ok(())
+    }
+
+    fn poll(&mut self, _now: Micros, out: &mut Vec<u8>) -> bool {
+        self.stop.poll(out)
+    }
+
+    fn holds(&self) -> bool {
+        self.stop.holds()
     }
 }

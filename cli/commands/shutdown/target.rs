@@ -1,0 +1,210 @@
+//! One process that `shutdown` stops: reaches it, asks it to stop, and says how that ended.
+
+use std::fmt;
+use std::time::Duration;
+
+use ramkeep_cli_support::connect::link_to_server;
+use ramkeep_cli_support::{Failure, FailureKind, one_line};
+use ramkeep_rpc::{Address, CallError, Caller, Closed, ConnectError, HandshakeError, Identity};
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::stop::{StopRequest, StopResponse, StopTerms, Storage};
+use ramkeep_wire::{Party, ProtocolVersion, postcards};
+use tokio::time::timeout;
+
+use super::role_and_id;
+
+/// A coordinator or a server, before its stop.
+pub(super) struct Target {
+    pub(super) party: Party,
+    address: String,
+    /// A connection to it, or why it cannot be stopped.
+    reached: Result<(Caller, StopTerms), StopOutcome>,
+}
+
+/// A coordinator or a server, after its stop.
+pub(super) struct StoppedProcess {
+    pub(super) party: Party,
+    pub(super) address: String,
+    pub(super) outcome: StopOutcome,
+}
+
+/// How the stop of a process has ended.
+pub(super) enum StopOutcome {
+    /// A server's replicas are on its disk.
+    Sealed,
+    /// A coordinator on a disk, or a server without a backup.
+    Stopped,
+    /// It has stopped, and its files are in tmpfs.
+    InMemory,
+    Failed(String),
+    Unreachable(String),
+    TooOld(ProtocolVersion),
+}
+
+/// Why a process is not ready to stop.
+enum Unready {
+    /// It does not take this command for an operator's.
+    Denied(String),
+    Because(StopOutcome),
+}
+
+impl Unready {
+    fn unreachable(why: impl fmt::Display) -> Self {
+        Self::Because(StopOutcome::Unreachable(why.to_string()))
+    }
+}
+
+impl Target {
+    /// Connects, and asks what a stop would do. Fails if the process denies this operator.
+    pub(super) async fn reach(
+        party: Party,
+        address: String,
+        identity: Identity,
+        patience: Duration,
+    ) -> Result<Self, Failure> {
+        let checked = timeout(patience, check(party, &address, &identity, patience)).await;
+        let silent = || Unready::unreachable(format_args!("no answer within {patience:?}"));
+        let reached = match checked.unwrap_or_else(|_| Err(silent())) {
+            Ok(ready) => Ok(ready),
+            Err(Unready::Because(outcome)) => Err(outcome),
+            Err(Unready::Denied(why)) => {
+                let (role, id) = role_and_id(party);
+                return Err(FailureKind::Denied.saying(format_args!(
+                    "only an operator may stop {role} {id} ({why}); give an operator's --certificate"
+                )));
+            }
+        };
+        Ok(Self {
+            party,
+            address,
+            reached,
+        })
+    }
+
+    pub(super) fn is_server(&self) -> bool {
+        self.party.as_coordinator().is_none()
+    }
+
+    pub(super) fn is_too_old(&self) -> bool {
+        matches!(self.reached, Err(StopOutcome::TooOld(_)))
+    }
+
+    pub(super) fn storage(&self) -> Option<Storage> {
+        Some(self.reached.as_ref().ok()?.1.storage)
+    }
+
+    /// Stops the process. It gets `patience` beyond its battery.
+    pub(super) async fn stop(self, patience: Duration) -> StoppedProcess {
+        let is_server = self.is_server();
+        let outcome = match self.reached {
+            Err(outcome) => outcome,
+            Ok((caller, terms)) => {
+                let patience = patience.saturating_add(Duration::from_micros(terms.battery_us));
+                match call(&caller, StopRequest::Stop, patience).await {
+                    Ok(StopResponse::Stopped) => match terms.storage {
+                        Storage::Disk if is_server => StopOutcome::Sealed,
+                        Storage::Disk | Storage::Nothing => StopOutcome::Stopped,
+                        Storage::Memory => StopOutcome::InMemory,
+                    },
+                    Ok(other) => failed(other),
+                    Err(error) => StopOutcome::Unreachable(error.to_string()),
+                }
+            }
+        };
+        StoppedProcess {
+            party: self.party,
+            address: self.address,
+            outcome,
+        }
+    }
+}
+
+async fn check(
+    party: Party,
+    address: &str,
+    identity: &Identity,
+    patience: Duration,
+) -> Result<(Caller, StopTerms), Unready> {
+    let address: Address = address.parse().map_err(Unready::unreachable)?;
+    let link = link_to_server(&address, identity, party).await;
+    let link = link.map_err(|error| match is_about_credentials(&error) {
+        true => Unready::Denied(error.to_string()),
+        false => Unready::unreachable(error),
+    })?;
+    if link.version() < Kind::StopRequest.since() {
+        return Err(Unready::Because(StopOutcome::TooOld(link.version())));
+    }
+    let caller = Caller::new(link);
+    match call(&caller, StopRequest::Check, patience).await {
+        Ok(StopResponse::Ready(terms)) => Ok((caller, terms)),
+        Ok(other) => Err(Unready::Because(failed(other))),
+        Err(CallError::Closed(Closed::Refused(Refusal::Role(_)))) => {
+            Err(Unready::Denied("it refuses this role".to_owned()))
+        }
+        Err(error) => Err(Unready::unreachable(error)),
+    }
+}
+
+/// Whether this command's credentials are at fault. A failure of TLS may be that of one process's
+/// own certificate, which must not keep the others from stopping.
+fn is_about_credentials(error: &ConnectError) -> bool {
+    use Refusal::{Blocked, Key, Role, Stranger};
+    let has_none = matches!(
+        error,
+        ConnectError::Handshake {
+            error: HandshakeError::NoCredentials,
+            ..
+        }
+    );
+    has_none || matches!(error.refusal(), Some(Key | Role(_) | Blocked(_) | Stranger))
+}
+
+async fn call(
+    caller: &Caller,
+    request: StopRequest,
+    patience: Duration,
+) -> Result<StopResponse, CallError> {
+    let payload = postcards::encode(&request);
+    let answer = caller.call(Kind::StopRequest, &payload, patience).await?;
+    let unreadable = |error| StopResponse::Failed(format!("its answer is malformed: {error}"));
+    Ok(postcards::decode(&answer).unwrap_or_else(unreadable))
+}
+
+fn failed(response: StopResponse) -> StopOutcome {
+    StopOutcome::Failed(match response {
+        StopResponse::Failed(why) => why,
+        other => format!("it answered {other:?}"),
+    })
+}
+
+impl StopOutcome {
+    /// Whether the process is known to have stopped with all that it held.
+    pub(super) fn is_good(&self) -> bool {
+        matches!(self, Self::Sealed | Self::Stopped | Self::InMemory)
+    }
+
+    /// The name in JSON.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Sealed => "sealed",
+            Self::Stopped => "stopped",
+            Self::InMemory => "in_memory",
+            Self::Failed(_) => "failed",
+            Self::Unreachable(_) => "unreachable",
+            Self::TooOld(_) => "too_old",
+        }
+    }
+}
+
+impl fmt::Display for StopOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sealed | Self::Stopped => f.write_str(self.name()),
+            Self::InMemory => f.write_str("stopped; in tmpfs, so its files outlive no reboot"),
+            Self::Failed(why) => write!(f, "FAILED: {}", one_line(why)),
+            Self::Unreachable(why) => write!(f, "UNREACHABLE: {}", one_line(why)),
+            Self::TooOld(version) => write!(f, "TOO OLD: speaks version {version}, and still runs"),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Lets an operator stop this process (`Kind::StopRequest`). The process's main task does the work,
+//! and the sessions hold their answers until it reports the outcome.
+
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use ramkeep_wire::envelope::{self, Header, Kind};
+use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::postcards;
+use ramkeep_wire::stop::{StopRequest, StopResponse, StopTerms};
+use tokio::sync::SetOnce;
+
+use crate::protocol::proved::Proved;
+use crate::protocol::wake::Wake;
+
+/// Answers that one connection may wait for.
+const MAX_HELD: usize = 16;
+
+static TERMS: OnceLock<StopTerms> = OnceLock::new();
+/// Who asked first.
+static ASKED: SetOnce<String> = SetOnce::const_new();
+static OUTCOME: OnceLock<StopResponse> = OnceLock::new();
+/// The connections that wait for the outcome.
+static WAITING: Mutex<Vec<Wake>> = Mutex::new(Vec::new());
+
+/// The requests to stop this process.
+#[derive(Clone, Copy, Debug)]
+pub struct StopRequests(());
+
+impl StopRequests {
+    /// Takes requests from now on. Call it once. A process that never does refuses to stop.
+    #[must_use]
+    pub fn accept(terms: StopTerms) -> Self {
+        TERMS.get_or_init(|| terms);
+        Self(())
+    }
+
+    /// Waits for a request, and names its sender as the audit log does.
+    pub async fn asked(self) -> &'static str {
+        ASKED.wait().await
+    }
+
+    /// Whether an operator has asked.
+    #[must_use]
+    pub fn is_asked(self) -> bool {
+        ASKED.initialized()
+    }
+
+    /// Answers all requests, also later ones. The first outcome stays.
+    pub fn answer(self, outcome: StopResponse) {
+        OUTCOME.get_or_init(|| outcome);
+        WAITING.lock().drain(..).for_each(|wake| wake.wake());
+    }
+}
+
+/// One connection's requests to stop.
+pub(super) struct StopSession {
+    proved: Proved,
+    wake: Wake,
+    /// The headers of the answers that wait for the outcome.
+    held: Vec<Header>,
+}
+
+impl StopSession {
+    pub(super) fn new(proved: Proved, wake: Wake) -> Self {
+        let held = Vec::new();
+        Self { proved, wake, held }
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        request: &envelope::Envelope<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let header = request.header.reply(Kind::StopResponse);
+        let request = postcards::decode(request.payload)
+            .map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let response = match (request, TERMS.get()) {
+            (_, None) => StopResponse::Failed("it runs inside another program".to_owned()),
+            (StopRequest::Check, Some(terms)) => StopResponse::Ready(*terms),
+            (StopRequest::Stop, Some(_)) => return self.stop(header, out),
+        };
+        envelope::append(out, header, &postcards::encode(&response));
+        Ok(())
+    }
+
+    fn stop(&mut self, header: Header, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        match self.held.len() {
+            // Before the look at the outcome, so that no wake is lost.
+            0 if OUTCOME.get().is_none() => WAITING.lock().push(self.wake.clone()),
+            MAX_HELD => return Err(Refusal::Busy),
+            _ => {}
+        }
+        self.held.push(header);
+        // Fails if another request came first.
+        let _ = ASKED.set(match &self.proved {
+            Proved::Trusted => "the servers' own user".to_owned(),
+            Proved::Certified { name, .. } => format!("operator {name}"),
+        });
+        self.poll(out);
+        Ok(())
+    }
+
+    /// Releases the answers if there is an outcome. Returns whether it wrote any.
+    pub(super) fn poll(&mut self, out: &mut Vec<u8>) -> bool {
+        let Some(outcome) = OUTCOME.get().filter(|_| self.holds()) else {
+            return false;
+        };
+        for header in self.held.drain(..) {
+            envelope::append(out, header, &postcards::encode(outcome));
+        }
+        true
+    }
+
+    pub(super) fn holds(&self) -> bool {
+        !self.held.is_empty()
+    }
+}
