@@ -88,6 +88,9 @@ struct NewestEntry {
     version: Version,
     /// Where the object is; `None` for a tombstone.
     at: Option<LogPosition>,
+    /// Bytes of the value.
+    value_len: u32,
+    has_deadline: bool,
 }
 
 /// The first pass: sees every segment of one master once, in any order.
@@ -168,7 +171,17 @@ impl Survey {
         if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
             return;
         }
-        let found = NewestEntry { version, at };
+        let (value_len, has_deadline) = match entry {
+            // A value has at most 1 MiB.
+            Entry::Object(one) => (one.value.len() as u32, one.expiry.is_some()),
+            _ => (0, false),
+        };
+        let found = NewestEntry {
+            version,
+            at,
+            value_len,
+            has_deadline,
+        };
         let known = self.keys.entry((hash, table, key.into())).or_insert(found);
         if version > known.version || (version == known.version && at.is_none()) {
             *known = found;
@@ -189,13 +202,22 @@ impl Survey {
             return Err(ReadError::Missing(missing.segment));
         }
         let mut offsets: BTreeMap<SegmentName, Vec<u32>> = BTreeMap::new();
-        for at in self.keys.into_values().filter_map(|newest| newest.at) {
+        let (mut bytes, mut log_bytes) = (0, 0);
+        for ((.., key), newest) in self.keys {
+            let Some(at) = newest.at else { continue };
+            let value_len = newest.value_len as usize;
+            let deadline = usize::from(newest.has_deadline) * entry::OPTIONAL_LEN;
+            let entry_len = entry::object_len(key.len(), value_len) + deadline;
+            bytes += (key.len() + value_len) as u64;
+            log_bytes += entry_len.max(entry::tombstone_len(key.len())) as u64;
             let name = self.seen[&at.segment()];
             offsets.entry(name).or_default().push(at.offset());
         }
         offsets.values_mut().for_each(|some| some.sort_unstable());
         Ok(LiveObjects {
             offsets,
+            bytes,
+            log_bytes,
             safe_version: self.safe_version,
         })
     }
@@ -205,6 +227,8 @@ impl Survey {
 #[derive(Clone, Debug)]
 pub struct LiveObjects {
     offsets: BTreeMap<SegmentName, Vec<u32>>,
+    bytes: u64,
+    log_bytes: u64,
     safe_version: Version,
 }
 
@@ -218,6 +242,18 @@ impl LiveObjects {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.offsets.values().map(|some| some.len() as u64).sum()
+    }
+
+    /// Bytes of their keys and values.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Bytes that a master's account charges for them.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.log_bytes
     }
 
     /// A version above all that the master had used, also for removed objects and other tables.
