@@ -10,7 +10,7 @@ use std::time::Instant;
 use ramkeep_cli_support::Failure;
 use serde_json::Value;
 
-use super::binary::{Binary, CommandEnd};
+use crate::harness::binary::{Binary, CommandEnd};
 use crate::harness::counts::{Counts, Finding};
 use crate::harness::workload::ClusterAccess;
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 
-use super::binary::{Binary, CommandEnd};
+use crate::harness::binary::{Binary, CommandEnd};
 use crate::harness::counts::{Counts, Finding};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 

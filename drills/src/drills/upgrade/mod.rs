@@ -7,7 +7,6 @@
 //!    every drill.
 //! 3. No failed operation is excused.
 
-mod binary;
 mod commands;
 mod loader;
 mod old_clients;
@@ -20,13 +19,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ramkeep_cli_support::Failure;
 
+use crate::harness::binary::Binary;
 use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;
 use crate::harness::healing::newest_list;
 use crate::harness::metadata::Metadata;
 use crate::harness::report::{Report, facts};
 use crate::harness::testbed::{Round, Testbed};
-use binary::Binary;
 use old_clients::OldClients;
 use rolling::{MemberIndex, ReplacementOrder};
 use versions::VersionChecks;

@@ -11,10 +11,10 @@ use ramkeep_cli_support::Failure;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
 
-use super::binary::Binary;
 use super::commands::OldCommands;
 use super::loader::OldLoader;
 use crate::harness::background::until;
+use crate::harness::binary::Binary;
 use crate::harness::counts::{Counts, Tally};
 use crate::harness::workload::ClusterAccess;
 

@@ -8,7 +8,7 @@ use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
 
-use super::binary::Binary;
+use crate::harness::binary::Binary;
 use crate::harness::healing::{lacking, newest_list};
 
 /// Pause between two looks at the status.

@@ -15,7 +15,7 @@ use ramkeep_cluster::Planned;
 use ramkeep_cluster::watch::PATIENCE;
 use serde_json::Value;
 
-use super::binary::{Binary, CommandEnd};
+use crate::harness::binary::{Binary, CommandEnd};
 use crate::harness::counts::{count_finding, ms};
 use crate::harness::report::{Report, facts};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};

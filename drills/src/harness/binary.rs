@@ -1,4 +1,4 @@
-//! The two `ramkeep` binaries of the drill, and their commands against its cluster.
+//! The `ramkeep` binaries of a drill, and their commands against its cluster.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -19,11 +19,11 @@ const INTRODUCTION: Duration = Duration::from_secs(20);
 
 /// A `ramkeep` binary. Without a path it is the drill's own.
 #[derive(Clone, Debug)]
-pub(super) struct Binary(Option<PathBuf>);
+pub(crate) struct Binary(Option<PathBuf>);
 
 /// How a command with `--json` ended.
 #[derive(Debug)]
-pub(super) enum CommandEnd {
+pub(crate) enum CommandEnd {
     /// It succeeded, and printed these lines.
     Printed(Vec<Value>),
     /// It failed. `kind` is a name of `docs/errors.md`.
@@ -32,10 +32,10 @@ pub(super) enum CommandEnd {
 
 impl Binary {
     /// The binary that runs the drill.
-    pub(super) const OWN: Self = Self(None);
+    pub(crate) const OWN: Self = Self(None);
 
     /// The binary of `--from`, unless a cluster of it cannot be upgraded while it runs.
-    pub(super) async fn old(from: &Path) -> Result<Self, Failure> {
+    pub(crate) async fn old(from: &Path) -> Result<Self, Failure> {
         let wrong =
             |why: &dyn Display| Failure::usage(format_args!("--from {}: {why}", from.display()));
         let path = std::fs::canonicalize(from).map_err(|error| wrong(&error))?;
@@ -63,12 +63,12 @@ impl Binary {
     }
 
     /// The file, unless it is the drill's own.
-    pub(super) fn path(&self) -> Option<&Path> {
+    pub(crate) fn path(&self) -> Option<&Path> {
         self.0.as_deref()
     }
 
     /// A command against the cluster that prints JSON, and outwaits a recovery.
-    pub(super) fn command(
+    pub(crate) fn command(
         &self,
         access: &ClusterAccess,
         arguments: &[&str],
@@ -83,7 +83,7 @@ impl Binary {
     }
 
     /// Runs a command against the cluster to its end.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         access: &ClusterAccess,
         arguments: &[&str],
@@ -94,7 +94,7 @@ impl Binary {
     }
 
     /// Runs a command that the drill cannot do without, and returns what it printed.
-    pub(super) async fn json(
+    pub(crate) async fn json(
         &self,
         access: &ClusterAccess,
         arguments: &[&str],
@@ -120,7 +120,7 @@ impl Display for Binary {
 
 impl CommandEnd {
     /// Reads the output of a command. A line that is not JSON becomes a string.
-    pub(super) fn of(output: &Output) -> Self {
+    pub(crate) fn of(output: &Output) -> Self {
         let lines = |bytes: &[u8]| -> Vec<Value> {
             let json = |line: &str| serde_json::from_str(line).unwrap_or_else(|_| line.into());
             String::from_utf8_lossy(bytes).lines().map(json).collect()
