@@ -23,8 +23,8 @@ use clap::Subcommand;
 use ramkeep_cli_support::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
-    all, churn, clients, cold, coordinator, corrupt, crash, cut, expiry, load, outage, pause,
-    rejoin, upgrade,
+    all, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, outage, pause,
+    power, rejoin, upgrade,
 };
 use crate::harness::report::Report;
 use crate::harness::testbed::Round;
@@ -39,6 +39,10 @@ pub enum DrillArgs {
     Corrupt(corrupt::CorruptArgs),
     /// Kill all processes at once, and check the restart from frames and journals
     Cold(cold::ColdArgs),
+    /// Cut the power of machines, in order or without warning, and check what a reboot keeps
+    Power(power::PowerArgs),
+    /// Make a server's disk full, slow, failing or frozen, and check that work goes on
+    Disk(disk::DiskDrillArgs),
     /// Kill the leading coordinator, again and again, while tables are made and dropped
     Coordinator(coordinator::CoordinatorDrillArgs),
     /// Stop a server beyond its lease, and wake it when it is fenced
@@ -116,6 +120,8 @@ impl DrillArgs {
             Self::Crash(args) => args.run(round).await,
             Self::Corrupt(args) => args.run(round).await,
             Self::Cold(args) => args.run(round).await,
+            Self::Power(args) => args.run(round).await,
+            Self::Disk(args) => args.run(round).await,
             Self::Coordinator(args) => args.run(round).await,
             Self::Pause(args) => args.run(round).await,
             Self::Outage(args) => args.run(round).await,

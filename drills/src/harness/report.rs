@@ -77,6 +77,12 @@ impl Report {
         self.get(name).and_then(Value::as_f64).unwrap_or(0.0)
     }
 
+    /// All checks, with their counts.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let count = |name: &&'static str| Some((*name, self.get(name)?.as_u64()?));
+        self.checks.iter().filter_map(count)
+    }
+
     /// The checks that failed, with their counts.
     fn failed_checks(&self) -> Vec<String> {
         let found = self.checks.iter().filter_map(|name| {
@@ -168,6 +174,58 @@ impl Report {
     }
 }
 
+/// The rounds of a drill that has several kinds. A round that fails does not stop the others.
+#[derive(Debug, Default)]
+pub(crate) struct Series {
+    each: Vec<Value>,
+    /// The sum of each check over all rounds.
+    sums: Vec<(&'static str, u64)>,
+}
+
+impl Series {
+    /// Adds a round that `names` describe. Returns its text.
+    pub(crate) fn add(&mut self, names: Facts, outcome: &Result<Report, Failure>) -> String {
+        let (mut json, text) = match outcome {
+            Ok(report) => (report.json(), report.text()),
+            Err(why) => {
+                let facts = facts! { passed: false, error: why.to_string() };
+                (named(facts).collect(), format!("FAILED: {why}"))
+            }
+        };
+        for (name, count) in outcome.iter().flat_map(Report::counts) {
+            match self.sums.iter_mut().find(|(known, _)| *known == name) {
+                Some((_, sum)) => *sum += count,
+                None => self.sums.push((name, count)),
+            }
+        }
+        json.extend(named(names));
+        self.each.push(Value::Object(json));
+        text
+    }
+
+    /// The facts of each round so far.
+    pub(crate) fn each(&self) -> &[Value] {
+        &self.each
+    }
+
+    /// The report of all rounds.
+    pub(crate) fn end(self, drill: &'static str) -> Report {
+        let rounds = self.each.len();
+        let passed = self.each.iter().filter(|one| one["passed"] == true).count();
+        let sums = self.sums.into_iter();
+        let mut report = Report::new(drill);
+        report.add(facts! { rounds: rounds, rounds_passed: passed, each: self.each });
+        report.check(facts! { rounds_failed: rounds - passed });
+        report.check(sums.map(|(name, sum)| (name, sum.into())).collect());
+        report
+    }
+}
+
+fn named(facts: Facts) -> impl Iterator<Item = (String, Value)> {
+    let facts = facts.into_iter();
+    facts.map(|(name, value)| (name.to_owned(), value))
+}
+
 /// Facts on one line, for people.
 pub(crate) fn line(facts: &Facts) -> String {
     let phrase = facts.iter().filter_map(|(name, value)| phrase(name, value));
@@ -249,6 +307,17 @@ mod tests {
         assert_eq!(json["each"][1]["passed"], false);
         assert_eq!(json["each"][2]["seed"], 7);
         assert_eq!(table.lines().count(), 4);
+    }
+
+    #[test]
+    fn a_round_that_ends_early_fails_its_series() {
+        let mut series = Series::default();
+        series.add(facts! { seed: 1 }, &Ok(round(1.0, 0)));
+        series.add(facts! { seed: 2 }, &Err(Failure::new("no leader")));
+        series.add(facts! { seed: 3 }, &Ok(round(1.0, 4)));
+        let report = series.end("power");
+        assert_eq!(report.failed_checks(), ["rounds_failed 2", "lost_writes 4"]);
+        assert_eq!(report.json()["each"][1]["error"], "no leader");
     }
 
     #[test]

@@ -1,0 +1,155 @@
+//! `drill disk`: one server's disk goes bad under load. The cluster must lose that disk and nothing
+//! else, and `status` must say so.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use clap::{Args, ValueEnum};
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::{Failure, units};
+use ramkeep_cluster::command;
+
+use crate::harness::background::until;
+use crate::harness::counts::ms;
+use crate::harness::flags::Rounds;
+use crate::harness::ledger::{Excuse, LedgerLoad};
+use crate::harness::report::{Report, Series, facts};
+use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
+use crate::harness::testbed::Round;
+
+/// Bytes that a slow disk writes in a second.
+const SLOW_RATE: u64 = 64 << 10;
+/// This many acknowledged changes show that the workload goes on.
+const PROGRESS: u64 = 500;
+/// Pause between two looks at the workload or the status.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Longest time until `status` names the disk.
+const NOTICE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// What happens to the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum BadDisk {
+    /// Another file takes all free space
+    Full,
+    /// It writes 64KiB a second
+    Slow,
+    /// The device fails every write
+    Failing,
+    /// The file system is frozen, so every write waits
+    Frozen,
+}
+
+/// Flags of `drill disk`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("rounds", |arg| arg.help("How many rounds of each kind, each in a fresh cluster")))]
+#[command(after_help = "\
+Needs root, util-linux and mkfs.ext4. Each process gets a loop device of its own, and nothing of that is \
+left behind. JSON: each (the rounds, with kind, seed, slowest_write_ms, and status: its warning about the \
+disk), disks_unnoticed (status had no such warning), servers_crashed.")]
+pub struct DiskDrillArgs {
+    /// What happens to the disk
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "KINDS",
+        default_value = "full,slow,failing,frozen"
+    )]
+    kind: Vec<BadDisk>,
+    /// How long the workload goes on after `status` has named the disk
+    #[arg(long = "for", default_value = "5s", value_name = "TIME", value_parser = units::duration)]
+    time: Duration,
+    #[command(flatten)]
+    rounds: Rounds,
+    #[command(flatten)]
+    site: SiteFlags,
+}
+
+impl DiskDrillArgs {
+    /// Runs all rounds.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        Site::check_possible()?;
+        let first = self.rounds.seed.map_or(round.seed, u64::from);
+        let mut series = Series::default();
+        for &kind in &self.kind {
+            for seed in first..first + u64::from(self.rounds.rounds) {
+                let (name, timeline) = (format!("{kind:?}").to_lowercase(), round.timeline);
+                timeline.print(format_args!("--kind {name} --seed {seed}"));
+                let outcome = Box::pin(self.run_one(kind, Round { seed, ..round })).await;
+                timeline.print(series.add(facts! { kind: name, seed: seed }, &outcome));
+            }
+        }
+        Ok(series.end("disk"))
+    }
+
+    async fn run_one(&self, kind: BadDisk, round: Round<'_>) -> Result<Report, Failure> {
+        let mut random = SplitMix(round.seed);
+        let mut site = Site::start(&self.site, &SiteSetup::default(), round.global).await?;
+        let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
+        goes_on(&load).await?;
+        let mut crashes = watchers::new_crashes(&site.access).await;
+        let victim = site.first_server() + random.below(site.cluster.servers.len() as u64) as usize;
+        let (id, pid) = (
+            site.process(victim).announcement.id,
+            site.process(victim).pid(),
+        );
+        let machine = &mut site.machines[victim];
+        match kind {
+            BadDisk::Full => machine.fill_disk()?,
+            BadDisk::Slow => machine.throttle(SLOW_RATE, pid)?,
+            BadDisk::Failing => machine.cut_off_disk()?,
+            BadDisk::Frozen => machine.freeze_disk()?,
+        }
+        let (start, before) = (Instant::now(), load.acknowledged());
+        round
+            .timeline
+            .print(format_args!("the disk of server {id} is bad"));
+        let warning = until_warned(&site, id).await?;
+        let noticed = start.elapsed();
+        tokio::time::sleep(self.time).await;
+        goes_on(&load).await?;
+
+        let mut report = Report::new("disk");
+        let meanwhile = load.acknowledged() - before;
+        let ledger = load.finish(SystemTime::now()).await?;
+        report.add(facts! { victims: [id], status: warning });
+        report.add(facts! {
+            noticed_ms: warning.as_ref().map(|_| ms(noticed)),
+            writes_meanwhile: meanwhile,
+            slowest_write_ms: ms(ledger.slowest()),
+        });
+        // Every master must still take a write of each of its keys.
+        let excuse = Excuse::none();
+        ledger.check(&site.access, &excuse, &mut report).await?;
+        report.check(facts! {
+            disks_unnoticed: u64::from(warning.is_none()),
+            servers_crashed: crashes.finish().await?.len(),
+        });
+        Ok(report)
+    }
+}
+
+async fn goes_on(load: &LedgerLoad) -> Result<(), Failure> {
+    let wanted = load.acknowledged() + PROGRESS;
+    let is_done = || load.acknowledged() >= wanted;
+    until("progress of the workload", LOOK_EVERY, is_done).await
+}
+
+/// The line in which `status` warns of a server's disk, as soon as there is one.
+async fn until_warned(site: &Site, server: u64) -> Result<Option<String>, Failure> {
+    let (start, name) = (Instant::now(), format!("server {server}"));
+    while start.elapsed() < NOTICE_PATIENCE {
+        let mut status = command(None)?;
+        status.args(["status", "--coordinators", &site.access.addresses.join(",")]);
+        let printed = status.output().await?.stdout;
+        let printed = String::from_utf8_lossy(&printed);
+        let is_about = |line: &&str| {
+            let is_of_disk = line.contains("disk") || line.contains("--data");
+            line.starts_with("warning:") && line.contains(&name) && is_of_disk
+        };
+        if let Some(line) = printed.lines().find(is_about) {
+            return Ok(Some(line.to_owned()));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(None)
+}

@@ -1,0 +1,273 @@
+//! `drill power`: machines lose their power under load, reboot, and keep only what was synced.
+//!
+//! # Invariants
+//! 1. The seed determines a round's story. Consecutive seeds take the variants of a kind in turn.
+//! 2. The power goes only after every master has cleaned.
+
+mod outage;
+mod restart;
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use humantime::format_duration;
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::{Failure, Size, units};
+use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::disk::{DiskLimit, DiskReport};
+
+use crate::harness::counts::ms;
+use crate::harness::flags::Rounds;
+use crate::harness::ledger::{Excuse, LedgerLoad};
+use crate::harness::report::{Report, Series, facts, table};
+use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
+use crate::harness::testbed::Round;
+use outage::Warning;
+
+/// The default of a server's `--sync-every`.
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// One round in this many kills a server first, and one sudden failure in this many spares machines.
+const ONE_IN: u64 = 3;
+/// Longest time from the decision that a server has crashed to the outage.
+const INTO_RECOVERY: Duration = Duration::from_millis(100);
+/// Pause between two looks at the cleaners.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Longest time until every master has cleaned.
+const CLEANING_PATIENCE: Duration = Duration::from_secs(300);
+/// The longest `--stagger`. A server must be in service 20 s after its start.
+const MAX_STAGGER: Duration = Duration::from_secs(15);
+/// The columns of the table.
+const SHOWN: [&str; 7] = [
+    "kind",
+    "seed",
+    "story",
+    "acknowledged_writes",
+    "lost_in_window",
+    "oldest_lost_ms",
+    "passed",
+];
+
+/// How the power goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum PowerKind {
+    /// After SIGTERM, SIGPWR or `ramkeep shutdown`, in turn
+    Orderly,
+    /// When the time of --battery is over after SIGPWR, with slow disks
+    Battery,
+    /// Without warning. In turn a command accepts the loss, a setting does, or --sync-every is 0
+    Sudden,
+}
+
+/// Flags of `drill power`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("rounds", |arg| arg.help("How many rounds of each kind, each in a fresh cluster")))]
+#[command(after_help = "\
+Needs root, util-linux and mkfs.ext4. Each process gets a boot id and a loop device of its own, and \
+nothing of that is left behind. The kernel logs write errors of these devices. JSON: each (the rounds, \
+with kind, seed and story), oldest_lost_ms (the largest age of a write that a sudden failure has lost), \
+lost_writes (those that were promised), holes (lost although a later write of their master survived).")]
+pub struct PowerArgs {
+    /// How the power goes
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "KINDS",
+        default_value = "orderly,battery,sudden"
+    )]
+    kind: Vec<PowerKind>,
+    /// How long the battery lasts
+    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = units::duration)]
+    battery: Duration,
+    /// What each server's disk writes in a second, in the rounds on battery
+    #[arg(long, default_value = "8MiB", value_name = "SIZE")]
+    disk_rate: Size,
+    /// The processes start at random moments within this time after the reboot; at most 15s
+    #[arg(long, default_value = "4s", value_name = "TIME", value_parser = units::duration)]
+    stagger: Duration,
+    #[command(flatten)]
+    rounds: Rounds,
+    #[command(flatten)]
+    site: SiteFlags,
+}
+
+/// Who accepts the loss of the last writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Acceptor {
+    /// Nothing may be lost or asked.
+    Nobody,
+    Command,
+    Setting,
+}
+
+/// What happens in one round.
+#[derive(Debug)]
+struct PowerStory {
+    name: &'static str,
+    warning: Warning,
+    acceptor: Acceptor,
+    setup: SiteSetup,
+}
+
+impl PowerArgs {
+    /// Runs all rounds.
+    pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        if self.stagger > MAX_STAGGER {
+            let most = format_duration(MAX_STAGGER);
+            return Err(Failure::usage(format_args!("--stagger: at most {most}")));
+        }
+        if self.disk_rate.0 == 0 {
+            return Err(Failure::usage("--disk-rate: must be more than 0"));
+        }
+        Site::check_possible()?;
+        let first = self.rounds.seed.map_or(round.seed, u64::from);
+        let mut series = Series::default();
+        for &kind in &self.kind {
+            for seed in first..first + u64::from(self.rounds.rounds) {
+                let story = self.story(kind, seed);
+                let (kind, name) = (format!("{kind:?}").to_lowercase(), story.name);
+                let timeline = round.timeline;
+                timeline.print(format_args!("--kind {kind} --seed {seed}: {name}"));
+                let outcome = Box::pin(self.run_one(&story, Round { seed, ..round })).await;
+                let names = facts! { kind: kind, seed: seed, story: name };
+                timeline.print(series.add(names, &outcome));
+            }
+        }
+        let text = table(series.each(), SHOWN);
+        round
+            .timeline
+            .print(format_args!("all rounds:\n{}", text.trim_end()));
+        let ages = series.each().iter();
+        let ages = ages.filter_map(|one| one["oldest_lost_ms"].as_f64());
+        let oldest = ages.fold(0.0, f64::max);
+        let mut report = series.end("power");
+        report.add(facts! { seed: first, oldest_lost_ms: oldest });
+        Ok(report)
+    }
+
+    fn story(&self, kind: PowerKind, seed: u64) -> PowerStory {
+        use Acceptor::{Command, Nobody, Setting};
+        let mut setup = SiteSetup::default();
+        let (name, warning, acceptor) = match (kind, seed % 3) {
+            (PowerKind::Orderly, 0) => ("SIGTERM", Warning::Term, Nobody),
+            (PowerKind::Orderly, 1) => ("SIGPWR", Warning::Power, Nobody),
+            (PowerKind::Orderly, _) => ("shutdown", Warning::Shutdown, Nobody),
+            (PowerKind::Battery, _) => {
+                let battery = format!("--battery={}", format_duration(self.battery));
+                setup.server_flags = vec![battery, "--sync-every=1h".to_owned()];
+                setup.disk_rate = Some(self.disk_rate.0);
+                ("SIGPWR", Warning::Battery(self.battery), Nobody)
+            }
+            (PowerKind::Sudden, 0) => ("accepted by command", Warning::None, Command),
+            (PowerKind::Sudden, 1) => {
+                setup.coordinator_flags = vec!["--accept-power-loss".to_owned()];
+                ("accepted by setting", Warning::None, Setting)
+            }
+            (PowerKind::Sudden, _) => {
+                setup.server_flags = vec!["--sync-every=0".to_owned()];
+                ("every write synced", Warning::None, Nobody)
+            }
+        };
+        PowerStory {
+            name,
+            warning,
+            acceptor,
+            setup,
+        }
+    }
+
+    async fn run_one(&self, story: &PowerStory, round: Round<'_>) -> Result<Report, Failure> {
+        let (timeline, mut random) = (round.timeline, SplitMix(round.seed));
+        let mut report = Report::new("power");
+        let mut site = Site::start(&self.site, &story.setup, round.global).await?;
+        let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
+        let disks = story.setup.disk_rate.map(|_| watchers::disks(&site.access));
+        timeline.print("cluster ready, workload runs");
+        until_cleaned(&site, &mut report).await?;
+        tokio::time::sleep(within(SYNC_EVERY, &mut random)).await;
+        if let Some(mut disks) = disks {
+            report_budgets(&disks.finish().await?, &mut report);
+        }
+        if random.below(ONE_IN) == 0 {
+            let victim = random.below(site.cluster.servers.len() as u64) as usize;
+            let id = site.cluster.kill_server(victim).await?;
+            site.cluster.until_crashed(id).await?;
+            tokio::time::sleep(within(INTO_RECOVERY, &mut random)).await;
+            timeline.print(format_args!("server {id} has crashed"));
+            report.add(facts! { victims: [id] });
+        }
+
+        let outage = story.warning.run(&mut site, &mut random, &mut report);
+        let outage = outage.await?;
+        let ledger = load.finish(outage.began).await?;
+        for &at in &outage.machines {
+            site.machines[at].reboot()?;
+        }
+        let (count, all) = (outage.machines.len(), site.machines.len());
+        timeline.print(format_args!("{count} of {all} machines have rebooted"));
+        site.start_again(|| within(self.stagger, &mut random))
+            .await?;
+        timeline.print("all processes run");
+        let back = restart::until_served(&site).await?;
+        back.report(story.acceptor, outage.cut, &mut report);
+        let excuse = Excuse {
+            cut: outage.cut,
+            window: (story.acceptor != Acceptor::Nobody && back.accepted > 0).then_some(SYNC_EVERY),
+            kept_until: back.kept_until,
+        };
+        report.add(facts! { machines_rebooted: count, slowest_write_ms: ms(ledger.slowest()) });
+        ledger.check(&site.access, &excuse, &mut report).await?;
+        Ok(report)
+    }
+}
+
+/// A random time up to `most`.
+fn within(most: Duration, random: &mut SplitMix) -> Duration {
+    Duration::from_micros(random.below(most.as_micros() as u64 + 1))
+}
+
+/// Waits until every master has freed a segment.
+async fn until_cleaned(site: &Site, report: &mut Report) -> Result<(), Failure> {
+    let cleaning = |status: &ClusterStatus| -> Vec<_> {
+        let servers = status.servers.iter();
+        let masters = servers.filter_map(|server| server.heartbeat.as_ref()?.master);
+        let owners = masters.filter(|master| master.objects > 0);
+        owners.map(|master| master.cleaning).collect()
+    };
+    let wait = async {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let all = cleaning(&site.cluster.leader().await?.status);
+            if !all.is_empty() && all.iter().all(|one| one.emptied > 0) {
+                return Ok::<_, Failure>(all);
+            }
+        }
+    };
+    let all = tokio::time::timeout(CLEANING_PATIENCE, wait).await;
+    let all = all.map_err(|_| {
+        Failure::new(format_args!(
+            "waited {CLEANING_PATIENCE:?} for every master to clean; lower --memory"
+        ))
+    })??;
+    report.add(facts! {
+        bytes_written: all.iter().map(|one| one.written).sum::<u64>(),
+        bytes_relocated: all.iter().map(|one| one.relocated).sum::<u64>(),
+    });
+    Ok(())
+}
+
+/// Compares the backups' unwritten bytes with their budgets.
+fn report_budgets(samples: &[DiskReport], report: &mut Report) {
+    let fullest = samples.iter().max_by_key(|disk| disk.unwritten);
+    let count = |wanted: fn(&DiskReport) -> bool| samples.iter().filter(|one| wanted(one)).count();
+    report.add(facts! {
+        disk_samples: samples.len(),
+        samples_limited: count(|disk| disk.limited_by == Some(DiskLimit::Battery)),
+        most_unwritten_bytes: fullest.map(|disk| disk.unwritten),
+        budget_bytes: fullest.map(|disk| disk.budget),
+    });
+    report.check(facts! {
+        samples_over_budget: count(|disk| disk.unwritten > disk.budget),
+        disks_unreported: u64::from(samples.is_empty()),
+    });
+}

@@ -1,0 +1,109 @@
+//! The warning that the processes get, and the moment at which the power goes.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::Failure;
+use ramkeep_cluster::watch::{ASK_EVERY, PATIENCE};
+use rustix::process::Signal;
+
+use super::{ONE_IN, within};
+use crate::harness::binary::Binary;
+use crate::harness::counts::ms;
+use crate::harness::report::{Report, facts};
+use crate::harness::site::{Site, watchers};
+
+/// Longest pause between two machines that learn of the outage.
+const NOTICE_APART: Duration = Duration::from_millis(500);
+
+/// What happens before the power goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Warning {
+    /// SIGTERM to all processes at once.
+    Term,
+    /// SIGPWR to one machine after the other. The coordinators are last, so they see servers stop.
+    Power,
+    /// `ramkeep shutdown`.
+    Shutdown,
+    /// SIGPWR to all processes at once. The power goes after this time, whatever still runs.
+    Battery(Duration),
+    /// Nothing. Some machines may keep their power.
+    None,
+}
+
+/// An outage that has happened.
+pub(super) struct PowerCut {
+    /// The time of the warning, or else of the cut.
+    pub(super) began: SystemTime,
+    pub(super) cut: SystemTime,
+    /// The machines without power.
+    pub(super) machines: Vec<usize>,
+}
+
+impl Warning {
+    /// Warns, and cuts the power. No machine syncs anything on behalf of its process.
+    pub(super) async fn run(
+        self,
+        site: &mut Site,
+        random: &mut SplitMix,
+        report: &mut Report,
+    ) -> Result<PowerCut, Failure> {
+        let mut machines: Vec<usize> = (0..site.machines.len()).collect();
+        if self == Self::None {
+            if random.below(ONE_IN) == 0 {
+                // Two servers in three, so that often all copies of a head are among them.
+                let last = machines.len() - 1;
+                machines.retain(|at| random.below(3) > 0 || *at == last);
+            }
+            let cut = site.cut_power(&machines).await?;
+            return Ok(PowerCut {
+                began: cut,
+                cut,
+                machines,
+            });
+        }
+        let mut crashes = watchers::new_crashes(&site.access).await;
+        let (began, start) = (SystemTime::now(), Instant::now());
+        self.give(site, random).await?;
+        let lasts = match self {
+            Self::Battery(lasts) => lasts,
+            _ => PATIENCE,
+        };
+        while !site.running().is_empty() && start.elapsed() < lasts {
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+        let (took, running) = (start.elapsed(), site.running().len());
+        let cut = site.cut_power(&machines).await?;
+        report.add(facts! { stop_ms: ms(took) });
+        report.check(facts! {
+            processes_cut_off: running,
+            recoveries_at_stop: crashes.finish().await?.len(),
+        });
+        Ok(PowerCut {
+            began,
+            cut,
+            machines,
+        })
+    }
+
+    async fn give(self, site: &mut Site, random: &mut SplitMix) -> Result<(), Failure> {
+        let signal = match self {
+            Self::None => return Ok(()),
+            Self::Shutdown => {
+                return Binary::OWN
+                    .json(&site.access, &["shutdown"])
+                    .await
+                    .map(drop);
+            }
+            Self::Term => Signal::TERM,
+            Self::Power | Self::Battery(_) => Signal::POWER,
+        };
+        for at in site.running().into_iter().rev() {
+            site.process(at).signal(signal)?;
+            if self == Self::Power && at >= site.first_server() {
+                tokio::time::sleep(within(NOTICE_APART, random)).await;
+            }
+        }
+        Ok(())
+    }
+}

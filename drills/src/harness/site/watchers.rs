@@ -1,0 +1,87 @@
+//! Watches a cluster in the background: which servers it declares crashed, and how their disks are.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ramkeep_cli_support::Failure;
+use ramkeep_cli_support::connect::link_to_server;
+use ramkeep_cluster::watch::{ASK_EVERY, PATIENCE};
+use ramkeep_rpc::Caller;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_wire::disk::DiskReport;
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::report::ProcessReport;
+use ramkeep_wire::{Party, postcards};
+use tokio::sync::oneshot;
+
+use crate::harness::background::Background;
+use crate::harness::workload::ClusterAccess;
+
+/// Pause between two samples of the disks.
+const SAMPLE_EVERY: Duration = Duration::from_millis(20);
+
+/// Collects the servers that a leader declares crashed after this function has returned.
+pub(crate) async fn new_crashes(access: &ClusterAccess) -> Background<BTreeSet<u64>> {
+    let access = access.clone();
+    let (begun, has_begun) = oneshot::channel();
+    let watcher = Background::start(move |stop| async move {
+        let client = access.connect().await?;
+        let before = crashed(&client.status().await?);
+        let _ = begun.send(());
+        let mut found = BTreeSet::new();
+        let watch = async {
+            loop {
+                // There may be no leader.
+                if let Ok(status) = client.status().await {
+                    found.extend(crashed(&status).difference(&before));
+                }
+                tokio::time::sleep(ASK_EVERY).await;
+            }
+        };
+        tokio::select! { () = stop.wait() => {}, () = watch => {} }
+        Ok(found)
+    });
+    // A watcher that could not begin says why when it is finished.
+    let _ = has_begun.await;
+    watcher
+}
+
+fn crashed(status: &ClusterStatus) -> BTreeSet<u64> {
+    let entries = status.servers.iter().map(|report| &report.entry);
+    let crashed = entries.filter(|entry| entry.state == ServerState::Crashed);
+    crashed.map(|entry| entry.server.0).collect()
+}
+
+/// Samples what the servers report of their disks.
+pub(crate) fn disks(access: &ClusterAccess) -> Background<Vec<DiskReport>> {
+    let access = access.clone();
+    Background::start(move |stop| async move {
+        let callers = callers(&access).await?;
+        let mut samples = Vec::new();
+        while !stop.is_set() {
+            for caller in &callers {
+                // A server that was killed does not answer.
+                let answer = caller.call(Kind::ReportRequest, &[], PATIENCE).await.ok();
+                let report = answer.and_then(|bytes| postcards::decode(&bytes).ok());
+                samples.extend(report.and_then(|report: ProcessReport| report.disk));
+            }
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+        Ok(samples)
+    })
+}
+
+async fn callers(access: &ClusterAccess) -> Result<Vec<Caller>, Failure> {
+    let status = access.connect().await?.status().await?;
+    let identity = access.credentials.identity()?;
+    identity.join(status.cluster);
+    let mut callers = Vec::new();
+    for entry in status.servers.iter().map(|report| &report.entry) {
+        if let (ServerState::Up, Some(address)) = (entry.state, entry.addresses.first()) {
+            let address = address.parse().map_err(Failure::new)?;
+            let link = link_to_server(&address, &identity, Party::server(entry.server)).await;
+            callers.push(Caller::new(link.map_err(Failure::new)?));
+        }
+    }
+    Ok(callers)
+}
