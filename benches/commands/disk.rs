@@ -1,4 +1,4 @@
-//! The disk below both systems: where their data lies, and what a sync of it costs.
+//! What a sync costs on the disk below both systems.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -7,9 +7,8 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 use ramkeep_benches::{BenchResult, median};
-use rustix::fs::{FallocateFlags, fallocate, fdatasync, statfs};
+use rustix::fs::{FallocateFlags, fallocate, fdatasync};
 use serde::Serialize;
-use tempfile::TempDir;
 
 /// Bytes of one append.
 const BLOCK: usize = 4096;
@@ -17,8 +16,6 @@ const BLOCK: usize = 4096;
 const APPENDS: usize = 300;
 /// Syncs above this count as this. Nanoseconds.
 const HIGHEST: u64 = 60_000_000_000;
-/// Type numbers of file systems in memory: tmpfs and ramfs.
-const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Cost of an append of 4 KiB to a file whose blocks are there, with its `fdatasync`.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -66,24 +63,6 @@ impl DiskCost {
     }
 }
 
-/// A directory of its own in `parent`, which must lie on a disk.
-pub(crate) fn directory(parent: &Path) -> BenchResult<TempDir> {
-    let kind = statfs(parent)
-        .map_err(|e| format!("{}: {e}", parent.display()))?
-        .f_type as i64;
-    if IN_MEMORY.contains(&kind) {
-        return Err(format!(
-            "{} lies in memory, where a sync costs nothing: name a directory on a disk with --data",
-            parent.display()
-        )
-        .into());
-    }
-    let made = tempfile::Builder::new()
-        .prefix("ramkeep-commands-")
-        .tempdir_in(parent);
-    Ok(made?)
-}
-
 /// Measures what syncs cost in this directory.
 pub(crate) fn measure(directory: &Path) -> BenchResult<DiskCost> {
     Ok(DiskCost {
@@ -117,18 +96,4 @@ fn appends(path: &Path, written: bool) -> BenchResult<SyncCost> {
         p99_us: us(99.0),
         per_s: APPENDS as f64 / elapsed.as_secs_f64(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_directory_in_memory_is_refused() {
-        let memory = Path::new("/dev/shm");
-        if memory.is_dir() {
-            let error = directory(memory).unwrap_err().to_string();
-            assert!(error.contains("--data"), "{error}");
-        }
-    }
 }

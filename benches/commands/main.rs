@@ -68,7 +68,7 @@ fn main() -> ExitCode {
 }
 
 fn compare(args: &CommandsArgs) -> BenchResult<()> {
-    let directory = disk::directory(&args.data)?;
+    let directory = ramkeep_benches::directory::on_disk(&args.data)?;
     // The groups use relative paths for their data.
     std::env::set_current_dir(&directory)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;

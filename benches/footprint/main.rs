@@ -2,19 +2,16 @@
 //! in redis with two replicas. Both are counted empty, after loading, and after overwrites.
 #![forbid(unsafe_code)]
 
-mod counting;
-
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::{Cores, connect};
 use ramkeep_benches::{BenchResult, end, print_head, redis, short};
 use ramkeep_cluster::blocking::{PATIENCE, Supervised};
-
-use crate::counting::Footprint;
 
 /// Copies beside the server's own. It is the default of `ramkeep up`.
 const REPLICAS: usize = 2;
@@ -57,10 +54,7 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
         let cores = Cores::choose(false)?;
         let cluster = BenchCluster::start(cores, flags.trim_end())?;
         let (primary, redis) = redis::start(cores, REPLICAS)?;
-        let mut ours = ["coordinator", "server", "backup"]
-            .map(|role| cluster.pids(role))
-            .concat();
-        ours.push(cluster.supervisor());
+        let ours = cluster.all_pids();
         let theirs: Vec<u32> = redis.iter().map(Supervised::pid).collect();
         if number == 0 {
             print_row("none", 0, &ours, &theirs)?;

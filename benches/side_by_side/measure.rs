@@ -76,6 +76,7 @@ pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> Benc
             setting.memory / setting.value_bytes as u64,
         ))?;
     }
+    sleep(system.rest);
     Ok(())
 }
 
@@ -119,7 +120,7 @@ pub(crate) fn measure<'a>(
     sleep(SETTLE);
     let server_cpu = cpu_time(&system.pids)?.saturating_sub(before.0);
     drop(engine);
-    sleep(CLOSING * test.shape.connections as u32);
+    sleep(CLOSING * test.shape.connections as u32 + system.rest);
     Ok(Some(Sample {
         test,
         system: system.name,

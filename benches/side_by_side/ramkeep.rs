@@ -7,6 +7,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
@@ -28,17 +29,19 @@ use crate::workload::{KEY_BYTES, KeysInFlight, key};
 
 /// Starts one server with a table and, as backups, as many further processes as there are replicas.
 ///
+/// Each of `more_flags` for `up` follows a space.
+///
 /// All of the server's memory is made resident first, as the others' memory is by their first
 /// writes: Ramkeep's log moves on to fresh memory with every write.
 pub(crate) fn start(
     name: &'static str,
-    command: Option<&str>,
+    (command, more_flags): (Option<&str>, &str),
     setting: Setting,
 ) -> BenchResult<Contender> {
     let (replicas, memory) = (setting.replicas, setting.memory);
     let flags = format!(
         "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} \
-         --memory {memory} --prefault"
+         --memory {memory} --prefault{more_flags}"
     );
     let cluster = BenchCluster::start_from(command, setting.cores, &flags)?;
     let server = cluster.pids("server")[0];
@@ -65,6 +68,7 @@ pub(crate) fn start(
         name,
         kind: ContenderKind::Ramkeep,
         pids: [cluster.pids("server"), cluster.pids("backup")].concat(),
+        rest: Duration::ZERO,
         open: Box::new(move || {
             let held = HeldLease::open(&leases)?;
             let (stream, _) = open(address, server, &identity)?;

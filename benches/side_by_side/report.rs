@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::engine::Shape;
 use crate::measure::Sample;
-use crate::systems::YIELDING_ECHO;
+use crate::systems::{ON_DISK, YIELDING_ECHO};
 use crate::workload::VALUE_BYTES;
 
 /// One system in one test. Every figure is the median over the rounds.
@@ -125,6 +125,25 @@ impl<'a> Comparison<'a> {
                 println!("| {test} | {} |", cells.join(" | "));
             }
             println!();
+        }
+        self.print_disk_ratios();
+    }
+
+    /// Prints the figures of Ramkeep on a disk over those in tmpfs, if both took part.
+    fn print_disk_ratios(&self) {
+        let on_disk = self.rows.iter().filter(|row| row.system == ON_DISK);
+        let pairs = on_disk.filter_map(|disk| Some((disk, self.row(disk.test, "ramkeep")?)));
+        for (number, (disk, tmpfs)) in pairs.enumerate() {
+            if number == 0 {
+                print_head(&["disk over tmpfs", "p50", "p99", "op/s"]);
+            }
+            println!(
+                "| {} | {:.2} | {:.2} | {:.2} |",
+                disk.test,
+                disk.latency_us.p50 / tmpfs.latency_us.p50,
+                disk.latency_us.p99 / tmpfs.latency_us.p99,
+                disk.operations_per_s / tmpfs.operations_per_s,
+            );
         }
     }
 

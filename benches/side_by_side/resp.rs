@@ -1,4 +1,4 @@
-//! RESP2, as redis speaks it: GET, MGET, SET, and SET followed by WAIT.
+//! RESP2, as redis speaks it: GET, MGET, SET, and SET followed by WAIT or WAITAOF.
 
 use std::io::Write as _;
 
@@ -19,6 +19,20 @@ pub(crate) struct Resp {
     values_left: u32,
     /// SETs acknowledged by the primary alone.
     not_durable: u32,
+    /// With `WAITAOF`, the syncs of the primary that a durable write also waits for: 0 or 1.
+    primary_syncs: Option<u32>,
+    /// The next number is the primary's in a reply to `WAITAOF`.
+    is_primary_next: bool,
+}
+
+impl Resp {
+    /// A connection whose durable writes wait until the replicas have synced them.
+    pub(crate) fn synced(on_primary: bool) -> Self {
+        Self {
+            primary_syncs: Some(on_primary.into()),
+            ..Self::default()
+        }
+    }
 }
 
 impl Protocol for Resp {
@@ -45,7 +59,12 @@ impl Protocol for Resp {
             }
         }
         if op == MeasuredOp::DurableSet {
-            out.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n");
+            out.extend_from_slice(match self.primary_syncs {
+                None => b"*3\r\n$4\r\nWAIT\r\n",
+                Some(0) => b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n0\r\n",
+                Some(_) => b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n",
+            });
+            out.extend_from_slice(b"$1\r\n2\r\n$1\r\n0\r\n");
         }
     }
 
@@ -77,6 +96,17 @@ impl Protocol for Resp {
             (Some(b'+'), MeasuredOp::DurableSet) if head == b"+OK" => {
                 self.not_durable += 1;
                 Ok(Some((used, 0)))
+            }
+            (Some(b'*'), MeasuredOp::DurableSet) if self.primary_syncs.is_some() => {
+                self.is_primary_next = true;
+                Ok(Some((used, 0)))
+            }
+            (Some(b':'), MeasuredOp::DurableSet) if self.is_primary_next => {
+                self.is_primary_next = false;
+                match Some(number(head)?) >= self.primary_syncs {
+                    true => Ok(Some((used, 0))),
+                    false => Err("the primary has not synced".into()),
+                }
             }
             (Some(b':'), MeasuredOp::DurableSet) => match number(head)? {
                 REPLICAS => Ok(Some((used, std::mem::take(&mut self.not_durable)))),
@@ -158,6 +188,21 @@ mod tests {
                 .to_string()
                 .starts_with("only 1 replicas")
         );
+    }
+
+    #[test]
+    fn synced_writes_complete_only_with_both_numbers_of_the_wait() {
+        let parse = |on_primary, reply: &str| {
+            let input = format!("+OK\r\n*2\r\n{reply}");
+            let mut resp = Resp::synced(on_primary);
+            let parsed = resp.parse(MeasuredOp::DurableSet, input.as_bytes(), &asked(&[1]));
+            parsed.ok().map(|progress| progress.completed)
+        };
+        assert_eq!(parse(true, ":1\r\n"), Some(0));
+        assert_eq!(parse(true, ":1\r\n:2\r\n"), Some(1));
+        assert_eq!(parse(false, ":0\r\n:2\r\n"), Some(1));
+        assert_eq!(parse(true, ":0\r\n:2\r\n"), None);
+        assert_eq!(parse(true, ":1\r\n:1\r\n"), None);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! One phase of the comparison: its settings, and a system that takes part.
 
 use std::any::Any;
+use std::time::Duration;
 
 use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, System};
@@ -36,6 +37,8 @@ pub(crate) struct Contender {
     pub(crate) name: &'static str,
     pub(crate) kind: ContenderKind,
     pub(crate) pids: Vec<u32>,
+    /// The pause after its turn, in which it writes out what it has acknowledged.
+    pub(crate) rest: Duration,
     pub(crate) open: Box<dyn Fn() -> BenchResult<ReadyStream>>,
     /// The processes end when this is dropped.
     pub(crate) _processes: Box<dyn Any>,

@@ -1,8 +1,11 @@
 //! The systems: which take part, how each is started, and how a connection to it is opened.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
+use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::process::{connect, free_address, installed, spawn};
 use ramkeep_benches::{BenchResult, redis};
 use ramkeep_cluster::blocking::Supervised;
@@ -19,6 +22,10 @@ use crate::setting::{Contender, ContenderKind, Setting};
 const NAMES: [&str; 5] = ["echo", "memcpy", "ramkeep", "redis", "memcached"];
 /// The echo whose two sides give their cores away between polls.
 pub(crate) const YIELDING_ECHO: &str = "echo, yielding";
+/// Ramkeep with its frames on a disk, beside the one in tmpfs.
+pub(crate) const ON_DISK: &str = "ramkeep, disk";
+/// In this time a backup has synced what it has acknowledged, so the next system has a quiet disk.
+const WRITING_OUT: Duration = Duration::from_millis(1_500);
 /// Stands for a free port in a command.
 const PORT: &str = "{port}";
 
@@ -35,6 +42,13 @@ pub(crate) struct SystemsArgs {
     /// `memcached:` speaks memcached's meta commands; after `ramkeep:` it is as that of --ramkeep
     #[arg(long, value_name = "NAME=COMMAND")]
     also: Vec<FurtherSystem>,
+    /// A directory on a disk. The durable tests then also run with Ramkeep's frames below it
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The durable tests wait for the disk: --sync-every 0 beside redis 7.2 or later with
+    /// `appendfsync always` and WAITAOF
+    #[arg(long, requires = "data", conflicts_with = "also")]
+    synced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,13 +106,24 @@ impl SystemsArgs {
 
     /// Starts the systems that support this number of copies.
     pub(crate) fn start(&self, setting: Setting) -> BenchResult<Vec<Contender>> {
+        let disk = self.data.as_deref().filter(|_| setting.replicas > 0);
+        if let Some(disk) = disk.filter(|_| self.synced) {
+            return self.start_synced(disk, setting);
+        }
         let mut systems = Vec::new();
         if self.wants("echo") && setting.replicas == 0 {
             systems.push(echo("echo", Wait::Spin, setting)?);
             systems.push(echo(YIELDING_ECHO, Wait::Yield, setting)?);
         }
         if self.wants("ramkeep") {
-            systems.push(ramkeep::start("ramkeep", self.ramkeep.as_deref(), setting)?);
+            let command = (self.ramkeep.as_deref(), "");
+            systems.push(ramkeep::start("ramkeep", command, setting)?);
+            if let Some(disk) = disk {
+                systems.push(Contender {
+                    rest: WRITING_OUT,
+                    ..self.ramkeep_on_disk(ON_DISK, disk, "", setting)?
+                });
+            }
         }
         if self.wants("redis") {
             let (primary, processes) = redis::start(setting.cores, setting.replicas)?;
@@ -110,7 +135,7 @@ impl SystemsArgs {
         for further in &self.also {
             let (name, command) = (further.name, further.command.as_str());
             systems.push(match further.dialect {
-                Dialect::Ramkeep => ramkeep::start(name, Some(command), setting)?,
+                Dialect::Ramkeep => ramkeep::start(name, (Some(command), ""), setting)?,
                 _ if setting.replicas > 0 => continue,
                 Dialect::Resp => by_command::<Resp>(name, command, setting)?,
                 Dialect::Memcached => by_command::<Memcache>(name, command, setting)?,
@@ -118,6 +143,56 @@ impl SystemsArgs {
         }
         Ok(systems)
     }
+
+    /// Starts the systems in which both copies are synced before a write is acknowledged.
+    fn start_synced(&self, disk: &Path, setting: Setting) -> BenchResult<Vec<Contender>> {
+        let mut systems = Vec::new();
+        if self.wants("ramkeep") {
+            systems.push(self.ramkeep_on_disk("ramkeep", disk, " --sync-every 0", setting)?);
+        }
+        if self.wants("redis") {
+            systems.push(synced_redis("redis", disk, true, setting)?);
+            // As in Ramkeep, only the two copies are on a disk.
+            systems.push(synced_redis("redis, 2 files", disk, false, setting)?);
+        }
+        Ok(systems)
+    }
+
+    fn ramkeep_on_disk(
+        &self,
+        name: &'static str,
+        disk: &Path,
+        more_flags: &str,
+        setting: Setting,
+    ) -> BenchResult<Contender> {
+        let directory = on_disk(disk)?;
+        let flags = format!(" --data {}{more_flags}", as_word(directory.path())?);
+        let system = ramkeep::start(name, (self.ramkeep.as_deref(), &flags), setting)?;
+        Ok(Contender {
+            _processes: Box::new((system._processes, directory)),
+            ..system
+        })
+    }
+}
+
+fn synced_redis(
+    name: &'static str,
+    disk: &Path,
+    on_primary: bool,
+    setting: Setting,
+) -> BenchResult<Contender> {
+    let directory = on_disk(disk)?;
+    let files = redis::SyncedFiles {
+        directory: directory.path(),
+        on_primary,
+    };
+    let (primary, processes) = redis::start_with(setting.cores, setting.replicas, Some(files))?;
+    let system = rival::<Resp>(name, primary, processes);
+    Ok(Contender {
+        open: Box::new(move || Ok((connect(primary)?, Box::new(Resp::synced(on_primary))))),
+        _processes: Box::new((system._processes, directory)),
+        ..system
+    })
 }
 
 /// A system whose connections need no handshake.
@@ -130,6 +205,7 @@ fn rival<P: Protocol + Default + 'static>(
         name,
         kind: ContenderKind::Rival,
         pids: processes.iter().map(Supervised::pid).collect(),
+        rest: Duration::ZERO,
         open: Box::new(move || Ok((connect(address)?, Box::new(P::default())))),
         _processes: Box::new(processes),
     }
@@ -143,7 +219,7 @@ fn by_command<P: Protocol + Default + 'static>(
     let address = free_address()?;
     let command = command.replace(PORT, &address.port().to_string());
     let (program, args) = command.split_once(' ').unwrap_or((&command, ""));
-    let path = std::path::Path::new(program);
+    let path = Path::new(program);
     let program = if path.is_file() {
         path.into()
     } else {

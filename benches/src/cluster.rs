@@ -57,6 +57,13 @@ impl BenchCluster {
         of_role.map(|one| one.pid).collect()
     }
 
+    /// The process ids of the whole cluster, with that of `ramkeep up`.
+    #[must_use]
+    pub fn all_pids(&self) -> Vec<u32> {
+        let pids = self.processes.iter().map(|one| one.pid);
+        pids.chain([self.supervisor()]).collect()
+    }
+
     /// The process id of `ramkeep up` itself.
     #[must_use]
     pub fn supervisor(&self) -> u32 {

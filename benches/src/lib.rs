@@ -6,6 +6,8 @@
 #![forbid(unsafe_code)]
 
 pub mod cluster;
+pub mod directory;
+pub mod footprint;
 pub mod process;
 pub mod redis;
 mod report;

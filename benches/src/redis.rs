@@ -1,16 +1,36 @@
-//! Redis with replicas, on loopback and without files.
+//! Redis with replicas, on loopback.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
 
 use crate::BenchResult;
+use crate::directory::as_word;
 use crate::process::{Cores, free_address, installed, spawn};
 
-/// Starts a primary and its replicas, and waits until they are online. Returns the primary's
-/// address and all processes.
+/// The append-only files of a group. Each is synced before its process acknowledges a write.
+#[derive(Clone, Copy, Debug)]
+pub struct SyncedFiles<'a> {
+    /// Where they are.
+    pub directory: &'a Path,
+    /// Whether the primary has one too, beside the replicas.
+    pub on_primary: bool,
+}
+
+/// Starts a primary and its replicas without files, and waits until they are online. Returns the
+/// primary's address and all processes.
 pub fn start(cores: Cores, replicas: usize) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
+    start_with(cores, replicas, None)
+}
+
+/// The same, with these files.
+pub fn start_with(
+    cores: Cores,
+    replicas: usize,
+    files: Option<SyncedFiles<'_>>,
+) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
     let program = installed("redis-server")?;
     let primary = free_address()?;
     let mut processes = Vec::new();
@@ -22,9 +42,18 @@ pub fn start(cores: Cores, replicas: usize) -> BenchResult<(SocketAddr, Vec<Supe
                 format!("--replicaof 127.0.0.1 {} ", primary.port()),
             ),
         };
-        // Diskless both ways and without snapshots, so that redis never has a file to leave behind.
+        let storage = match files.filter(|files| number > 0 || files.on_primary) {
+            // A rewrite of the file would slow redis down.
+            Some(files) => format!(
+                "--appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0 \
+                 --dir {} --appenddirname {port}",
+                as_word(files.directory)?
+            ),
+            None => "--appendonly no --dir /".to_owned(),
+        };
+        // Diskless both ways and without snapshots, so that redis has no other file to leave behind.
         let args = format!(
-            "--port {port} --bind 127.0.0.1 --appendonly no --dir / --loglevel warning \
+            "--port {port} --bind 127.0.0.1 {storage} --loglevel warning \
              --tcp-backlog 2048 \
              --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
              --repl-diskless-load on-empty-db {replicates}--save "

@@ -1,15 +1,18 @@
 //! Counts the RAM of a group of processes and of their files, each page once.
 //!
 //! A page that several processes map counts for each in proportion (PSS). The files of a data
-//! directory count by their blocks, mapped or not, so their mappings are left out.
+//! directory count by their pages in RAM, mapped or not, so their mappings are left out.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use ramkeep_benches::BenchResult;
+use crate::BenchResult;
+use crate::directory::is_in_memory;
+use crate::process::installed;
 
 /// The pause between two counts. Backups fill their stock of frames meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -20,16 +23,16 @@ const NOISE: u64 = 1 << 20;
 
 /// Bytes of RAM.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Footprint {
+pub struct Footprint {
     /// Mapped pages and page tables.
-    pub(crate) processes: u64,
+    pub processes: u64,
     /// Frames and journals.
-    pub(crate) files: u64,
+    pub files: u64,
 }
 
 impl Footprint {
     /// Counts until the result is steady.
-    pub(crate) fn settled(pids: &[u32]) -> BenchResult<Self> {
+    pub fn settled(pids: &[u32]) -> BenchResult<Self> {
         let mut last = Self::count(pids)?;
         for _ in 0..MAX_COUNTS {
             sleep(PAUSE);
@@ -42,11 +45,14 @@ impl Footprint {
         Err("the memory of the idle processes keeps changing".into())
     }
 
-    pub(crate) fn total(self) -> u64 {
+    /// Processes and files together.
+    #[must_use]
+    pub fn total(self) -> u64 {
         self.processes + self.files
     }
 
-    fn count(pids: &[u32]) -> BenchResult<Self> {
+    /// Counts once.
+    pub fn count(pids: &[u32]) -> BenchResult<Self> {
         let mut sum = Self::default();
         for pid in pids {
             let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}"));
@@ -58,7 +64,7 @@ impl Footprint {
             let status = read("status")?;
             let page_tables = status.lines().find_map(|line| bytes(line, "VmPTE:"));
             sum.processes += mapped(&read("smaps")?, data) + page_tables.unwrap_or(0);
-            sum.files += data.map_or(Ok(0), |data| allocated(Path::new(data)))?;
+            sum.files += data.map_or(Ok(0), |data| resident(Path::new(data)))?;
         }
         Ok(sum)
     }
@@ -85,6 +91,24 @@ fn mapped(smaps: &str, data: Option<&str>) -> u64 {
 fn bytes(line: &str, name: &str) -> Option<u64> {
     let kib = line.strip_prefix(name)?.strip_suffix("kB")?;
     Some(kib.trim().parse::<u64>().ok()? << 10)
+}
+
+/// Bytes of all files in a directory that are in RAM. On a disk, those are in the page cache.
+fn resident(directory: &Path) -> BenchResult<u64> {
+    if is_in_memory(directory)? {
+        return Ok(allocated(directory)?);
+    }
+    let files = fs::read_dir(directory)?.map(|file| Ok(file?.path()));
+    let mut fincore = Command::new(installed("fincore")?);
+    fincore.args(["--bytes", "--noheadings", "--output", "RES", "--"]);
+    let done = fincore
+        .args(files.collect::<BenchResult<Vec<_>>>()?)
+        .output()?;
+    if !done.status.success() {
+        return Err(String::from_utf8_lossy(&done.stderr).trim().into());
+    }
+    let sizes = str::from_utf8(&done.stdout)?.split_whitespace();
+    sizes.map(|size| Ok(size.parse::<u64>()?)).sum()
 }
 
 /// Bytes of the blocks of all files in a directory.

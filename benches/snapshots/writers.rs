@@ -1,0 +1,133 @@
+//! The load beside a snapshot. Each writer counts up: it writes its number to its key A, then to
+//! its key B, and then overwrites one of the loaded objects. So at every instant A is B or B + 1.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use ramkeep_benches::store::Random;
+use ramkeep_benches::{BenchError, BenchResult};
+use ramkeep_client::{Client, Table};
+use tokio::runtime::{Builder, Runtime};
+
+pub(crate) const VALUE_BYTES: usize = 1_000;
+/// Writers. The two keys of most have different masters.
+pub(crate) const PAIRS: usize = 16;
+/// The tables of the keys A, of the keys B, and of `ramkeep bench`.
+const TABLES: [&str; 3] = ["first", "second", "bench"];
+/// A writer's pause after its three writes. It leaves processors for the snapshot.
+const PACE: Duration = Duration::from_millis(1);
+
+/// What the writers have seen.
+struct PairCounts {
+    /// For each writer, its last acknowledgement and the number in its key B.
+    last: [(Instant, u64); PAIRS],
+    gap: Duration,
+    writes: u64,
+    failure: Option<BenchError>,
+    random: Random,
+}
+
+/// The running writers. They end when this is dropped.
+pub(crate) struct PairLoad {
+    counts: Arc<Mutex<PairCounts>>,
+    _runtime: Runtime,
+}
+
+impl PairLoad {
+    /// Starts the writers on a thread of their own. The table `bench` has `keys` objects.
+    pub(crate) fn start(coordinators: &[String], keys: u64) -> BenchResult<Self> {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build()?;
+        let tables = runtime.block_on(async {
+            let client = Client::connect(coordinators.to_vec()).await?;
+            let first = client.create_table(TABLES[0]).await?;
+            let second = client.create_table(TABLES[1]).await?;
+            BenchResult::Ok([first, second, client.table(TABLES[2]).await?])
+        })?;
+        let counts = Arc::new(Mutex::new(PairCounts {
+            last: [(Instant::now(), 0); PAIRS],
+            gap: Duration::ZERO,
+            writes: 0,
+            failure: None,
+            random: Random::default(),
+        }));
+        for writer in 0..PAIRS {
+            let (tables, counts) = (tables.clone(), counts.clone());
+            runtime.spawn(async move {
+                let failure = count_up(writer, &tables, keys, &counts).await.err();
+                counts.lock().failure = failure;
+            });
+        }
+        Ok(Self {
+            counts,
+            _runtime: runtime,
+        })
+    }
+
+    /// The longest time that a writer went without an acknowledgement, and the number of writes,
+    /// since the last call. A wait that still lasts counts too.
+    pub(crate) fn take_counts(&self) -> BenchResult<(Duration, u64)> {
+        let mut counts = self.counts.lock();
+        if let Some(failure) = counts.failure.take() {
+            return Err(format!("a write has failed: {failure}").into());
+        }
+        let waits = counts.last.map(|(at, _)| at.elapsed());
+        let gap = waits.into_iter().fold(counts.gap, Duration::max);
+        counts.gap = Duration::ZERO;
+        Ok((gap, std::mem::take(&mut counts.writes)))
+    }
+
+    /// The number that each writer's key B has by now.
+    pub(crate) fn reached(&self) -> [u64; PAIRS] {
+        self.counts.lock().last.map(|(_, number)| number)
+    }
+}
+
+async fn count_up(
+    writer: usize,
+    [first, second, loaded]: &[Table; 3],
+    keys: u64,
+    counts: &Mutex<PairCounts>,
+) -> BenchResult<()> {
+    let acknowledged = |in_second: u64| {
+        let (mut counts, now) = (counts.lock(), Instant::now());
+        counts.gap = counts.gap.max(now - counts.last[writer].0);
+        counts.last[writer] = (now, in_second);
+        counts.writes += 1;
+    };
+    let key = writer.to_string();
+    for number in 1_u64.. {
+        first.write(&key, number.to_le_bytes()).await?;
+        acknowledged(number - 1);
+        second.write(&key, number.to_le_bytes()).await?;
+        acknowledged(number);
+        let other = format!("user{:016}", counts.lock().random.below(keys));
+        loaded.write(other, [b'.'; VALUE_BYTES]).await?;
+        acknowledged(number);
+        tokio::time::sleep(PACE).await;
+    }
+    Ok(())
+}
+
+/// Fails unless each writer's keys are those of one instant after it had `reached` these numbers.
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn check(coordinators: &[String], reached: &[u64]) -> BenchResult<()> {
+    let client = Client::connect(coordinators.to_vec()).await?;
+    for (writer, &least) in reached.iter().enumerate() {
+        let number = async |table| {
+            let found = client.table(table).await?.read(writer.to_string()).await?;
+            let object = found.ok_or(format!("the restore lacks {writer} in {table}"))?;
+            BenchResult::Ok(u64::from_le_bytes(object.value[..].try_into()?))
+        };
+        let (a, b) = (number(TABLES[0]).await?, number(TABLES[1]).await?);
+        if b < least || !(b..=b + 1).contains(&a) {
+            return Err(format!(
+                "the restore is of no instant: writer {writer} has A = {a} and B = {b}, and had \
+                 B = {least} before the snapshot"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
