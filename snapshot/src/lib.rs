@@ -4,4 +4,6 @@
 #![forbid(unsafe_code)]
 
 pub mod mutants;
+#[cfg(feature = "shell")]
+pub mod shell;
 pub mod take;

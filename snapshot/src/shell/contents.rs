@@ -1,0 +1,174 @@
+//! The objects of a snapshot. One pass over its files finds the live ones, and another yields them.
+//!
+//! # Invariants
+//! 1. Both passes check each file against its hash.
+//! 2. Memory holds the keys of one log, four bytes for each object, and a few segments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use ramkeep_wire::entry::Object;
+use ramkeep_wire::limits::MAX_ITEMS;
+use ramkeep_wire::{Version, WallTime};
+
+use super::manifest::{Manifest, SavedSegment};
+use super::segments::read_segment;
+use super::{Error, FILES_AT_ONCE, Place, Progress, blocking};
+use crate::take::{LiveObjects, ReadError, Survey};
+
+/// Bytes of keys and values after which a batch is full.
+const BATCH_BYTES: usize = 1 << 20;
+/// Segments that are read ahead of the batches.
+const SEGMENTS_AHEAD: usize = 2;
+
+/// An object. Its key and value share the memory of its segment.
+#[derive(Clone, Debug)]
+pub struct SavedObject {
+    /// Its key.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+    /// Its version.
+    pub version: Version,
+    /// Its deadline, which may have passed.
+    pub expiry: Option<WallTime>,
+    /// Whether the value is a counter.
+    pub counter: bool,
+}
+
+/// Some objects of one table.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    /// The table's id in the snapshot.
+    pub table: u32,
+    /// The objects.
+    pub objects: Vec<SavedObject>,
+}
+
+/// How much the objects are.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Their number.
+    pub objects: u64,
+    /// The bytes of their keys and values.
+    pub bytes: u64,
+    /// The bytes that they take in a log.
+    pub log_bytes: u64,
+}
+
+/// Where the objects of some tables are.
+#[derive(Debug)]
+pub struct Contents<'a> {
+    place: &'a Place,
+    /// The segments that have any, each with the result for its log.
+    segments: Vec<(&'a SavedSegment, Arc<LiveObjects>)>,
+    usage: Usage,
+    safe_version: Version,
+}
+
+impl<'a> Contents<'a> {
+    /// Reads and checks all logs that have a part of `tables`.
+    ///
+    /// # Errors
+    /// If one of their files is damaged, or the place cannot be read.
+    pub async fn read(
+        place: &'a Place,
+        manifest: &'a Manifest,
+        tables: &BTreeSet<u32>,
+        progress: Progress<'_>,
+    ) -> Result<Self, Error> {
+        let cut = manifest.cut();
+        let files = BTreeMap::from_iter(manifest.segments().map(|one| (one.name(), one)));
+        let survey = |log| (log, Survey::new(&cut, log, |id| tables.contains(&id.0)));
+        let mut surveys = Vec::from_iter(cut.masters.iter().map(survey));
+        surveys.retain(|(_, survey)| survey.has_tablets());
+        let names = surveys.iter().flat_map(|(log, _)| &log.segments);
+        let (mut done, total) = (0, names.map(|name| u64::from(name.length)).sum());
+        let mut contents = Self {
+            place,
+            segments: Vec::new(),
+            usage: Usage::default(),
+            safe_version: Version(1),
+        };
+        for (log, mut survey) in surveys {
+            let segments = stream::iter(&log.segments).map(|name| files[name]);
+            let read = |file| async move { (file, read_segment(place, file).await) };
+            let mut segments = segments.map(read).buffered(FILES_AT_ONCE);
+            while let Some((file, bytes)) = segments.next().await {
+                let (name, bytes) = (file.name(), bytes?);
+                let read = blocking(move || survey.read(&name, &bytes).map(|()| survey));
+                survey = read.await.map_err(|why| unreadable(place, file, why))?;
+                done += file.bytes;
+                progress(done, total);
+            }
+            let live = blocking(move || survey.finish()).await;
+            let live = Arc::new(live.map_err(|why| Error::damaged(place, why))?);
+            contents.usage.objects += live.count();
+            contents.usage.bytes += live.bytes();
+            contents.usage.log_bytes += live.log_bytes();
+            contents.safe_version = contents.safe_version.max(live.safe_version());
+            let segments = live.segments().map(|name| (files[name], live.clone()));
+            contents.segments.extend(segments);
+        }
+        Ok(contents)
+    }
+
+    /// How much the objects are, expired ones included.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    /// A version above all that the tables had used, also for removed objects.
+    #[must_use]
+    pub fn safe_version(&self) -> Version {
+        self.safe_version
+    }
+
+    /// Every object once.
+    pub fn batches(&self) -> impl Stream<Item = Result<Batch, Error>> {
+        let place = self.place;
+        let read = move |(file, live): (&'a SavedSegment, Arc<LiveObjects>)| async move {
+            let (name, bytes) = (file.name(), read_segment(place, file).await?);
+            let read = blocking(move || Ok(batches(&bytes, live.read(&name, &bytes)?)));
+            let batches = read.await.map_err(|why| unreadable(place, file, why))?;
+            Ok::<_, Error>(stream::iter(batches).map(Ok))
+        };
+        let segments = stream::iter(self.segments.iter().cloned()).map(read);
+        segments.buffered(SEGMENTS_AHEAD).try_flatten()
+    }
+}
+
+fn unreadable(place: &Place, segment: &SavedSegment, why: ReadError) -> Error {
+    let file = place.show(&segment.file);
+    Error::damaged(file, format_args!("is not a segment: {why}"))
+}
+
+/// Groups the objects of `segment` by table.
+fn batches(segment: &Bytes, mut objects: Vec<Object<'_>>) -> Vec<Batch> {
+    objects.sort_by_key(|object| object.table);
+    let (mut batches, mut bytes) = (Vec::<Batch>::new(), 0);
+    for object in objects {
+        let table = object.table.0;
+        let saved = SavedObject {
+            key: segment.slice_ref(object.key),
+            value: segment.slice_ref(object.value),
+            version: object.version,
+            expiry: object.expiry,
+            counter: object.counter,
+        };
+        let has_room = |batch: &Batch| batch.objects.len() < MAX_ITEMS && bytes < BATCH_BYTES;
+        match batches.last_mut() {
+            Some(last) if last.table == table && has_room(last) => last.objects.push(saved),
+            _ => {
+                let objects = vec![saved];
+                batches.push(Batch { table, objects });
+                bytes = 0;
+            }
+        }
+        bytes += object.key.len() + object.value.len();
+    }
+    batches
+}

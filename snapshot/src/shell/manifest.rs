@@ -1,0 +1,343 @@
+//! The manifest: all of a snapshot but the bytes of its segments. `docs/format.md` describes it.
+//!
+//! # Invariants
+//! 1. The first line is the hash of the rest, and the rest is a JSON object with a `format`. This
+//!    holds for every format, so a manifest that is too new is not taken for a damaged one.
+//! 2. These types are the stored format, and none of them is a type of the protocol. Every later
+//!    release reads them.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use ramkeep_wire::access::{Access, Holder, Rights};
+use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletState};
+use ramkeep_wire::limits::SEGMENT_SIZE;
+use ramkeep_wire::{ClusterId, HashSeed, KeyHash, LogPosition, SegmentId, ServerId, TableId};
+use serde::{Deserialize, Serialize};
+
+use super::Error;
+use super::layout::writer_of;
+use crate::take::{Cut, LogId, MasterCut, SegmentName};
+
+/// The newest format. It also covers the entries in the segments.
+pub(super) const FORMAT: u64 = 1;
+/// Bytes of the longest manifest: enough for four million segments.
+pub(super) const MAX_MANIFEST: u64 = 1 << 30;
+
+/// A snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    format: u64,
+    /// The cluster that it was taken of.
+    pub cluster: Hex<16>,
+    /// The instant, by the clock of the machine that took it. RFC 3339.
+    pub time: String,
+    hash_seed: Hex<16>,
+    /// The grants on all tables.
+    pub grants: Vec<Grant>,
+    /// The blocked names of clients and operators.
+    pub blocked_users: Vec<String>,
+    /// The blocked names of servers.
+    pub blocked_servers: Vec<String>,
+    /// The tables, by id.
+    pub tables: Vec<SavedTable>,
+    /// The logs of the tablets' owners.
+    pub logs: Vec<SavedLog>,
+}
+
+/// The rights of one client, or of all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The client; `None`: every client.
+    pub user: Option<String>,
+    /// Stored as words: `read,write`.
+    #[serde(with = "words")]
+    pub rights: Rights,
+}
+
+/// A table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedTable {
+    /// Its id in the entries.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// The bytes of keys and values that it may hold.
+    pub quota: Option<u64>,
+    /// The grants on this table alone.
+    pub grants: Vec<Grant>,
+    tablets: Vec<SavedTablet>,
+}
+
+/// A range of hashes, and the part of a log that has its objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct SavedTablet {
+    first: u64,
+    last: u64,
+    master: u64,
+    takeover: u64,
+}
+
+/// A master's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedLog {
+    master: u64,
+    segments: Vec<SavedSegment>,
+}
+
+/// A segment and its file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct SavedSegment {
+    pub(super) file: String,
+    pub(super) bytes: u64,
+    pub(super) blake3: Hex<32>,
+    log: Hex<16>,
+    id: u64,
+}
+
+/// Bytes that are stored as hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Hex<const N: usize>(pub [u8; N]);
+
+impl Manifest {
+    /// `files` has every segment of the cut.
+    pub(super) fn new(
+        cut: &Cut,
+        time: SystemTime,
+        files: &BTreeMap<SegmentName, SavedSegment>,
+    ) -> Self {
+        let mut grants = BTreeMap::<_, Vec<_>>::new();
+        for (scope, rights) in cut.access.iter() {
+            let user = scope.user.clone();
+            let of_table = grants.entry(scope.table).or_default();
+            of_table.push(Grant { user, rights });
+        }
+        let (mut blocked_users, mut blocked_servers) = (Vec::new(), Vec::new());
+        for who in cut.access.blocked().iter().cloned() {
+            match who {
+                Holder::User(name) => blocked_users.push(name),
+                Holder::Server(name) => blocked_servers.push(name),
+            }
+        }
+        let tablet = |tablet: &Tablet| SavedTablet {
+            first: tablet.first.0,
+            last: tablet.last.0,
+            master: tablet.owner.0,
+            takeover: tablet.takeover.0,
+        };
+        let table = |table: &MappedTable| SavedTable {
+            id: table.table.0,
+            name: table.name.clone(),
+            quota: cut.access.quota(table.table),
+            grants: grants.remove(&Some(table.table)).unwrap_or_default(),
+            tablets: table.tablets.iter().map(tablet).collect(),
+        };
+        let log = |log: &MasterCut| SavedLog {
+            master: log.master.0,
+            segments: Vec::from_iter(log.segments.iter().map(|name| files[name].clone())),
+        };
+        Self {
+            format: FORMAT,
+            cluster: Hex(cut.cluster.0),
+            time: humantime::format_rfc3339_millis(time).to_string(),
+            hash_seed: Hex(cut.hash_seed.0),
+            tables: cut.tables.iter().map(table).collect(),
+            logs: cut.masters.iter().map(log).collect(),
+            grants: grants.remove(&None).unwrap_or_default(),
+            blocked_users,
+            blocked_servers,
+        }
+    }
+
+    /// The cut, as far as the reader of its objects needs it: without rights and quotas.
+    pub(super) fn cut(&self) -> Cut {
+        let table = |table: &SavedTable| MappedTable {
+            table: TableId(table.id),
+            name: table.name.clone(),
+            tablets: Vec::from_iter(table.tablets.iter().map(|tablet| Tablet {
+                table: TableId(table.id),
+                first: KeyHash(tablet.first),
+                last: KeyHash(tablet.last),
+                owner: ServerId(tablet.master),
+                takeover: LogPosition(tablet.takeover),
+                state: TabletState::Normal,
+            })),
+        };
+        let log = |log: &SavedLog| MasterCut {
+            master: ServerId(log.master),
+            segments: log.segments.iter().map(SavedSegment::name).collect(),
+        };
+        Cut {
+            cluster: ClusterId(self.cluster.0),
+            hash_seed: HashSeed(self.hash_seed.0),
+            tables: self.tables.iter().map(table).collect(),
+            access: Access::default(),
+            masters: self.logs.iter().map(log).collect(),
+        }
+    }
+
+    pub(super) fn segments(&self) -> impl Iterator<Item = &SavedSegment> {
+        self.logs.iter().flat_map(|log| &log.segments)
+    }
+
+    /// The bytes of its segments, shared ones included.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.segments().map(|segment| segment.bytes).sum()
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut rest = serde_json::to_vec(self).expect("it has no map");
+        rest.push(b'\n');
+        [first_line(&rest).as_bytes(), &rest].concat()
+    }
+
+    /// `file` names it in an error.
+    pub(super) fn decode(bytes: &[u8], file: &str) -> Result<Self, Error> {
+        #[derive(Deserialize)]
+        struct AnyFormat {
+            format: u64,
+        }
+        let parts = bytes.split_at_checked(first_line(b"").len());
+        let parts = parts.filter(|(first, rest)| *first == first_line(rest).as_bytes());
+        let (_, rest) = parts.ok_or_else(|| Error::damaged(file, "does not match its hash"))?;
+        let unreadable = |why| Error::damaged(file, format_args!("is not a manifest: {why}"));
+        let AnyFormat { format } = serde_json::from_slice(rest).map_err(unreadable)?;
+        if format > FORMAT {
+            let file = file.to_owned();
+            return Err(Error::TooNew { file, format });
+        }
+        let manifest: Self = serde_json::from_slice(rest).map_err(unreadable)?;
+        let is_segment =
+            |one: &SavedSegment| writer_of(&one.file).is_some() && one.bytes <= SEGMENT_SIZE as u64;
+        if !manifest.segments().all(is_segment) {
+            return Err(Error::damaged(file, "names a file that is not a segment"));
+        }
+        Ok(manifest)
+    }
+}
+
+fn first_line(rest: &[u8]) -> String {
+    format!("{{\"blake3\":\"{}\"}}\n", blake3::hash(rest))
+}
+
+impl SavedSegment {
+    pub(super) fn new(name: SegmentName, file: String, hash: blake3::Hash) -> Self {
+        Self {
+            file,
+            bytes: name.length.into(),
+            blake3: Hex(hash.into()),
+            log: Hex(name.log.0),
+            id: name.segment.0,
+        }
+    }
+
+    pub(super) fn name(&self) -> SegmentName {
+        SegmentName {
+            log: LogId(self.log.0),
+            segment: SegmentId(self.id),
+            // At most `SEGMENT_SIZE`.
+            length: self.bytes as u32,
+        }
+    }
+}
+
+impl<const N: usize> std::fmt::Display for Hex<N> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl<const N: usize> From<Hex<N>> for String {
+    fn from(hex: Hex<N>) -> Self {
+        hex.to_string()
+    }
+}
+
+impl<const N: usize> TryFrom<String> for Hex<N> {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+        let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
+        bytes
+            .map(Self)
+            .ok_or_else(|| format!("expected {N} bytes in hexadecimal"))
+    }
+}
+
+mod words {
+    use ramkeep_wire::access::Rights;
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(rights: &Rights, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(rights)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Rights, D::Error> {
+        String::deserialize(from)?
+            .parse()
+            .map_err(de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::layout::{RunId, segment_path};
+
+    fn manifest(file: String) -> Manifest {
+        let (log, segment, length) = (LogId([3; 16]), SegmentId(4), 5);
+        let name = SegmentName {
+            log,
+            segment,
+            length,
+        };
+        let cut = Cut {
+            cluster: ClusterId([1; 16]),
+            hash_seed: HashSeed([2; 16]),
+            tables: Vec::new(),
+            access: Access::default(),
+            masters: vec![MasterCut {
+                master: ServerId(1),
+                segments: vec![name],
+            }],
+        };
+        let files = [(name, SavedSegment::new(name, file, blake3::hash(b"")))];
+        let manifest = Manifest::new(&cut, SystemTime::UNIX_EPOCH, &files.into());
+        assert_eq!(manifest.cut(), cut);
+        manifest
+    }
+
+    fn is_damaged(bytes: &[u8]) -> bool {
+        matches!(Manifest::decode(bytes, "m"), Err(Error::Damaged { .. }))
+    }
+
+    #[test]
+    fn every_changed_bit_and_every_other_length_is_damage() {
+        let manifest = manifest(segment_path(&RunId::after(None).unwrap(), 1, 4));
+        let bytes = manifest.encode();
+        assert_eq!(Manifest::decode(&bytes, "m"), Ok(manifest));
+        for bit in 0..8 * bytes.len() {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(is_damaged(&changed), "bit {bit}");
+        }
+        assert!((0..bytes.len()).all(|length| is_damaged(&bytes[..length])));
+        assert!(is_damaged(&[&bytes[..], b"\n"].concat()));
+    }
+
+    #[test]
+    fn a_later_format_is_too_new_whatever_else_it_has() {
+        let rest = br#"{"logs":7,"format":2}"#;
+        let decoded = Manifest::decode(&[first_line(rest).as_bytes(), rest].concat(), "m");
+        assert!(matches!(decoded, Err(Error::TooNew { format: 2, .. })));
+    }
+
+    #[test]
+    fn a_manifest_names_no_file_outside_its_place() {
+        assert!(is_damaged(&manifest("segments/../../x".into()).encode()));
+    }
+}

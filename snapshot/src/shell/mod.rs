@@ -1,0 +1,37 @@
+//! Snapshots in a directory or an S3 bucket: their files, and the commands that use them
+//! (`docs/snapshots.md`).
+
+mod catalog;
+mod contents;
+mod draft;
+mod error;
+mod layout;
+mod manifest;
+mod place;
+mod prune;
+mod segments;
+mod taking;
+mod verify;
+
+pub use catalog::{Catalog, Unfinished, choose};
+pub use contents::{Batch, Contents, SavedObject, Usage};
+pub use draft::{Draft, ShareCheck};
+pub use error::Error;
+pub use layout::{Label, RunId, Work, parse_name};
+pub use manifest::{Grant, Hex, Manifest, SavedLog, SavedTable};
+pub use place::Place;
+pub use prune::{Pruned, Selection, prune};
+pub use taking::{Taken, TakingEvent, take};
+pub use verify::{Finding, Verified, verify};
+
+/// Files that are read or removed at the same time.
+const FILES_AT_ONCE: usize = 4;
+
+/// Is told the bytes that are done, and the total.
+pub type Progress<'a> = &'a dyn Fn(u64, u64);
+
+/// Runs work on a thread that may block, so that connections are served meanwhile.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}

@@ -1,0 +1,114 @@
+//! Removes snapshots, and then the files that nothing needs any more.
+//!
+//! # Invariants
+//! 1. Manifests go before their files, so an interrupted prune leaves only whole snapshots.
+//! 2. A `create` that runs meanwhile loses no file. If it is so old that it counts as interrupted,
+//!    its marker goes first, and it fails.
+//! 3. No file is removed while a manifest cannot be read, for that may name any file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::catalog::{Catalog, Unfinished, find};
+use super::layout::{Label, RunId, Work, segment_folder};
+use super::{Error, FILES_AT_ONCE, Place};
+
+/// Which snapshots to remove.
+#[derive(Clone, Copy, Debug)]
+pub enum Selection<'a> {
+    /// Of each cluster, those before its newest so many that have all their files.
+    AllBut(NonZeroUsize),
+    /// The one with this id or name.
+    One(&'a str),
+}
+
+/// What a prune has done.
+#[derive(Debug)]
+pub struct Pruned {
+    /// The snapshots that it removed.
+    pub removed: Vec<Label>,
+    /// The number of snapshots that are left.
+    pub kept: usize,
+    /// The bytes of the files that it removed.
+    pub bytes: u64,
+    /// The runs that may still be running, whose files stay.
+    pub unfinished: Vec<Unfinished>,
+}
+
+/// Removes the selected snapshots, and the runs that have been unfinished for `abandoned_after`.
+///
+/// # Errors
+/// If the place fails, or a manifest that stays cannot be read.
+pub async fn prune(
+    place: &Place,
+    selection: Selection<'_>,
+    abandoned_after: Duration,
+) -> Result<Pruned, Error> {
+    let before = Catalog::survey(place).await?;
+    let removed = match selection {
+        Selection::AllBut(kept) => older(place, &before, kept).await?,
+        Selection::One(wanted) => vec![find(place, Some(wanted)).await?],
+    };
+    let marker = Work::Prune.marker(&RunId::after(None)?);
+    place.put(&marker, Bytes::new()).await?;
+    for label in &removed {
+        place.remove(&label.path()).await?;
+    }
+    let is_abandoned = |run: &&Unfinished| {
+        run.work == Work::Prune || run.since.elapsed().unwrap_or_default() >= abandoned_after
+    };
+    let abandoned: Vec<_> = before.unfinished.iter().filter(is_abandoned).collect();
+    for run in &abandoned {
+        place.remove(&run.marker).await?;
+    }
+    let after = Catalog::survey(place).await?;
+    check_readable(&after)?;
+    let unused = stream::iter(after.unused()).map(|(file, _)| place.remove(&file.path));
+    let unused = unused.buffer_unordered(FILES_AT_ONCE);
+    unused.try_collect::<()>().await?;
+    let writers = after.unused().map(|(_, writer)| writer);
+    for id in BTreeSet::from_iter(writers.chain(abandoned.iter().map(|run| &run.id))) {
+        place.remove_folder(&segment_folder(id));
+    }
+    place.remove(&marker).await?;
+    let creates = after.leftovers().filter(|run| run.work == Work::Create);
+    Ok(Pruned {
+        removed,
+        kept: after.snapshots.len(),
+        bytes: after.unused().map(|(file, _)| file.bytes).sum(),
+        unfinished: creates.cloned().collect(),
+    })
+}
+
+async fn older(place: &Place, catalog: &Catalog, kept: NonZeroUsize) -> Result<Vec<Label>, Error> {
+    check_readable(catalog)?;
+    if catalog.snapshots.is_empty() && catalog.unfinished.is_empty() {
+        return Err(super::catalog::none(place, None));
+    }
+    let incomplete = catalog.incomplete(place).await?;
+    let (mut newer, mut older) = (BTreeMap::<_, usize>::new(), Vec::new());
+    for (label, manifest) in catalog.readable().rev() {
+        match newer.entry(&manifest.cluster).or_default() {
+            count if *count == kept.get() => older.push(label.clone()),
+            count => *count += usize::from(!incomplete.contains(label)),
+        }
+    }
+    older.reverse();
+    Ok(older)
+}
+
+fn check_readable(catalog: &Catalog) -> Result<(), Error> {
+    let mut all = catalog.snapshots.iter();
+    match all.find_map(|(label, manifest)| Some((&label.id, manifest.as_ref().err()?))) {
+        Some((id, damage @ Error::Damaged { .. })) => Err(Error::Conflict(format!(
+            "{damage}, so no segment is removed; remove that snapshot with `ramkeep snapshot prune \
+             --snapshot {id}`"
+        ))),
+        Some((_, other)) => Err(other.clone()),
+        None => Ok(()),
+    }
+}

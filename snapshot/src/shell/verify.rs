@@ -1,0 +1,125 @@
+//! Reads every file of the snapshots, and finds what is damaged or missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, stream};
+
+use super::catalog::{Catalog, find, labels, none};
+use super::layout::{Label, MANIFESTS, Work, segment_folder};
+use super::segments::read_segment;
+use super::{Error, FILES_AT_ONCE, Place, Progress};
+
+/// A file that is not as it should be.
+#[derive(Debug)]
+pub struct Finding {
+    /// Its path or URL.
+    pub file: String,
+    /// What is wrong, with the file's name.
+    pub error: Error,
+    /// The snapshots that cannot be restored because of it.
+    pub snapshots: Vec<Label>,
+}
+
+/// The result of a verification.
+#[derive(Debug, Default)]
+pub struct Verified {
+    /// The snapshots that were checked.
+    pub snapshots: Vec<Label>,
+    /// Their files, shared ones counted once.
+    pub files: usize,
+    /// The bytes of their segments.
+    pub bytes: u64,
+    /// Empty if all is whole.
+    pub findings: Vec<Finding>,
+}
+
+/// Checks the snapshot with this id or name, or else all.
+///
+/// # Errors
+/// If there is no snapshot, or the place cannot be read.
+pub async fn verify(
+    place: &Place,
+    wanted: Option<&str>,
+    progress: Progress<'_>,
+) -> Result<Verified, Error> {
+    let only = match wanted {
+        Some(_) => Some(find(place, wanted).await?),
+        None => None,
+    };
+    let catalog = Catalog::survey(place).await?;
+    let (mut verified, mut users) = (Verified::default(), BTreeMap::<_, Vec<_>>::new());
+    let all = catalog.snapshots.iter();
+    for (label, manifest) in all.filter(|(label, _)| only.as_ref().is_none_or(|one| one == *label))
+    {
+        verified.snapshots.push(label.clone());
+        match manifest {
+            Ok(manifest) => (manifest.segments())
+                .for_each(|segment| users.entry(segment).or_default().push(label.clone())),
+            Err(error) => verified.note(error.clone(), vec![label.clone()])?,
+        }
+    }
+    if only.is_none() && verified.findings.is_empty() {
+        verified.findings = lost_manifests(place, &catalog).await?;
+    }
+    if verified.snapshots.is_empty() && verified.findings.is_empty() {
+        return Err(none(place, wanted));
+    }
+    verified.files = users.len() + verified.snapshots.len();
+    let total = users.keys().map(|segment| segment.bytes).sum();
+    let check = |(segment, users)| async move {
+        let read = read_segment(place, segment).await;
+        (segment.bytes, read.err(), users)
+    };
+    let mut checks = stream::iter(users).map(check).buffered(FILES_AT_ONCE);
+    while let Some((bytes, error, mut users)) = checks.next().await {
+        verified.bytes += bytes;
+        progress(verified.bytes, total);
+        if let Some(error) = error {
+            // A prune may run meanwhile.
+            let left = labels(place).await?;
+            users.retain(|label| left.contains(label));
+            if !users.is_empty() {
+                verified.note(error, users)?;
+            }
+        }
+    }
+    Ok(verified)
+}
+
+impl Verified {
+    /// Keeps an error that is about one file, and returns any other.
+    fn note(&mut self, error: Error, snapshots: Vec<Label>) -> Result<(), Error> {
+        let (Error::Damaged { file, .. } | Error::TooNew { file, .. }) = &error else {
+            return Err(error);
+        };
+        self.findings.push(Finding {
+            file: file.clone(),
+            error,
+            snapshots,
+        });
+        Ok(())
+    }
+}
+
+/// Segments that nothing needs show that a manifest is lost, unless a prune explains them.
+async fn lost_manifests(place: &Place, catalog: &Catalog) -> Result<Vec<Finding>, Error> {
+    let (mut writers, mut findings) = (BTreeSet::new(), Vec::new());
+    if catalog.unfinished.iter().any(|run| run.work == Work::Prune) {
+        return Ok(findings);
+    }
+    for (file, id) in catalog.unused() {
+        if writers.insert(id) && place.length(&file.path).await?.is_some() {
+            let file = place.show(&format!("{MANIFESTS}/{id}.json"));
+            let what = format!(
+                "or a later manifest is missing: files in {} belong to no snapshot",
+                place.show(&segment_folder(id))
+            );
+            findings.push(Finding {
+                error: Error::damaged(&file, what),
+                file,
+                snapshots: Vec::new(),
+            });
+        }
+    }
+    Ok(findings)
+}
