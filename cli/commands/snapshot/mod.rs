@@ -1,13 +1,125 @@
-//! `ramkeep snapshot`: creates, lists, verifies and restores snapshots.
+//! `ramkeep snapshot`: creates, lists, verifies, restores and prunes snapshots.
 
-use clap::Subcommand;
-use ramkeep_cli_support::{Failure, Printer};
+mod create;
+mod list;
+mod prune;
+mod restore;
+mod verify;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ramkeep_cli_support::runtime::block_on;
+use ramkeep_cli_support::{Failure, FailureKind, Printer, StopSignals};
+use ramkeep_snapshot::shell::{Error, Place};
+use ramkeep_snapshot::take::TakeError;
+
+use self::create::CreateArgs;
+use self::prune::PruneArgs;
+use self::restore::RestoreArgs;
+use self::verify::VerifyArgs;
 
 /// What to do with snapshots.
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum SnapshotArgs {}
+pub(crate) enum SnapshotArgs {
+    /// Save all tables as they are at one instant, while the cluster serves
+    ///
+    /// Segments that the cluster's previous snapshot in this place has are not copied again.
+    Create(CreateArgs),
+    /// Show the snapshots in a place, and what unfinished commands have left there
+    List(PlaceArgs),
+    /// Read every byte of the snapshots, and name each file that is damaged or missing
+    Verify(VerifyArgs),
+    /// Make tables from a snapshot, in this or any other cluster
+    ///
+    /// The tables are filled under other names, and get their own when all are complete. If the
+    /// command is interrupted, run it again.
+    Restore(RestoreArgs),
+    /// Remove old snapshots, and the files that no other snapshot needs
+    Prune(PruneArgs),
+}
+
+/// Where the snapshots are.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PlaceArgs {
+    /// A directory, or s3://BUCKET/PREFIX with the AWS_* variables
+    #[arg(value_name = "DIR|URL")]
+    place: OsString,
+}
+
+impl PlaceArgs {
+    fn open(&self) -> Result<Place, Failure> {
+        Place::open(&self.place).map_err(failure)
+    }
+}
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &SnapshotArgs, _output: Printer) -> Result<(), Failure> {
-    match *args {}
+pub(crate) fn run(args: &SnapshotArgs, output: Printer) -> Result<(), Failure> {
+    match args {
+        SnapshotArgs::Create(args) => block_on(args.run(output)),
+        SnapshotArgs::List(place) => block_on(list::run(place, output)),
+        SnapshotArgs::Verify(args) => block_on(args.run(output)),
+        SnapshotArgs::Restore(args) => block_on(args.run(output)),
+        SnapshotArgs::Prune(args) => block_on(args.run(output)),
+    }
+}
+
+fn failure(error: Error) -> Failure {
+    let kind = match error {
+        Error::Usage(_) => FailureKind::Usage,
+        Error::Credentials(_) => FailureKind::Credentials,
+        Error::NoSnapshot(_) => FailureKind::NotFound,
+        Error::Conflict(_) => FailureKind::Rejected,
+        Error::Take(TakeError::NotUpgraded(_)) => FailureKind::NeedsUpgrade,
+        Error::Take(TakeError::Denied(_)) => FailureKind::Denied,
+        Error::Take(TakeError::NoCut { .. } | TakeError::Interrupted(_)) => {
+            FailureKind::Unavailable
+        }
+        Error::Take(_) | Error::Io { .. } | Error::Damaged { .. } | Error::TooNew { .. } => {
+            FailureKind::Other
+        }
+    };
+    kind.saying(error)
+}
+
+/// Runs `work` unless a signal stops it, so that the caller can clean up.
+async fn unless_stopped<T>(
+    signals: &mut StopSignals,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        done = work => done,
+        () = signals.recv() => Err(Failure::new("stopped by a signal")),
+    }
+}
+
+/// Shows on a terminal what a command does, until it is dropped.
+struct Activity(ProgressBar);
+
+impl Activity {
+    fn new(what: &'static str) -> Self {
+        let bar = ProgressBar::new_spinner().with_message(what);
+        bar.enable_steady_tick(Duration::from_millis(200));
+        Self(bar.with_finish(ProgressFinish::AndClear))
+    }
+
+    /// An activity that has a number of bytes to get through.
+    fn counting(what: &'static str) -> Self {
+        let style = ProgressStyle::with_template("{msg} {bar:40} {bytes}/{total_bytes} {eta}");
+        let activity = Self::new(what);
+        activity.0.set_style(style.expect("a constant template"));
+        activity
+    }
+
+    fn show(&self, done: u64, total: u64) {
+        self.0.set_length(total);
+        self.0.set_position(done);
+    }
+}
+
+/// A number with its noun.
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

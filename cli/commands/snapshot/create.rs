@@ -1,0 +1,148 @@
+//! `ramkeep snapshot create`.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use ramkeep_cli_support::{
+    ConnectArgs, CoordinatorClient, Failure, Printer, Size, StopSignals, units,
+};
+use ramkeep_client::Error;
+use ramkeep_snapshot::shell::{
+    Draft, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
+};
+use ramkeep_snapshot::take::TakeOptions;
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
+
+use super::list::snapshot_json;
+use super::{Activity, PlaceArgs, count, failure, unless_stopped};
+
+/// Arguments of `snapshot create`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// A name for the snapshot, which --snapshot takes like its id
+    #[arg(long, value_parser = parse_name, env = "RAMKEEP_SNAPSHOT_NAME")]
+    name: Option<String>,
+    /// Share the files of the previous snapshot if their lengths are right, without reading them
+    #[arg(long)]
+    trust_lengths: bool,
+    /// If the place is too slow for the writes of a master, they wait for it at most this long at a
+    /// time, and then the snapshot fails
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = write_delay)]
+    max_write_delay: Duration,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn write_delay(text: &str) -> Result<Duration, String> {
+    let most = humantime::format_duration(MAX_SNAPSHOT_WRITE_DELAY);
+    match units::duration(text)? {
+        delay if delay <= MAX_SNAPSHOT_WRITE_DELAY => Ok(delay),
+        _ => Err(format!("at most {most} are allowed")),
+    }
+}
+
+impl CreateArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let (start, place) = (Instant::now(), self.place.open()?);
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let cluster = coordinators.status().await?.cluster;
+        if coordinators.cluster_version() < ProtocolVersion::V13 {
+            let feature = "snapshot create";
+            return Err(Error::NeedsUpgrade { feature }.into());
+        }
+        let mut signals = StopSignals::listen()?;
+        let activity = Activity::new("looking for the previous snapshot");
+        let begin = Draft::begin(&place, cluster, self.name.clone());
+        let draft = unless_stopped(&mut signals, async { begin.await.map_err(failure) }).await?;
+        drop(activity);
+        let taken = match self.fill(&draft, &mut signals, output).await {
+            Ok(taken) => taken,
+            Err(failure) => {
+                let _activity = Activity::new("removing the unfinished snapshot");
+                let discard = async { Ok(draft.discard().await) };
+                return Err(match unless_stopped(&mut signals, discard).await {
+                    Ok(Ok(())) => failure.because("no snapshot is made"),
+                    _ => failure.because("no snapshot is made, and a prune removes what is left"),
+                });
+            }
+        };
+        let (label, activity) = (draft.label().clone(), Activity::new("writing the manifest"));
+        let manifest = draft.publish(&taken.cut, taken.time).await;
+        drop(activity);
+        report(output, &label, &manifest.map_err(failure)?, &taken, start)
+    }
+
+    async fn fill(
+        &self,
+        draft: &Draft<'_>,
+        signals: &mut StopSignals,
+        output: Printer,
+    ) -> Result<Taken, Failure> {
+        let how = match self.trust_lengths {
+            true => ShareCheck::Length,
+            false => ShareCheck::Contents,
+        };
+        let activity = Activity::counting("checking the previous snapshot");
+        let progress = |done, total| activity.show(done, total);
+        let check = async { draft.check_earlier(how, &progress).await.map_err(failure) };
+        let damage = unless_stopped(signals, check).await?;
+        drop(activity);
+        if let Some(first) = damage.first() {
+            let text = format!(
+                "the previous snapshot is damaged in {}, which this one does not share: {first}",
+                count(damage.len(), "file")
+            );
+            output.warn("damaged", &text);
+        }
+        let mut options = TakeOptions::new([0; 16]);
+        getrandom::fill(&mut options.nonce)?;
+        options.write_delay = self.max_write_delay;
+        options.patience = options.patience.max(self.connect.deadline);
+        let activity = Activity::counting("cutting the logs");
+        let tell = |event| match event {
+            TakingEvent::Waits(obstacle) => {
+                tracing::info!(%obstacle, "trying again");
+                activity.0.set_message(format!("waiting: {obstacle}"));
+            }
+            TakingEvent::Stored(done, total) => {
+                activity.0.set_message("copying");
+                activity.show(done, total);
+            }
+        };
+        let identity = self.connect.credentials.identity()?;
+        let cluster = (identity, self.connect.addresses());
+        let taken = take(draft, cluster, options, &tell, signals.recv()).await;
+        taken.map_err(failure)
+    }
+}
+
+fn report(
+    output: Printer,
+    label: &Label,
+    manifest: &Manifest,
+    taken: &Taken,
+    start: Instant,
+) -> Result<(), Failure> {
+    let milliseconds = |time: Duration| time.as_micros() as f64 / 1e3;
+    let [paused, delayed] = [taken.report.paused, taken.report.delayed].map(milliseconds);
+    let seconds = start.elapsed().as_secs_f64();
+    let mut text = format!(
+        "snapshot {label} has {} in {}\ncopied {} in {seconds:.2} s; writes paused for {paused:.1} ms",
+        count(manifest.tables.len(), "table"),
+        Size(manifest.bytes()),
+        Size(taken.copied),
+    );
+    if delayed > 0.0 {
+        text += &format!(", and waited {delayed:.0} ms in all for the copy");
+    }
+    let mut json = snapshot_json(label, Some(manifest));
+    json["copied_bytes"] = taken.copied.into();
+    json["seconds"] = seconds.into();
+    json["pauses"] = taken.report.pauses.into();
+    json["paused_ms"] = paused.into();
+    json["delayed_ms"] = delayed.into();
+    Ok(output.line(text, &json)?)
+}

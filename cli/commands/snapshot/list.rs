@@ -1,0 +1,78 @@
+//! `ramkeep snapshot list`.
+
+use ramkeep_cli_support::{Columns, Failure, Printer, Size};
+use ramkeep_snapshot::shell::{Catalog, Error, Label, Manifest, Unfinished};
+use serde_json::{Value, json};
+
+use super::{Activity, PlaceArgs, count, failure};
+
+pub(super) async fn run(place: &PlaceArgs, output: Printer) -> Result<(), Failure> {
+    let (place, activity) = (place.open()?, Activity::new("reading the manifests"));
+    let catalog = Catalog::survey(&place).await.map_err(failure)?;
+    let incomplete = catalog.incomplete(&place).await.map_err(failure)?;
+    drop(activity);
+    let mut columns = Columns::new(["id", "name", "cluster", ">tables", ">size", "state"]);
+    let mut snapshots = Vec::new();
+    for (label, manifest) in &catalog.snapshots {
+        let state = match manifest {
+            Ok(_) if incomplete.contains(label) => "damaged",
+            Ok(_) => "complete",
+            Err(Error::Damaged { .. }) => "damaged",
+            Err(Error::TooNew { .. }) => "too_new",
+            Err(other) => return Err(failure(other.clone())),
+        };
+        let manifest = manifest.as_ref().ok();
+        let cell = |show: fn(&Manifest) -> String| manifest.map_or("-".to_owned(), show);
+        columns.row([
+            label.id.to_string(),
+            label.name.clone().unwrap_or("-".to_owned()),
+            cell(|one| one.cluster.to_string()[..8].to_owned()),
+            cell(|one| one.tables.len().to_string()),
+            cell(|one| Size(one.bytes()).to_string()),
+            state.replace('_', " "),
+        ]);
+        let mut json = snapshot_json(label, manifest);
+        json["state"] = state.into();
+        snapshots.push(json);
+    }
+    let mut text = match snapshots.len() {
+        0 => format!("no snapshots in {place}"),
+        all => {
+            let (all, bytes) = (count(all, "snapshot"), Size(catalog.bytes()));
+            format!("{columns}{all} in {bytes} of files")
+        }
+    };
+    let mut unfinished = Vec::new();
+    for run in catalog.leftovers() {
+        let bytes = catalog.bytes_of(&run.id);
+        text += &format!("\n{}, and has {} of files", describe(run), Size(bytes));
+        unfinished.push(json!({
+            "id": run.id.to_string(),
+            "command": run.work.to_string(),
+            "bytes": bytes,
+        }));
+    }
+    if !unfinished.is_empty() {
+        text += "\nwhat is unfinished is no snapshot; `ramkeep snapshot prune` removes it";
+    }
+    let bytes = catalog.bytes();
+    let json = json!({ "snapshots": snapshots, "unfinished": unfinished, "bytes": bytes });
+    Ok(output.line(text, &json)?)
+}
+
+pub(super) fn snapshot_json(label: &Label, manifest: Option<&Manifest>) -> Value {
+    let names = |one: &Manifest| Vec::from_iter(one.tables.iter().map(|table| table.name.clone()));
+    json!({
+        "id": label.id.to_string(),
+        "name": label.name,
+        "cluster": manifest.map(|one| &one.cluster),
+        "time": manifest.map(|one| &one.time),
+        "tables": manifest.map(names),
+        "bytes": manifest.map(Manifest::bytes),
+    })
+}
+
+pub(super) fn describe(run: &Unfinished) -> String {
+    let (work, id) = (run.work, &run.id);
+    format!("the {work} {id} is unfinished: it still runs or was interrupted")
+}

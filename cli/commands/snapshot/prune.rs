@@ -1,0 +1,60 @@
+//! `ramkeep snapshot prune`.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use ramkeep_cli_support::{Failure, Printer, Size, units};
+use ramkeep_snapshot::shell::{Selection, prune};
+use serde_json::json;
+
+use super::list::describe;
+use super::{Activity, PlaceArgs, count, failure};
+
+/// Arguments of `snapshot prune`.
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("which").required(true))]
+pub(crate) struct PruneArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// Keep the newest N snapshots of each cluster; one that lacks a file does not count
+    #[arg(long, value_name = "N", group = "which", env = "RAMKEEP_PRUNE_KEEP")]
+    keep: Option<NonZeroUsize>,
+    /// Remove only the snapshot with this id or name
+    #[arg(
+        long,
+        value_name = "ID|NAME",
+        group = "which",
+        env = "RAMKEEP_PRUNE_SNAPSHOT"
+    )]
+    snapshot: Option<String>,
+    /// Remove the files of a `create` that has been unfinished for so long; if it still runs, it
+    /// fails
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = units::duration)]
+    unfinished_for: Duration,
+}
+
+impl PruneArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let selection = match (self.keep, &self.snapshot) {
+            (Some(kept), None) => Selection::AllBut(kept),
+            (None, Some(wanted)) => Selection::One(wanted),
+            _ => return Err(Failure::usage("give either --keep or --snapshot")),
+        };
+        let (place, activity) = (self.place.open()?, Activity::new("pruning"));
+        let pruned = prune(&place, selection, self.unfinished_for).await;
+        drop(activity);
+        let pruned = pruned.map_err(failure)?;
+        for run in &pruned.unfinished {
+            let text = format!("{}; its files stay until --unfinished-for", describe(run));
+            output.warn("unfinished", &text);
+        }
+        let removed = pruned.removed.iter();
+        let mut text = String::from_iter(removed.map(|label| format!("removed {label}\n")));
+        let (kept, freed) = (count(pruned.kept, "snapshot"), Size(pruned.bytes));
+        text += &format!("kept {kept}, freed {freed}");
+        let removed = Vec::from_iter(pruned.removed.iter().map(|label| label.id.to_string()));
+        let json = json!({ "removed": removed, "kept": pruned.kept, "freed_bytes": pruned.bytes });
+        Ok(output.line(text, &json)?)
+    }
+}

@@ -1,0 +1,235 @@
+//! `ramkeep snapshot restore`: the order of its steps.
+//!
+//! # Invariants
+//! 1. The cluster is not changed before all files that the tables need are read and found whole.
+//! 2. A table has its name only once it is complete, with its rights and its quota.
+//! 3. A table that exists is never written to. Only `--replace` drops it, after its successor has
+//!    its name.
+
+mod objects;
+mod rights;
+mod room;
+mod staging;
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use clap::Args;
+use ramkeep_cli_support::connect::operation_failed;
+use ramkeep_cli_support::coordinators::write_failed;
+use ramkeep_cli_support::{
+    ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals,
+};
+use ramkeep_client::{Client, Error};
+use ramkeep_snapshot::shell::{Contents, Label, Manifest, Place, SavedTable, choose};
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::limits::is_table_name;
+use serde_json::json;
+
+use self::objects::Written;
+use self::staging::{Staging, is_staging};
+use super::{Activity, PlaceArgs, count, failure, unless_stopped};
+
+/// Arguments of `snapshot restore`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// The snapshot with this id or name [default: the newest]
+    #[arg(long, value_name = "ID|NAME")]
+    snapshot: Option<String>,
+    /// Only this table; may be given several times [default: all]
+    #[arg(long, value_name = "NAME", env = "RAMKEEP_RESTORE_TABLE")]
+    table: Vec<String>,
+    /// Give the one --table this name
+    #[arg(long = "as", value_name = "NAME", env = "RAMKEEP_RESTORE_AS")]
+    new_name: Option<String>,
+    /// Drop tables that have the same names, once the restored ones are complete
+    #[arg(long, env = "RAMKEEP_RESTORE_REPLACE")]
+    replace: bool,
+    /// Restore the grants on all tables and the blocked names, even with --table or into a cluster
+    /// that has tables
+    #[arg(long)]
+    cluster_rights: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// A table of the snapshot, and the name that it gets.
+struct Wanted<'a> {
+    saved: &'a SavedTable,
+    name: &'a str,
+}
+
+/// The cluster that is restored into.
+struct Target<'a> {
+    connect: &'a ConnectArgs,
+    client: Client,
+    coordinators: CoordinatorClient,
+    output: Printer,
+}
+
+impl RestoreArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        match &self.new_name {
+            Some(_) if self.table.len() != 1 => {
+                return Err(Failure::usage("--as needs exactly one --table"));
+            }
+            Some(name) if !is_table_name(name) => return Err(Error::InvalidTableName.into()),
+            _ => {}
+        }
+        let (start, place) = (Instant::now(), self.place.open()?);
+        let chosen = choose(&place, self.snapshot.as_deref()).await;
+        let (label, manifest) = chosen.map_err(failure)?;
+        let wanted = self.wanted(&label, &manifest)?;
+        let target = Target::connect(&self.connect, output).await?;
+        let existing = target.table_names().await?;
+        if !self.replace {
+            check_free(&wanted, &existing)?;
+        }
+        let contents = read(&place, &manifest, &wanted).await?;
+        let is_new = self.table.is_empty() && existing.iter().all(|name| is_staging(name));
+        let (mut signals, staging) = (StopSignals::listen()?, Staging::new(&target, &wanted)?);
+        let fill = async {
+            staging.drop_leftovers(&existing).await?;
+            room::check(&target, contents.usage()).await?;
+            match is_new || self.cluster_rights {
+                true => rights::restore_for_cluster(&target, &manifest).await?,
+                false => rights::compare_for_cluster(&target, &manifest).await?,
+            }
+            let tables = staging.create().await?;
+            let written = objects::write(&target, &contents, &tables).await?;
+            objects::reserve_versions(&target, &tables, contents.safe_version()).await?;
+            rights::restore_for_tables(&target, &tables).await?;
+            Ok((tables, written))
+        };
+        let (tables, written) = match unless_stopped(&mut signals, fill).await {
+            Ok(filled) => filled,
+            Err(failure) => {
+                let failure = failure.because("no table is restored");
+                return Err(staging.abandon(failure, &mut signals).await);
+            }
+        };
+        match staging.publish(&tables, self.replace).await {
+            Ok(()) => report(output, (&label, &manifest), &wanted, written, start),
+            Err(failure) => Err(staging.abandon(failure, &mut signals).await),
+        }
+    }
+
+    fn wanted<'a>(&'a self, label: &Label, of: &'a Manifest) -> Result<Vec<Wanted<'a>>, Failure> {
+        let is_saved = |name: &&String| of.tables.iter().any(|table| table.name == **name);
+        if let Some(name) = self.table.iter().find(|name| !is_saved(name)) {
+            return Err(FailureKind::NoTable.saying(format_args!(
+                "snapshot {label} has no table {name}; `ramkeep snapshot list --json` shows the \
+                 tables of each snapshot"
+            )));
+        }
+        let is_wanted = |saved: &&SavedTable| match self.table.is_empty() {
+            true => !is_staging(&saved.name),
+            false => self.table.contains(&saved.name),
+        };
+        let named = |saved: &'a SavedTable| Wanted {
+            saved,
+            name: self.new_name.as_ref().unwrap_or(&saved.name),
+        };
+        Ok(of.tables.iter().filter(is_wanted).map(named).collect())
+    }
+}
+
+impl<'a> Target<'a> {
+    /// Fails unless the cluster can restore, and this process may.
+    async fn connect(connect: &'a ConnectArgs, output: Printer) -> Result<Self, Failure> {
+        let coordinators = CoordinatorClient::of(connect)?;
+        coordinators.status().await?;
+        if coordinators.cluster_version() < ProtocolVersion::V13 {
+            let feature = "snapshot restore";
+            return Err(Error::NeedsUpgrade { feature }.into());
+        }
+        coordinators.ask(&Request::RenameTables(Vec::new())).await?;
+        Ok(Self {
+            connect,
+            client: connect.client().await?,
+            coordinators,
+            output,
+        })
+    }
+
+    async fn table_names(&self) -> Result<BTreeSet<String>, Failure> {
+        let tables = self.coordinators.tables().await?;
+        Ok(tables.into_iter().map(|table| table.name).collect())
+    }
+
+    /// Explains the error of an operation for the table that will be called `name`.
+    async fn explain<T>(&self, name: &str, result: Result<T, Error>) -> Result<T, Failure> {
+        Err(match result {
+            Ok(value) => return Ok(value),
+            Err(Error::TableNotFound) => FailureKind::Rejected.saying(format_args!(
+                "the unfinished copy of table {name} was dropped, perhaps by another restore of it"
+            )),
+            Err(error @ Error::Unavailable { .. }) => operation_failed(name, &error),
+            Err(error) => (write_failed(self.connect, name, &error).await)
+                .within(format_args!("table {name}")),
+        })
+    }
+}
+
+fn check_free(wanted: &[Wanted<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {
+    let mut taken = wanted.iter().filter(|table| existing.contains(table.name));
+    let Some(first) = taken.next() else {
+        return Ok(());
+    };
+    let which = match taken.count() {
+        0 => format!("table {} exists", first.name),
+        more => format!("table {} and {more} more exist", first.name),
+    };
+    Err(FailureKind::Rejected.saying(format_args!(
+        "{which}, so nothing is restored; restore beside a table with --table and --as, or in its \
+         place with --replace"
+    )))
+}
+
+async fn read<'a>(
+    place: &'a Place,
+    manifest: &'a Manifest,
+    wanted: &[Wanted<'_>],
+) -> Result<Contents<'a>, Failure> {
+    let activity = Activity::counting("verifying");
+    let tables = wanted.iter().map(|table| table.saved.id).collect();
+    let progress = |done, total| activity.show(done, total);
+    let contents = Contents::read(place, manifest, &tables, &progress).await;
+    contents.map_err(|error| failure(error).because("the cluster is unchanged"))
+}
+
+fn report(
+    output: Printer,
+    (label, manifest): (&Label, &Manifest),
+    wanted: &[Wanted<'_>],
+    written: Written,
+    start: Instant,
+) -> Result<(), Failure> {
+    let seconds = start.elapsed().as_secs_f64();
+    let mut text = format!(
+        "restored {} with {} and {} in {seconds:.2} s\nfrom snapshot {label} of cluster {}, taken {}",
+        count(wanted.len(), "table"),
+        count(written.objects, "object"),
+        Size(written.bytes),
+        manifest.cluster,
+        manifest.time,
+    );
+    if written.expired > 0 {
+        text += &format!("\n{} had expired", count(written.expired, "more object"));
+    }
+    let json = json!({
+        "id": label.id.to_string(),
+        "name": label.name,
+        "cluster": manifest.cluster,
+        "time": manifest.time,
+        "tables": Vec::from_iter(wanted.iter().map(|table| table.name)),
+        "objects": written.objects,
+        "expired": written.expired,
+        "bytes": written.bytes,
+        "seconds": seconds,
+    });
+    Ok(output.line(text, &json)?)
+}
