@@ -1,0 +1,15 @@
+//! `ramkeep snapshot` with real processes.
+
+// A test fails by panicking, in its helpers too.
+#![allow(clippy::unwrap_used)]
+
+mod creating;
+mod damage;
+mod gate;
+// These tests need only a part of the harness.
+#[allow(dead_code)]
+#[path = "../processes/harness.rs"]
+mod harness;
+mod restoring;
+mod s3;
+mod support;
