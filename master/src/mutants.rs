@@ -154,4 +154,24 @@ planted::mutants! {
     CLEANER_FORGETS_EXPIRY = "cleaner-forgets-expiry",
     /// Master: a read calls an object absent by its own clock, and appends no tombstone.
     EXPIRE_UNLOGGED = "expire-unlogged",
+    /// Master: a digest names a survivor that is not synced.
+    SURVIVOR_UNSYNCED = "survivor-unsynced",
+    /// Master: frees the replicas of a cleaned segment before the digest without it is synced.
+    FREE_UNSYNCED = "free-unsynced",
+    /// Master: cleans away a head that is not synced, and counts the log as synced past it.
+    UNSYNCED_HEAD_LEAVES = "unsynced-head-leaves",
+    /// Master: a new connection frees the replicas that wait for that sync.
+    KEEP_FORGETS_LEAVING = "keep-forgets-leaving",
+    /// Master: frees an abandoned replica before its replacement is synced.
+    ORPHANS_UNSYNCED = "orphans-unsynced",
+    /// Master: reports a floor above the head in which a power failure would end the log.
+    FLOOR_ABOVE_SYNCED = "floor-above-synced",
+    /// Recovery master: reports a replay that is not synced.
+    RECOVERED_UNSYNCED = "recovered-unsynced",
+    /// Master: goes on writing although no backup syncs in time.
+    IGNORE_LATE_DISKS = "ignore-late-disks",
+    /// Master: after a loss, an overwrite takes the next version, which a lost write may have had.
+    REUSE_LOST_VERSION = "reuse-lost-version",
+    /// Master: gives out the versions that a replay has raised before the replay is synced.
+    VERSIONS_BEFORE_SYNC = "versions-before-sync",
 }

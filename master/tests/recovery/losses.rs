@@ -8,7 +8,12 @@ use crate::world::{self, Backup, World, crashed};
 fn objects_after(world: &mut World, order: &RecoveryOrder) -> u64 {
     let reply = world.recover(order);
     assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    let safe = world.store.writer().log().safe_version();
+    let safe_version = |world: &World| world.store.writer().log().safe_version();
+    let safe = safe_version(world);
+    assert!(safe.0 < 1 << 40, "{safe:?} is given out before the tablets");
+    let ranges: Vec<_> = order.tablets.iter().map(|lost| lost.range).collect();
+    world.store.take_tablets(&ranges).unwrap();
+    let safe = safe_version(world);
     assert_eq!(safe.0 > 1 << 40, order.given_up.is_some(), "{safe:?}");
     world.store.stats().objects
 }

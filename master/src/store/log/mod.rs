@@ -113,6 +113,8 @@ pub struct Log {
     /// The slots of all segments, with the survivor that is being filled. Each overwrite asks.
     slots: HashMap<SegmentId, Slot, FixedState>,
     safe_version: Version,
+    /// The safe version that heads record. It includes those of replays that are not served yet.
+    recorded_version: Version,
     usage: Usage,
     leaving: Leaving,
     export: Export,
@@ -160,6 +162,7 @@ impl Log {
             previous: None,
             closed: BTreeMap::new(),
             safe_version: Version(1),
+            recorded_version: Version(1),
             usage: Usage::new(slots, size),
             leaving: Leaving::new(first),
             export: Export::default(),
@@ -371,6 +374,13 @@ impl Log {
         self.safe_version = self.safe_version.max(version.min(MOST_SAFE));
     }
 
+    /// Has each later head record at least `version`, which is not given out yet. Returns the
+    /// version to record.
+    pub(super) fn record_safe_version(&mut self, version: Version) -> Version {
+        self.recorded_version = self.recorded_version.max(version.min(MOST_SAFE));
+        self.recorded_version.max(self.safe_version)
+    }
+
     /// Bytes that can be appended to the head.
     #[must_use]
     #[inline]
@@ -498,7 +508,7 @@ impl Log {
         let entries = [
             header,
             NewEntry::Digest(&items),
-            NewEntry::SafeVersion(self.safe_version),
+            NewEntry::SafeVersion(self.safe_version.max(self.recorded_version)),
         ];
         self.append_own(&entries);
         self.leave_out();

@@ -17,6 +17,7 @@ use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::log::FrameBudget;
+use crate::store::replay::LOST_VERSIONS;
 use crate::store::{MutationAnswer, Owned, Writer};
 
 impl Mutation<'_> {
@@ -65,7 +66,10 @@ impl Mutation<'_> {
         if current.is_none() && writer.index.is_crowded(owned.hash()) {
             return Err(RefusedOp(Status::Crowded));
         }
-        let next = current.map_or_else(|| writer.first_version(), |old| old.version.next());
+        let next = current.map_or_else(
+            || writer.first_version(),
+            |old| writer.version_after(old.version),
+        );
         let version = content.version.unwrap_or(next);
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
@@ -118,6 +122,16 @@ impl Writer {
                 false => Status::QuotaExceeded,
             },
         )
+    }
+
+    /// The version that follows `old`. It skips those that a lost write may have had (SAFETY 49).
+    #[inline]
+    fn version_after(&self, old: Version) -> Version {
+        let safe = self.log.safe_version().0;
+        match mutants::REUSE_LOST_VERSION.is_planted() {
+            true => old.next(),
+            false => old.next().max(Version(safe - safe % LOST_VERSIONS)),
+        }
     }
 
     fn first_version(&self) -> Version {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{KeyHash, LogPosition, TableId};
+use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
 use super::ReplayError;
 use super::registry::{RegisteredReplay, ReplayId, ReplayPhase};
@@ -43,6 +43,7 @@ impl Writer {
             has_placed: false,
             kept: 0,
             promised: Need::default(),
+            safe: Version(1),
         });
         Ok(id)
     }
@@ -94,11 +95,11 @@ impl Writer {
     }
 
     /// Marks a replay as finished and releases its reservation.
-    pub(super) fn finish_replaying(&mut self, id: ReplayId) {
+    pub(super) fn finish_replaying(&mut self, id: ReplayId, safe: Version) {
         if let Some(known) = self.replays.known_mut(id)
             && let ReplayPhase::Replaying(takeover) = known.phase
         {
-            known.phase = ReplayPhase::Finished(takeover);
+            (known.phase, known.safe) = (ReplayPhase::Finished(takeover), safe);
             known.promised = Need::default();
             self.sum_promised();
             self.sweep_dropped(id);
@@ -222,6 +223,7 @@ impl Writer {
         for known in self.replays.known.iter_mut().filter(finished) {
             if let Ok(at) = known.ranges.binary_search(range) {
                 known.ranges.remove(at);
+                self.log.raise_safe_version(known.safe);
             }
         }
         self.replays.known.retain(|known| !known.ranges.is_empty());

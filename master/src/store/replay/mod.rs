@@ -49,8 +49,9 @@ use winners::{Chosen, Winners};
 /// Buckets swept under one hold of the writer's lock.
 const PURGE_BUCKETS: usize = 256;
 
-/// More versions than the segments of a log can have used of one key.
-const LOST_VERSIONS: u64 = 1 << 40;
+/// More versions than the segments of a log can have used of one key. After a loss, the safe
+/// version is a multiple of this, and no key's next version is below that multiple (SAFETY 49).
+pub(super) const LOST_VERSIONS: u64 = 1 << 40;
 const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= LOST_VERSIONS);
 
 /// How a step went.
@@ -82,8 +83,8 @@ pub struct Replay {
     tombstones: Tombstones,
     /// Versions of new keys must be at least this.
     safe: Version,
-    /// Added to `safe` to skip the versions in lost segments.
-    skipped: u64,
+    /// Whether a part of the log was given up.
+    has_lost: bool,
     /// The highest tombstone of each table.
     removals: Removals,
     batch: Vec<WantedEntry>,
@@ -129,7 +130,7 @@ impl Store {
             tablets,
             tombstones: Tombstones::default(),
             safe: Version(1),
-            skipped: 0,
+            has_lost: false,
             removals: Removals::default(),
             batch: Vec::new(),
             calls,
@@ -152,9 +153,9 @@ impl Replay {
         self.id
     }
 
-    /// Some of the log was given up: versions of new keys will be above any that it can have used.
+    /// Some of the log was given up: new versions will be above any that it can have used.
     pub fn skip_lost_versions(&mut self) {
-        self.skipped = LOST_VERSIONS;
+        self.has_lost = true;
     }
 
     /// Sweeps some old objects of the replay's ranges from the index. Returns true if work remains.
@@ -226,17 +227,25 @@ impl Replay {
         }
         let safe = match mutants::REPLAY_FORGETS_SAFE_VERSION.is_planted() {
             true => Version(1),
-            false => Version(self.safe.0.saturating_add(self.skipped)),
+            false if self.has_lost => {
+                let next = self.safe.0.div_ceil(LOST_VERSIONS) + 1;
+                Version(next.saturating_mul(LOST_VERSIONS))
+            }
+            false => self.safe,
         };
-        writer.log.raise_safe_version(safe);
-        let entry = NewEntry::SafeVersion(writer.log.safe_version());
+        // A power failure must not lose this entry after a client has seen such a version. So they
+        // are given out only with the tablets, when the replay is synced.
+        if mutants::VERSIONS_BEFORE_SYNC.is_planted() {
+            writer.log.raise_safe_version(safe);
+        }
+        let entry = NewEntry::SafeVersion(writer.log.record_safe_version(safe));
         let end = match writer.append(&[entry], 0, 0) {
             Ok(appended) => appended.end,
             Err(refused) => return waits(refused).map(|()| None),
         };
         writer.set_kept(self.id, 0);
         writer.removals.add(&self.removals);
-        writer.finish_replaying(self.id);
+        writer.finish_replaying(self.id, safe);
         Ok(Some(Finished { takeover, end }))
     }
 }

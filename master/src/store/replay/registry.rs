@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{LogPosition, TableId};
+use ramkeep_wire::{LogPosition, TableId, Version};
 
 use crate::store::need::Need;
 use crate::store::tablets::{Overlap, first_overlap};
@@ -42,6 +42,8 @@ pub(super) struct RegisteredReplay {
     pub(super) kept: u64,
     /// The memory still reserved for the replay.
     pub(super) promised: Need,
+    /// The safe version that its tablets need, once it is finished.
+    pub(super) safe: Version,
 }
 
 /// All replays whose ranges were not taken yet.
