@@ -30,7 +30,7 @@ impl Master {
             OrderCommand::TakeRecovered(recovered) => {
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
-            OrderCommand::Recover(order) => self.recover(&control, order),
+            OrderCommand::Recover(order) => self.recover(&mut control, order),
             OrderCommand::DropTables(tables) => {
                 // A repeated order finds nothing to drop.
                 let _ = self.store.drop_tables(&tables);
@@ -39,14 +39,23 @@ impl Master {
         }
     }
 
-    fn recover(&self, control: &ControlPlane, order: RecoveryOrder) -> OrderReply {
+    fn recover(&self, control: &mut ControlPlane, order: RecoveryOrder) -> OrderReply {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
         }
         // Learn of ended client leases before the replay: their completions may be gone already.
         self.store.clients_ended(&order.ended);
-        self.recoveries()
-            .handle_order(&self.store, order, &control.list)
+        let (id, mut recoveries) = (order.id(), self.recoveries());
+        let reply = recoveries.handle_order(&self.store, order, &control.list);
+        // The crashed master's replicas are freed after this reply (SAFETY 46).
+        let is_early = mutants::RECOVERED_UNSYNCED.is_planted()
+            || mutants::RECOVERED_BEFORE_DURABLE.is_planted();
+        match recoveries.finished(id) {
+            Some((end, unfinished)) if !control.replication.reaches_disks(end) && !is_early => {
+                unfinished
+            }
+            _ => reply,
+        }
     }
 
     /// Takes all tablets at once. If that fails, takes them one by one, so that a bad tablet does

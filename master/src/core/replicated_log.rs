@@ -43,6 +43,10 @@ impl ReplicatedLog for Log {
         Log::survivor_closed(self, id);
     }
 
+    fn set_head_synced(&mut self, id: SegmentId, is_synced: bool) {
+        Log::set_head_synced(self, id, is_synced);
+    }
+
     fn all(&self) -> Vec<SegmentId> {
         let mut all: Vec<SegmentId> = self.segments().collect();
         all.sort_unstable();

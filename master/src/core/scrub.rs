@@ -95,6 +95,7 @@ impl Master {
             certificate: info.sealed?,
             certifier: Certifier::new(&self.config.key),
             again: false,
+            waits: 0,
             copy: wanted.map(|_| Vec::new()),
         })
     }

@@ -13,6 +13,9 @@ pub const CHUNK: u32 = 248 << 10;
 
 const _: () = assert!(CHUNK as usize <= MAX_REPLICATE_BYTES);
 
+/// How often a backup may ask for a wait before its replica is passed over.
+const MAX_WAITS: u32 = 32;
+
 /// The progress and findings of scrubbing.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
@@ -35,6 +38,8 @@ pub(super) struct ScrubRead {
     pub(super) certifier: Certifier,
     /// Whether this is the second read of the replica.
     pub(super) again: bool,
+    /// How often the backup has asked for a wait.
+    pub(super) waits: u32,
     /// The bytes so far, if the read serves a repair.
     pub(super) copy: Option<Vec<u8>>,
 }
@@ -81,6 +86,11 @@ impl ScrubRead {
             Some((BackupResponse::Bytes { replica, .. }, bytes)) => (replica, bytes),
             // The backup had acknowledged this replica.
             Some((BackupResponse::Unknown, _)) => return ScrubVerdict::Misfit,
+            // The backup reads the replica from its disk.
+            Some((BackupResponse::NotYet { .. }, _)) if self.waits < MAX_WAITS => {
+                self.waits += 1;
+                return ScrubVerdict::GoOn;
+            }
             _ => return ScrubVerdict::Unknown,
         };
         if !self.fits(replica) || bytes.len() != self.wanted() as usize {
@@ -126,6 +136,7 @@ mod tests {
         let mut certifier = Certifier::new(&key);
         certifier.update(b"like");
         let reading = ScrubRead {
+            waits: 0,
             from: ServerId(2),
             certificate: certifier.certify(&claim),
             claim,
@@ -165,6 +176,7 @@ mod tests {
             claim,
             certifier: Certifier::new(&key),
             again: false,
+            waits: 0,
             copy: None,
         };
         let length = claim.length;

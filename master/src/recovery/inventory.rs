@@ -18,6 +18,11 @@ use ramkeep_wire::{Micros, SegmentId, ServerId};
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 /// The longest wait that a backup can ask for: above any lease.
 const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The shortest wait, so that a backup cannot make a recovery spin.
+const MIN_WAIT: Duration = Duration::from_millis(2);
+/// How long a fetch stays with a backup that keeps asking for short waits, as while it reads from
+/// its disk.
+const READ_PATIENCE: Duration = Duration::from_millis(500);
 /// Between a failure and the next request to the same backup.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// Requests in flight to one backup.
@@ -37,6 +42,8 @@ pub(super) struct SourceBackup {
     retry_at: Micros,
     failing_since: Option<Micros>,
     lost: bool,
+    /// Its last answer asked for a short wait, and it has not done so for long.
+    reads: bool,
     /// The backup joined after the try began.
     is_new: bool,
     replicas: usize,
@@ -58,7 +65,9 @@ impl SourceBackup {
 
     /// The backup asks for a wait. A backup that keeps asking counts as lost, too.
     pub(super) fn postponed(&mut self, now: Micros, wait: Duration) {
-        self.fails(now, wait.clamp(RETRY, MAX_WAIT), MAX_WAIT);
+        self.fails(now, wait.clamp(MIN_WAIT, MAX_WAIT), MAX_WAIT);
+        let is_recent = |since: Micros| now.since(since) < READ_PATIENCE;
+        self.reads = wait < RETRY && self.failing_since.is_some_and(is_recent);
     }
 
     pub(super) fn failed(&mut self, now: Micros) {
@@ -66,7 +75,7 @@ impl SourceBackup {
     }
 
     fn fails(&mut self, now: Micros, wait: Duration, patience: Duration) {
-        self.retry_at = now + wait;
+        (self.retry_at, self.reads) = (now + wait, false);
         let since = *self.failing_since.get_or_insert(now);
         self.lost = since + patience <= now;
     }
@@ -173,9 +182,10 @@ impl Inventory {
         *self.waits_for_new.get_or_insert(now) + PATIENCE <= now
     }
 
-    /// Whether a backup is left alone now, after a failure or at its own request.
+    /// Whether a backup is left alone now, after a failure or at its own request, and not only
+    /// while it reads from its disk.
     pub(super) fn rests(&self, server: ServerId, now: Micros) -> bool {
-        (self.backups.get(&server)).is_some_and(|backup| now < backup.retry_at)
+        (self.backups.get(&server)).is_some_and(|backup| now < backup.retry_at && !backup.reads)
     }
 
     pub(super) fn is_lost(&self, server: ServerId) -> bool {

@@ -207,6 +207,16 @@ impl RecoveryMaster {
         })
     }
 
+    /// Where a finished try ends in the log, and its reply for as long as that is not safe.
+    #[must_use]
+    pub fn finished(&self, id: TryId) -> Option<(LogPosition, OrderReply)> {
+        let active = self.active.iter().find(|one| one.order.id() == id)?;
+        match &active.progress {
+            TryState::Finished(finished) => Some((finished.end, active.report(LogPosition::ZERO))),
+            TryState::Running | TryState::Failed(_) => None,
+        }
+    }
+
     /// Forgets recoveries whose tablets are all served.
     pub fn forget_served(&mut self, store: &Store) {
         let tablets = store.tablets();

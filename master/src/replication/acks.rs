@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
@@ -15,6 +16,17 @@ impl Replication {
     pub fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
         self.backups.set_few_frames(from, has_few);
+        self.take_ack(now, from, ack);
+        let disk = DiskState::from_flags(ack.flags);
+        if self.backups.set_disk(now, from, disk) {
+            self.syncing.wake();
+            if disk == DiskState::Failed {
+                self.leave_failed_disk(now, from);
+            }
+        }
+    }
+
+    fn take_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         if self.is_late(from, ack.segment) {
             return;
         }
@@ -22,7 +34,7 @@ impl Replication {
             return;
         };
         let possible = segment.is_possible(ack);
-        let paced = segment.is_paced();
+        let paced = segment.is_paced() && ack.flags & flags::ON_DISK == 0;
         let Some(replica) = segment.replicas.iter_mut().find(|r| r.backup == from) else {
             return;
         };
@@ -32,6 +44,9 @@ impl Replication {
         }
         if ack.status == ReplicateStatus::Done && possible {
             replica.acknowledged(now, ack);
+            if replica.synced.length == 0 && replica.is_unsynced() {
+                self.syncing.wake();
+            }
             if let Some(sent) = sent {
                 self.leases.granted(now, from, sent, ack.lease_us);
             }

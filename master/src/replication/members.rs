@@ -6,6 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::placement::Health;
+use super::replica::Replica;
 use super::segment::Replicated;
 use super::{
     FRAMES_RETURN, MAX_BACK_OFF_US, MAX_SUSPECTED, OWN_PAUSE, RECOVERY_FIRST, Replication,
@@ -36,6 +37,25 @@ impl Replication {
         }
         self.late_acks.retain(|(of, _), _| *of != server);
         self.replace(server);
+        // Nothing will tell when this backup has synced its closed replicas.
+        let is_unsynced = |id: &&SegmentId| {
+            let replicas = self
+                .segments
+                .get(*id)
+                .into_iter()
+                .flat_map(|one| &one.replicas);
+            replicas
+                .filter(|one| one.backup == server)
+                .any(Replica::is_unsynced)
+        };
+        let unsynced: Vec<_> = self
+            .syncing
+            .closed
+            .iter()
+            .filter(is_unsynced)
+            .copied()
+            .collect();
+        unsynced.into_iter().for_each(|id| self.lose(id, server));
     }
 
     /// The coordinator decided that a backup is dead: every segment replaces it.
@@ -178,7 +198,7 @@ impl Replication {
         if now.since(last) < OWN_PAUSE {
             return;
         }
-        for id in &self.active {
+        for id in self.active.union(&self.syncing.closed) {
             let segment = self.segments.get_mut(id);
             for replica in segment.into_iter().flat_map(|s| &mut s.replicas) {
                 replica.waiting_since = now;

@@ -15,6 +15,7 @@
 //! 8. What `pump` does is bounded by what is open or being copied, not by the log's size.
 //! 9. The first message on each connection to a backup lists the log's segments. The backup frees
 //!    all other replicas of this log, so a lost message leaks no frames.
+//! 10. Nothing that a power failure would need is freed: `syncing.rs`.
 //!
 //! Driven by progress: [`Replication::pump`] derives the next messages from the difference between
 //! the log and what the backups acknowledged. A pure state machine; the shell sends what comes out.
@@ -32,6 +33,7 @@ pub mod replica;
 mod segment;
 mod steady;
 mod steps;
+mod syncing;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +41,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
+use ramkeep_wire::{
+    Certificate, LogPosition, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
+};
 
 use crate::mutants;
 
@@ -51,6 +55,7 @@ pub use output::ReplicationOutput;
 use placement::Backups;
 pub use replica::{MAX_COPIES, MAX_PACED};
 use segment::Replicated;
+use syncing::Syncing;
 
 /// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
 /// clients wait only for the recovery.
@@ -87,8 +92,10 @@ pub trait ReplicatedLog {
     fn take_gone(&mut self) -> Vec<SegmentId>;
     /// The survivors that were sealed since the last call.
     fn take_survivors(&mut self) -> Vec<SegmentId>;
-    /// A survivor is closed on all its backups.
+    /// A survivor is closed on all its backups, and synced.
     fn survivor_closed(&mut self, id: SegmentId);
+    /// Whether a closed head is synced, and so may leave the log.
+    fn set_head_synced(&mut self, id: SegmentId, is_synced: bool);
     /// All segments, in growing order.
     fn all(&self) -> Vec<SegmentId>;
     /// Whether a new head may use the frames that backups reserve for cleaning.
@@ -147,6 +154,8 @@ pub struct Replication {
     pace: HealingPace,
     /// Replicas left behind by changes, to be freed once they are not needed.
     orphans: Orphans,
+    /// What waits for the backups' disks.
+    syncing: Syncing,
     /// Replicas that scrubbing found damaged.
     damaged: DamagedReplicas,
     /// For each restarted server, the first known owner of its frames.
@@ -183,6 +192,7 @@ impl Replication {
             greeted: BTreeSet::new(),
             pace: HealingPace::default(),
             orphans: Orphans::default(),
+            syncing: Syncing::default(),
             damaged: DamagedReplicas::default(),
             frames_of: BTreeMap::new(),
             late_acks: BTreeMap::new(),
@@ -222,14 +232,18 @@ impl Replication {
         self.replace_slow(now);
         self.damaged.free(&self.segments, &self.backups, send);
         self.begin_copies(now);
+        self.follow_disks(now, log);
         let mut moved = false;
         let mut cursor = None;
         while let Some(id) = self.next_active(cursor) {
             cursor = Some(id);
             moved |= self.pump_segment(now, id, log, send);
         }
+        self.ask_disks(now, log, send);
         self.note_shortage(now);
-        let whole = |id: &SegmentId| !self.active.contains(id) && !self.lacking.contains(*id);
+        let whole = |id: &SegmentId| {
+            !self.active.contains(id) && !self.lacking.contains(*id) && !self.syncing.keeps(*id)
+        };
         self.orphans
             .free(&self.segments, &self.backups, whole, send);
         moved
@@ -263,6 +277,10 @@ impl Replication {
                 let mut segments = log.all();
                 if mutants::KEEP_NO_NEW_SURVIVORS.is_planted() {
                     segments.retain(|id| !self.segments.get(id).is_some_and(|one| one.young));
+                }
+                if !mutants::KEEP_FORGETS_LEAVING.is_planted() {
+                    segments.extend(self.syncing.leaving.iter().map(|leaving| leaving.1));
+                    segments.sort_unstable();
                 }
                 send(ReplicationOutput::Keep { to, segments });
             }
@@ -306,6 +324,7 @@ impl Replication {
         self.active.remove(&id);
         self.lacking.remove(id);
         self.damaged.left_log(id);
+        self.keep_until_synced(id);
         if let Some(segment) = self.segments.remove(&id) {
             for replica in segment.replicas {
                 self.orphans.add(replica.backup, id);
@@ -364,9 +383,7 @@ impl Replication {
             if first_time {
                 log.predecessor_closed(id);
             }
-            if std::mem::take(&mut segment.young) {
-                log.survivor_closed(id);
-            }
+            self.closed_on_backups(id, log);
         } else if segment.closed_everywhere && !segment.copying() {
             // No backup is available now: give other segments their turn.
             self.active.remove(&id);
@@ -445,7 +462,10 @@ impl Replication {
                 && segment.replicas.iter().all(|one| one.in_flight.is_empty())
         };
         let mut heads = self.heads().map(|(_, head)| head);
-        self.lacking.is_empty() && self.active.len() <= 1 && heads.all(is_settled)
+        !self.syncing.waits()
+            && self.lacking.is_empty()
+            && self.active.len() <= 1
+            && heads.all(is_settled)
     }
 
     /// Whether writes have waited too long for enough backups and are refused from now on.
@@ -462,15 +482,14 @@ impl Replication {
         self.backups.run_short_of_frames(self.config.replicas)
     }
 
-    /// Whether the first head is open on all its backups: tablets may be taken (SAFETY 22).
+    /// Whether the first head is open on all its backups, and synced: tablets may be taken (SAFETY
+    /// 22).
     #[must_use]
     pub fn ready(&self) -> bool {
+        let is_open = |s: &Replicated| s.closed_everywhere || s.open_on_all(self.config.replicas);
         self.config.replicas == 0
             || mutants::READY_WITHOUT_HEAD.is_planted()
-            || self
-                .segments
-                .values()
-                .any(|s| s.closed_everywhere || s.open_on_all(self.config.replicas))
+            || (self.segments.values().any(is_open) && self.synced_position() > LogPosition::ZERO)
     }
 
     /// Counts segments that lack a replica, or whose replicas should be closed but are not. New
@@ -487,10 +506,16 @@ impl Replication {
     }
 
     /// The segment and epoch below which no open replica of this log counts (SAFETY 13): the
-    /// oldest head that is not durably closed.
+    /// oldest head that is not durably closed, or an older one in which a power failure may end the
+    /// log.
     #[must_use]
     pub fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {
-        self.heads().next().map(|(id, head)| (id, head.epoch))
+        let (id, head) = self.heads().next()?;
+        let synced = self.synced_position().segment();
+        match synced < id && !mutants::FLOOR_ABOVE_SYNCED.is_planted() {
+            true => self.segments.get(&synced).map(|head| (synced, head.epoch)),
+            false => Some((id, head.epoch)),
+        }
     }
 
     /// The backups of a segment, for status and tests.

@@ -2,12 +2,17 @@
 //!
 //! At random among the living servers that run a backup, never the master's own and never one
 //! that holds the segment already (RAMCloud, TOCS'15, 3.2). The random numbers come from a seed
-//! given by the shell, so that a simulated run repeats.
+//! given by the shell, so that a simulated run repeats. Backups whose disks keep up come first.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::{Micros, ServerId};
+
+/// How long a backup's word on a lagging disk counts. A backup that is avoided says nothing new.
+const DISK_STATE_LASTS: Duration = Duration::from_secs(1);
 
 /// splitmix64: good enough for spreading load, and the same everywhere.
 #[derive(Clone, Debug)]
@@ -63,6 +68,8 @@ pub struct Backups {
     nearly_full: BTreeSet<ServerId>,
     /// How many backups are connected, and how many of them are nearly full. Each pump asks.
     counts: OnceCell<(usize, usize)>,
+    /// The backups whose disk does not keep up, and when each said so.
+    disks: BTreeMap<ServerId, (DiskState, Micros)>,
     random: Random,
 }
 
@@ -74,6 +81,7 @@ impl Backups {
             health: BTreeMap::new(),
             nearly_full: BTreeSet::new(),
             counts: OnceCell::new(),
+            disks: BTreeMap::new(),
             random: Random::new(seed),
         }
     }
@@ -124,6 +132,40 @@ impl Backups {
         }
     }
 
+    /// A backup says how its disk is. Returns whether that is news.
+    #[inline]
+    pub fn set_disk(&mut self, now: Micros, server: ServerId, state: DiskState) -> bool {
+        let known = match state {
+            DiskState::Good if self.disks.is_empty() => None,
+            DiskState::Good => self.disks.remove(&server),
+            _ => self.disks.insert(server, (state, now)),
+        };
+        known.unwrap_or_default().0 != state
+    }
+
+    /// How a backup's disk is.
+    #[must_use]
+    #[inline]
+    pub fn disk(&self, server: ServerId) -> DiskState {
+        self.disks
+            .get(&server)
+            .map_or(DiskState::Good, |known| known.0)
+    }
+
+    /// Whether a disk that works does not keep up.
+    #[must_use]
+    pub fn has_lagging_disks(&self) -> bool {
+        self.disks.values().any(|known| known.0 < DiskState::Failed)
+    }
+
+    /// Gives lagging disks another chance after a while. A failed disk stays so.
+    pub fn forget_old_disk_states(&mut self, now: Micros) {
+        self.disks.retain(|server, (state, said)| match state {
+            DiskState::Failed => self.health.get(server) != Some(&Health::Crashed),
+            _ => now.since(*said) < DISK_STATE_LASTS,
+        });
+    }
+
     /// Whether `replicas` backups are connected, but fewer than that have enough free frames.
     #[must_use]
     pub fn run_short_of_frames(&self, replicas: usize) -> bool {
@@ -150,12 +192,10 @@ impl Backups {
         now: Micros,
         taken: impl Fn(ServerId) -> bool + Copy,
     ) -> Option<ServerId> {
-        let count = self.spares(now, taken).count();
-        if count == 0 {
-            return None;
-        }
-        let chosen = self.random.below(count);
-        self.spares(now, taken).nth(chosen)
+        let best = self.spares(now, taken).map(|id| self.disk(id)).min()?;
+        let spares = self.spares(now, taken).filter(|id| self.disk(*id) == best);
+        let spares: Vec<ServerId> = spares.collect();
+        Some(spares[self.random.below(spares.len())])
     }
 
     /// Whether [`Self::choose`] would find a backup.

@@ -48,6 +48,15 @@ pub struct Progress {
     pub closed: bool,
 }
 
+/// What a backup's disk has of a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SyncedProgress {
+    /// Bytes under the certificate.
+    pub length: u32,
+    /// Whether the replica is closed there.
+    pub closed: bool,
+}
+
 /// The state that a replica should reach.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaGoal {
@@ -81,6 +90,10 @@ pub struct Replica {
     pub sent: Progress,
     /// What was acknowledged.
     pub acked: Progress,
+    /// What outlives a power failure, as far as the backup can see to that.
+    pub synced: SyncedProgress,
+    /// Whether a question for the disk is among the messages in flight.
+    asks: bool,
     /// Send times of the unacknowledged messages, oldest first.
     pub in_flight: VecDeque<Micros>,
     /// When the oldest of them was sent, or the last acknowledgement came.
@@ -96,6 +109,8 @@ impl Replica {
             backup,
             sent: none,
             acked: none,
+            synced: SyncedProgress::default(),
+            asks: false,
             in_flight: VecDeque::new(),
             waiting_since: Micros(0),
         }
@@ -189,6 +204,14 @@ impl Replica {
     /// Notes a positive acknowledgement.
     pub fn acknowledged(&mut self, now: Micros, ack: &ReplicateAck) {
         self.waiting_since = now;
+        if ack.flags & (flags::COMPLETE | flags::UNSYNCED) == flags::COMPLETE {
+            self.synced.length = self.synced.length.max(ack.length);
+            self.synced.closed |= ack.flags & flags::CLOSED != 0;
+        }
+        if ack.flags & flags::ON_DISK != 0 {
+            self.asks = false;
+            return;
+        }
         let acked = &mut self.acked;
         acked.opened = true;
         acked.length = acked.length.max(ack.length);
@@ -197,6 +220,23 @@ impl Replica {
             acked.epoch = acked.epoch.max(ack.epoch);
         }
         acked.closed |= ack.flags & flags::CLOSED != 0;
+    }
+
+    /// Whether the backup has acknowledged more than it is known to have synced.
+    #[must_use]
+    #[inline]
+    pub fn is_unsynced(&self) -> bool {
+        self.synced.length < self.acked.certified || self.synced.closed != self.acked.closed
+    }
+
+    /// Notes a question for the disk. Returns false instead if one is in flight.
+    pub fn asks_for_disk(&mut self, now: Micros) -> bool {
+        let may_ask = !self.asks || self.in_flight.is_empty();
+        if may_ask {
+            self.asks = true;
+            self.waits_from(now);
+        }
+        may_ask
     }
 
     /// Whether it holds the first `length` bytes under a certificate of `epoch`, or is closed: a

@@ -26,9 +26,11 @@ pub(super) struct Replicated {
     pub(super) replicas: Vec<Replica>,
     /// Closed on k backups once: lost replicas are then copied without a change of epoch.
     pub(super) closed_everywhere: bool,
-    /// A survivor that was never closed on k backups: what it holds is safe elsewhere.
+    /// A survivor that was never closed on k backups and synced: what it holds is safe elsewhere.
     pub(super) young: bool,
-    durable: u32,
+    /// Closed on disks once, after all heads before it.
+    pub(super) was_synced: bool,
+    pub(super) durable: u32,
     /// The greatest length sent to any replica.
     pub(super) told: u32,
     /// All backups that were ever chosen for the segment, each named by the first owner of its

@@ -42,6 +42,8 @@ impl Replication {
             may_close: false,
             may_copy: false,
             renew_us,
+            backups: &self.backups,
+            is_late: self.syncing.is_late,
         };
         self.pumped = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);
@@ -56,6 +58,7 @@ impl Replication {
             || !self.lacking.is_empty()
             || self.damaged.is_due()
             || self.orphans.due
+            || self.syncing.is_due(now)
             || self.short_since.is_some()
             || self.change_back_off_us > 0
             || now >= self.pumped + OWN_PAUSE

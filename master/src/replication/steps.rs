@@ -1,22 +1,27 @@
 //! Sends the messages for one segment: missing bytes and lease renewals.
 
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
 
 use super::lease::Leases;
+use super::placement::Backups;
 use super::replica::{NextMessage, ReplicaGoal};
 use super::segment::Replicated;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
 use crate::mutants;
 
 /// A segment, and what may be sent for it now.
-pub(super) struct StepRules {
+pub(super) struct StepRules<'a> {
     pub(super) id: SegmentId,
     pub(super) info: LogSegment,
     pub(super) may_close: bool,
     /// Whether a paced copy may send one message.
     pub(super) may_copy: bool,
     pub(super) renew_us: u64,
+    pub(super) backups: &'a Backups,
+    /// Whether heads are held back, because disks are late.
+    pub(super) is_late: bool,
 }
 
 /// A resting master renews this many times less often. The answers tell it when frames run short.
@@ -50,6 +55,8 @@ impl Replication {
             may_close,
             may_copy,
             renew_us,
+            backups: &self.backups,
+            is_late: self.syncing.is_late,
         };
         segment.send_steps(now, &rules, &mut self.leases, log, send);
     }
@@ -74,7 +81,7 @@ impl Replicated {
     pub(super) fn send_steps(
         &mut self,
         now: Micros,
-        rules: &StepRules,
+        rules: &StepRules<'_>,
         leases: &mut Leases,
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
@@ -93,7 +100,14 @@ impl Replicated {
         let cleans = self.young || (!self.closed_everywhere && log.opens_for_cleaner());
         for replica in &mut self.replicas {
             let to = replica.backup;
+            let is_over_budget = rules.backups.disk(to) == DiskState::AtBudget;
+            // Readers wait for a change of backups, and too few open replicas refuse writes.
+            let is_held =
+                (is_over_budget || (rules.is_late && wanted.lease)) && self.change.is_none();
             while let Some(step) = replica.next_step(&wanted) {
+                if is_held && replica.sent.opened {
+                    break;
+                }
                 if paced && !std::mem::take(&mut may_copy) {
                     break;
                 }

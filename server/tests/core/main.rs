@@ -373,7 +373,7 @@ fn messages_of_all_sizes_are_certified() {
                     epoch: message.epoch,
                     length: message.length,
                     status: ReplicateStatus::Done,
-                    flags: message.flags,
+                    flags: message.flags & ramkeep_wire::replicate::flags::COMPLETE,
                     lease_us: 0,
                 };
                 let (header, mut bytes) = (envelope.header.reply(Kind::ReplicateAck), Vec::new());

@@ -124,6 +124,8 @@ impl ReplicatedLog for FakeLog {
         self.safe.push(id);
     }
 
+    fn set_head_synced(&mut self, _: SegmentId, _: bool) {}
+
     fn all(&self) -> Vec<SegmentId> {
         self.segments.keys().copied().collect()
     }

@@ -100,6 +100,14 @@ impl Log {
         self.leaving.steps.safe += u64::from(was_not);
     }
 
+    /// Notes whether the backups have synced a closed head. Until then it stays in the log.
+    pub fn set_head_synced(&mut self, id: SegmentId, is_synced: bool) {
+        match is_synced || mutants::UNSYNCED_HEAD_LEAVES.is_planted() {
+            true => self.leaving.unsynced.remove(&id),
+            false => self.leaving.unsynced.insert(id),
+        };
+    }
+
     /// How far the cleaner has come.
     #[must_use]
     pub fn cleaner_steps(&self) -> CleanerSteps {

@@ -43,6 +43,8 @@ pub(super) struct Leaving {
     pub(super) last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
     pub(super) unsafe_yet: BTreeSet<SegmentId>,
+    /// Closed heads that the backups have not synced. They do not leave yet.
+    pub(super) unsynced: BTreeSet<SegmentId>,
     /// In the order in which they were begun.
     pub(super) sources: VecDeque<SourceSegment>,
     /// How many sources the last digest omits, and where that digest ends.
@@ -83,7 +85,8 @@ impl Leaving {
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
             let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();
-            source.is_empty && (source.within < Some(first) || early)
+            let is_synced = !self.unsynced.contains(&source.id);
+            source.is_empty && is_synced && (source.within < Some(first) || early)
         };
         self.sources.iter().take_while(is_ready).count()
     }

@@ -1,0 +1,315 @@
+//! What the backups have on their disks, and what waits for that.
+//!
+//! # Invariants
+//! 1. The log is *synced* up to a position when all heads before it are closed on disks, and its
+//!    own head is on disks that far. A power failure leaves the log complete up to there.
+//! 2. A segment is on disks when each of its backups has synced it. A backup whose disk is slow or
+//!    has failed is not waited for, unless no other backup has synced the segment.
+//! 3. Nothing that is on a disk is given up for what is not (SAFETY 46). A digest names a survivor
+//!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
+//!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
+//!    once it is synced, because the digests until then name it.
+//! 4. A backup whose disk is at its budget is sent no more bytes. No head is sent further while one
+//!    is late on all its backups (SAFETY 47). Lease renewals go on.
+//!
+//! A backup without a disk never says that a replica is unsynced. With such backups alone, all that
+//! is durable is synced, and nothing here waits.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use ramkeep_wire::disk::DiskState;
+use ramkeep_wire::replicate::{Replicate, flags};
+use ramkeep_wire::{Certificate, LogPosition, Micros, SegmentId, SegmentKind, ServerId};
+
+use super::placement::Backups;
+use super::replica::Replica;
+use super::segment::Replicated;
+use super::{ReplicatedLog, Replication, ReplicationOutput};
+use crate::mutants;
+
+/// How often backups are asked for their disks, while something waits.
+const ASK_EVERY: Duration = Duration::from_millis(4);
+
+/// What waits for the backups' disks.
+#[derive(Debug, Default)]
+pub(super) struct Syncing {
+    /// Closed segments of which a replica is not known to be on its disk.
+    pub(super) closed: BTreeSet<SegmentId>,
+    /// Segments that have left the log, each with the position that must be synced before its
+    /// replicas are freed.
+    pub(super) leaving: VecDeque<(LogPosition, SegmentId)>,
+    /// The log is synced at least this far.
+    position: LogPosition,
+    /// Something waits until the log is synced this far.
+    wanted: LogPosition,
+    /// Whether heads are held back (invariant 4).
+    pub(super) is_late: bool,
+    /// Whether the last look found something to wait for.
+    waits: bool,
+    next_look: Micros,
+}
+
+impl Syncing {
+    /// Whether the pump should look at the disks.
+    #[inline]
+    pub(super) fn is_due(&self, now: Micros) -> bool {
+        self.waits && now >= self.next_look
+    }
+
+    pub(super) fn waits(&self) -> bool {
+        self.waits
+    }
+
+    /// Something may wait from now on.
+    pub(super) fn wake(&mut self) {
+        self.waits = true;
+    }
+
+    /// Whether the replicas that a segment has left behind must stay (invariant 3).
+    pub(super) fn keeps(&self, id: SegmentId) -> bool {
+        let is_replaced = !self.closed.contains(&id) || mutants::ORPHANS_UNSYNCED.is_planted();
+        !is_replaced || self.leaving.iter().any(|leaving| leaving.1 == id)
+    }
+}
+
+impl Replicated {
+    /// The least `progress` among the replicas that are waited for (invariant 2). `None` if no
+    /// backup has the segment.
+    fn on_disks<T: Ord>(
+        &self,
+        backups: &Backups,
+        progress: impl Fn(&Replica, bool) -> T,
+    ) -> Option<T> {
+        // A copy that heals a closed segment is not waited for either.
+        let held = |one: &&Replica| !self.closed_everywhere || one.acked.closed;
+        let replicas = || self.replicas.iter().filter(held);
+        let below = |state| replicas().filter(move |one| backups.disk(one.backup) < state);
+        let synced = |one| progress(one, true);
+        let sound = below(DiskState::Slow).map(synced).min();
+        let slow = || below(DiskState::Failed).map(synced).max();
+        // Where all disks have failed, waiting would only stop the master.
+        let failed = || replicas().map(|one| progress(one, false)).min();
+        sound.or_else(slow).or_else(failed)
+    }
+
+    fn is_closed_on_disks(&self, backups: &Backups) -> bool {
+        let is_closed = |one: &Replica, synced: bool| !synced || one.synced.closed;
+        self.on_disks(backups, is_closed) == Some(true)
+    }
+
+    fn length_on_disks(&self, backups: &Backups) -> u32 {
+        let length = |one: &Replica, synced| match synced {
+            true => one.synced.length,
+            false => one.acked.certified,
+        };
+        self.on_disks(backups, length).unwrap_or(0)
+    }
+
+    /// Whether no backup will sync this head in time.
+    fn is_late(&self, backups: &Backups) -> bool {
+        let states = || self.replicas.iter().map(|one| backups.disk(one.backup));
+        let is_safe = |one: &Replica| one.synced.closed;
+        states().all(|state| state >= DiskState::Late)
+            && states().any(|state| state < DiskState::Failed)
+            && !self.replicas.iter().any(is_safe)
+    }
+}
+
+impl Replication {
+    /// The oldest head that was never closed on disks.
+    fn first_unsynced(&self) -> Option<(SegmentId, &Replicated)> {
+        self.unsynced_heads().next().or_else(|| self.heads().next())
+    }
+
+    /// The heads that are closed on their backups, and never were on disks.
+    fn unsynced_heads(&self) -> impl Iterator<Item = (SegmentId, &Replicated)> {
+        let closed = self.syncing.closed.iter();
+        let closed = closed.filter_map(|id| Some((*id, self.segments.get(id)?)));
+        closed.filter(|(_, segment)| !segment.young && !segment.was_synced)
+    }
+
+    /// The log is synced up to here (invariant 1).
+    #[must_use]
+    pub fn synced_position(&self) -> LogPosition {
+        let Some((id, head)) = self.first_unsynced() else {
+            return self.syncing.position;
+        };
+        // Until a head has its digest on disks, the log would end with the one before it.
+        match head.length_on_disks(&self.backups) {
+            0 => self.syncing.position,
+            length => LogPosition::new(id, length).max(self.syncing.position),
+        }
+    }
+
+    /// Whether the log is synced up to `position`. If not, the backups are asked to hurry.
+    pub fn reaches_disks(&mut self, position: LogPosition) -> bool {
+        let reaches = self.config.replicas == 0 || position <= self.synced_position();
+        if !reaches {
+            self.syncing.wanted = self.syncing.wanted.max(position);
+            self.syncing.wake();
+        }
+        reaches
+    }
+
+    /// A segment is closed on all its backups, for the first time or after healing.
+    pub(super) fn closed_on_backups(&mut self, id: SegmentId, log: &mut impl ReplicatedLog) {
+        self.syncing.closed.insert(id);
+        self.settle(id, log);
+    }
+
+    /// Ends the wait for a closed segment if it is on disks.
+    fn settle(&mut self, id: SegmentId, log: &mut impl ReplicatedLog) {
+        // Heads are synced in order, so that the position never skips one.
+        let is_next = self.unsynced_heads().next().is_none_or(|head| head.0 >= id);
+        let Some(segment) = self.segments.get_mut(&id) else {
+            self.syncing.closed.remove(&id);
+            return;
+        };
+        let is_synced = segment.is_closed_on_disks(&self.backups);
+        if segment.young && (is_synced || mutants::SURVIVOR_UNSYNCED.is_planted()) {
+            (segment.young, segment.was_synced) = (false, true);
+            log.survivor_closed(id);
+        }
+        let is_settled = is_synced && (is_next || segment.was_synced);
+        if !segment.young && !segment.was_synced {
+            log.set_head_synced(id, is_settled);
+        }
+        if !is_settled {
+            return self.syncing.wake();
+        }
+        if !std::mem::replace(&mut segment.was_synced, true) {
+            let end = LogPosition::new(id, segment.told);
+            self.syncing.position = self.syncing.position.max(end);
+        }
+        self.syncing.closed.remove(&id);
+        self.orphans.due = true;
+    }
+
+    /// A segment has left the log, by a digest that is durable.
+    pub(super) fn keep_until_synced(&mut self, id: SegmentId) {
+        let digest = self.heads().next();
+        let digest = digest.map(|(head, segment)| LogPosition::new(head, segment.durable.max(1)));
+        let is_early = mutants::FREE_UNSYNCED.is_planted();
+        if let Some(position) = digest.filter(|at| !is_early && !self.reaches_disks(*at)) {
+            self.syncing.leaving.push_back((position, id));
+        }
+    }
+
+    /// Acts on what the backups have synced, and on the states of their disks.
+    pub(super) fn follow_disks(&mut self, now: Micros, log: &mut impl ReplicatedLog) {
+        if !self.syncing.waits {
+            return;
+        }
+        for id in self.syncing.closed.clone() {
+            self.abandon_silent(now, id);
+            self.settle(id, log);
+        }
+        let position = self.synced_position();
+        self.syncing.position = position;
+        while (self.syncing.leaving.pop_front_if(|(at, _)| *at <= position)).is_some() {
+            self.orphans.due = true;
+        }
+        self.backups.forget_old_disk_states(now);
+        let is_late = |(_, head): (_, &Replicated)| head.is_late(&self.backups);
+        let is_late = self.unsynced_heads().chain(self.heads()).any(is_late);
+        self.syncing.is_late = is_late && !mutants::IGNORE_LATE_DISKS.is_planted();
+    }
+
+    /// Replaces an unsynced closed replica whose backup does not say what its disk has.
+    fn abandon_silent(&mut self, now: Micros, id: SegmentId) {
+        let limit = self.config.slow_copy_us;
+        let is_silent = |one: &&Replica| one.is_unsynced() && one.has_waited(now, limit);
+        let segment = self.segments.get(&id);
+        if let Some(silent) = segment.and_then(|one| one.replicas.iter().find(is_silent)) {
+            self.lose(id, silent.backup);
+        }
+    }
+
+    /// Asks the backups for what is awaited. Runs after lease renewals, which need an idle replica.
+    pub(super) fn ask_disks(
+        &mut self,
+        now: Micros,
+        log: &impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        if !self.syncing.is_due(now) {
+            return;
+        }
+        let syncing = &mut self.syncing;
+        syncing.next_look = now + ASK_EVERY;
+        let mut waits = !syncing.closed.is_empty() || syncing.wanted > syncing.position;
+        for id in &syncing.closed | &self.active {
+            waits |= self.ask_for_disks(now, id, log, send);
+        }
+        self.syncing.waits = waits || self.backups.has_lagging_disks();
+    }
+
+    /// Asks the backups of a segment what their disks have, where something waits for that. Returns
+    /// whether anything does.
+    fn ask_for_disks(
+        &mut self,
+        now: Micros,
+        id: SegmentId,
+        log: &impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> bool {
+        let (Some(segment), Some(info)) = (self.segments.get_mut(&id), log.segment(id)) else {
+            return false;
+        };
+        let (syncing, mut waits) = (&self.syncing, false);
+        // The floor rises when a head's first bytes are synced.
+        let wanted = syncing.wanted.max(LogPosition::new(id, 1));
+        for replica in segment.replicas.iter_mut().filter(|one| one.acked.opened) {
+            let state = self.backups.disk(replica.backup);
+            let is_awaited = match replica.acked.closed {
+                true => syncing.closed.contains(&id),
+                false => LogPosition::new(id, replica.synced.length) < wanted,
+            };
+            // Only an answer can tell that a backup which is held back may be sent more.
+            let is_held =
+                state == DiskState::AtBudget || (syncing.is_late && state > DiskState::Good);
+            if !(is_held || (is_awaited && replica.is_unsynced())) || state == DiskState::Failed {
+                continue;
+            }
+            waits = true;
+            if replica.asks_for_disk(now) {
+                let (to, message) = (replica.backup, question(id, info.kind, replica));
+                send(ReplicationOutput::Replicate { to, message });
+            }
+        }
+        waits
+    }
+
+    /// Moves the replicas of a backup whose disk has failed to others, as far as there are any.
+    pub(super) fn leave_failed_disk(&mut self, now: Micros, server: ServerId) {
+        let can_move =
+            |segment: &Replicated| segment.is_on(server) && self.has_sound_spare(now, segment);
+        let held = self
+            .segments
+            .iter()
+            .filter(|(_, segment)| can_move(segment));
+        let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
+        for id in held {
+            self.lose(id, server);
+        }
+    }
+
+    fn has_sound_spare(&self, now: Micros, segment: &Replicated) -> bool {
+        let is_failed = |backup| self.backups.disk(backup) == DiskState::Failed;
+        (self.backups).has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
+    }
+}
+
+fn question(segment: SegmentId, kind: SegmentKind, replica: &Replica) -> Replicate<'static> {
+    Replicate {
+        segment,
+        epoch: replica.sent.epoch,
+        offset: replica.sent.length,
+        length: replica.sent.length,
+        kind,
+        flags: flags::ON_DISK,
+        certificate: Certificate::NONE,
+        bytes: &[],
+    }
+}
