@@ -122,6 +122,10 @@ pub const LOOK_AGAIN: Duration = Duration::from_secs(1);
 pub const STARVED_WAIT: Duration = Duration::from_secs(3);
 /// Until a backup that was not reached, or that is not ready to answer, is asked again.
 pub const ASK_SOON: Duration = Duration::from_millis(50);
+
+/// How long `--accept-power-loss` waits for a backup that has not come back. That backup may have
+/// the writes that would be given up.
+pub const AWAY_WAIT: Duration = Duration::from_secs(60);
 /// How long the search for a log's end waits for backups that enlisted after the crash. They hold
 /// only inherited replicas. A dead backup is detected within this time; a silent one counts as not
 /// back yet.

@@ -106,4 +106,8 @@ planted::mutants! {
     APPLY_BY_BUILD = "apply-by-build",
     /// Coordinator: tells the cluster version also to peers that cannot read that.
     ANSWER_IN_OWN_VERSION = "answer-in-own-version",
+    /// Leader: takes a log that ends below its floor for one that a power failure cut short.
+    PREFIX_BELOW_FLOOR = "prefix-below-floor",
+    /// Leader: offers the loss of a power failure while all backups of a head may be away.
+    PREFIX_WITHOUT_BACKUPS = "prefix-without-backups",
 }

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::Heartbeat;
+use ramkeep_wire::coordinator::{AcceptedLoss, Heartbeat};
 
 use super::end::{CrashedLog, FoundEnd, Stuck};
 use super::progress::{RecoveryProgress, SearchPhase};
@@ -21,7 +21,7 @@ use super::questions::RecoveryRound;
 use super::search::{EndSearch, Looked};
 use super::view::RecoveryView;
 use crate::command::Command;
-use crate::limits::{ASK_AGAIN, ASK_SOON, LOOK_AGAIN, STARVED_WAIT};
+use crate::limits::{ASK_AGAIN, ASK_SOON, AWAY_WAIT, LOOK_AGAIN, STARVED_WAIT};
 use crate::state::State;
 
 /// When all masters have failed, this many failure replies start another turn for all.
@@ -108,7 +108,7 @@ impl RecoveryProgress {
         let view = round.view;
         let dead = crashed_log(view.state, master)?;
         let ask = &mut |server, request| round.ask(master, server, request);
-        self.gone.backups = view.crashed_backups(master);
+        view.note_gone(master, &mut self.gone);
         let (finder, gone) = (&self.finder, &mut self.gone);
         let backups = view.living_backups(master);
         let looked = search.look(view.now, &dead, &backups, finder, gone, ask);
@@ -117,8 +117,16 @@ impl RecoveryProgress {
         }
         match looked {
             Looked::Waits => {}
-            Looked::Stuck(Stuck { why, missing }) => {
-                self.missing = missing;
+            Looked::Stuck(Stuck {
+                why,
+                missing,
+                power_cut,
+            }) => {
+                (self.missing, self.power_cut) = (missing, power_cut);
+                if let Some(command) = self.accept_power_loss(master, view) {
+                    self.end_search();
+                    return Some(command);
+                }
                 self.stop(view.now, master, why);
             }
             Looked::Found(found) if dead.decided.is_some() => {
@@ -146,6 +154,19 @@ impl RecoveryProgress {
             }
         }
         None
+    }
+
+    /// The command that accepts what a power failure cut off, if the leader is to do that itself.
+    fn accept_power_loss(&self, master: ServerId, view: &RecoveryView<'_>) -> Option<Command> {
+        let cut = self.power_cut.filter(|_| view.accepts_power_losses)?;
+        if cut.awaits_backups && view.now < self.since + AWAY_WAIT {
+            return None;
+        }
+        let loss = self.missing.clone()?;
+        let kept_until_us = cut.kept_until.map(|time| time.0);
+        tracing::warn!(target: "audit", %master, ?kept_until_us,
+            "--accept-power-loss gives up the latest writes of a log");
+        Some(Command::AcceptLoss(AcceptedLoss { master, loss }))
     }
 }
 
@@ -217,6 +238,7 @@ pub(super) fn crashed_log(state: &State, master: ServerId) -> Option<CrashedLog>
         cluster: state.constants()?.cluster,
         master,
         key: found.key,
+        replicas: state.settings()?.replicas,
         floor: found.floor,
         epochs: epochs.map(|(id, recorded)| (*id, recorded.epoch)).collect(),
         accepted: state.losses().of(master).cloned(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
 
+use super::end::Gone;
 use super::search::Living;
 use crate::core::detector::Liveness;
 use crate::state::State;
@@ -44,9 +45,22 @@ impl RecoveryView<'_> {
         seen.collect()
     }
 
+    /// Updates what is known of the backups that held this master's replicas and have crashed.
+    pub(super) fn note_gone(&self, master: ServerId, gone: &mut Gone) {
+        let servers = self.state.servers();
+        let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
+        gone.backups = self.crashed_backups(master);
+        let crashed_in = |server: &ServerId| servers.by_id(*server)?.crashed_in;
+        gone.crashed_in = gone.backups.iter().filter_map(crashed_in).collect();
+        gone.has_rebooted = servers.iter().any(|(_, server)| {
+            let former = server.replaces.and_then(|former| servers.by_id(former));
+            former.is_some_and(|former| former.boot != server.boot && former.crashed_in > joined)
+        });
+    }
+
     /// Crashed backups whose frames no living server has taken over, and that may hold replicas of
     /// this master. A backup that crashed before the master enlisted holds none.
-    pub(super) fn crashed_backups(&self, master: ServerId) -> Vec<ServerId> {
+    fn crashed_backups(&self, master: ServerId) -> Vec<ServerId> {
         let servers = self.state.servers();
         let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
         let may_hold = |server: &ServerId| {

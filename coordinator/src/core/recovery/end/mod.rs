@@ -15,8 +15,10 @@
 //!    no head counts, it must also assert that every backup that may have one is dead (SAFETY 19).
 //! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
 //!    it, the search is stuck, and offers no loss.
+//! 7. If a power failure explains what is missing, the loss is only a tail: `prefix.rs`.
 
 mod explain;
+mod prefix;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +31,7 @@ use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
 use ramkeep_wire::{
-    BootId, ClusterId, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
+    BootId, ClusterId, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
 };
 
 use crate::mutants;
@@ -43,6 +45,8 @@ pub(super) struct CrashedLog {
     pub(super) cluster: ClusterId,
     pub(super) master: ServerId,
     pub(super) key: CertificateKey,
+    /// The copies of each segment.
+    pub(super) replicas: u8,
     /// Open replicas below it never count.
     pub(super) floor: Option<(SegmentId, ReplicationEpoch)>,
     /// The recorded epochs, by segment.
@@ -82,6 +86,8 @@ pub(super) struct Stuck {
     pub(super) why: String,
     /// The loss that an operator would have to accept.
     pub(super) missing: Option<Loss>,
+    /// Set if that loss is only what a power failure cut off.
+    pub(super) power_cut: Option<PowerCut>,
 }
 
 /// A log has lost its latest writes to a power failure, and nothing else.
@@ -89,6 +95,8 @@ pub(super) struct Stuck {
 pub(super) struct PowerCut {
     /// Writes that were acknowledged until then are all there.
     pub(super) kept_until: Option<WallTime>,
+    /// A backup that may have more has not come back.
+    pub(super) awaits_backups: bool,
 }
 
 impl From<&str> for Stuck {
@@ -96,6 +104,7 @@ impl From<&str> for Stuck {
         Self {
             why: why.into(),
             missing: None,
+            power_cut: None,
         }
     }
 }
@@ -143,6 +152,10 @@ pub(super) struct Gone {
     pub(super) held: BTreeMap<SegmentId, ServerId>,
     /// Crashed backups whose frames have not come back.
     pub(super) backups: Vec<ServerId>,
+    /// The server list that first showed each of them as crashed.
+    pub(super) crashed_in: Vec<ListVersion>,
+    /// A backup that may hold the log has come back with its frames after a reboot.
+    pub(super) has_rebooted: bool,
 }
 
 impl CrashedLog {
@@ -213,14 +226,18 @@ impl Finder {
     pub(super) fn step(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, shown, gone));
-        match still.unwrap_or_else(|| self.choose(dead, shown, gone)) {
+        let step = match still.unwrap_or_else(|| self.choose(dead, shown, gone)) {
+            FinderStep::Stuck(stuck) => {
+                let prefix = self.prefix(dead, shown, gone);
+                prefix.unwrap_or(FinderStep::Stuck(stuck))
+            }
+            step => step,
+        };
+        match step {
             FinderStep::Read(held) | FinderStep::Prove(held)
                 if let Some(why) = self.too_new.get(&proved(&held.replica)) =>
             {
-                FinderStep::Stuck(Stuck {
-                    why: format!("{why}: upgrade this coordinator"),
-                    missing: None,
-                })
+                FinderStep::Stuck(format!("{why}: upgrade this coordinator").as_str().into())
             }
             step => step,
         }
@@ -243,7 +260,7 @@ impl Finder {
             let Some(longest) = longest(replicas.iter().copied()) else {
                 continue;
             };
-            match self.facts.get(&proved(&longest.replica)) {
+            match self.facts_of(longest) {
                 None => return FinderStep::Read(*longest),
                 Some(facts) if facts.active => {
                     last = segment;
@@ -261,7 +278,7 @@ impl Finder {
         let Some(longest) = longest(open.chain(closed)) else {
             return self.without_head(dead, shown, gone);
         };
-        match self.facts.get(&proved(&longest.replica)) {
+        match self.facts_of(longest) {
             None => FinderStep::Read(*longest),
             Some(facts) => {
                 let last = Some((&longest.replica, facts));
@@ -342,6 +359,10 @@ impl Finder {
         }
     }
 
+    fn facts_of(&self, held: &HeldReplica) -> Option<&HeadFacts> {
+        self.facts.get(&proved(&held.replica))
+    }
+
     fn is_aside(&self, held: &HeldReplica) -> bool {
         let known = self.aside.get(&(held.by, held.replica.segment));
         known == Some(&proved(&held.replica))
@@ -381,7 +402,7 @@ impl Finder {
         };
         let mut copies = shown.iter().filter(|held| !self.is_aside(held));
         let held = copies.find(is_end)?;
-        Some(match self.facts.get(&proved(&held.replica)) {
+        Some(match self.facts_of(held) {
             None => FinderStep::Read(*held),
             Some(facts) => {
                 match self.complete(dead, Some((&held.replica, facts)), shown, gone, None) {
@@ -403,7 +424,7 @@ impl Finder {
             .filter(|held| is_certified_head(&held.replica) && self.may_be_proved(held));
         let rank = |one: &ReplicaInfo| (one.segment, one.closed, one.length, one.epoch);
         let newest = left.max_by_key(|held| rank(&held.replica));
-        let facts = newest.map(|held| self.facts.get(&proved(&held.replica)));
+        let facts = newest.map(|held| self.facts_of(held));
         let last = match (newest, facts) {
             (Some(held), Some(None)) => return FinderStep::Read(*held),
             (Some(held), Some(Some(facts))) => Some((&held.replica, facts)),
@@ -483,6 +504,7 @@ impl Finder {
         FinderStep::Stuck(Stuck {
             why: whys.join("; "),
             missing: can_be_named.then_some(loss),
+            power_cut: None,
         })
     }
 }

@@ -236,10 +236,7 @@ impl EndSearch {
             true => "does not send intact what it lists: stop it if this lasts",
             false => "has not listed its replicas yet",
         };
-        Stuck {
-            why: format!("{}; {server:?} {what}", stuck.why),
-            missing: None,
-        }
+        format!("{}; {server:?} {what}", stuck.why).as_str().into()
     }
 
     fn shown(&self) -> Vec<HeldReplica> {

@@ -12,6 +12,7 @@ const LEASE: Duration = Duration::from_millis(200);
 
 fn dead() -> CrashedLog {
     CrashedLog {
+        replicas: 2,
         cluster: ClusterId([1; 16]),
         master: M,
         key: CertificateKey([1; 32]),
@@ -288,7 +289,10 @@ fn a_backup_that_invents_heads_is_skipped_after_a_few() {
         bench.waits();
         bench.answer(Some(BackupResponse::Bytes { replica, length: 0 }));
     }
-    let Looked::Stuck(Stuck { why, missing: None }) = bench.look() else {
+    let Looked::Stuck(Stuck {
+        why, missing: None, ..
+    }) = bench.look()
+    else {
         panic!("it reads on, or reports a loss");
     };
     assert!(why.contains("server-2 does not send"), "{why}");

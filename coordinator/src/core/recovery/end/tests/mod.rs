@@ -88,6 +88,7 @@ fn loss(dead: &[ServerId], segments: &[u64], tail: bool) -> Loss {
 
 fn dead() -> CrashedLog {
     CrashedLog {
+        replicas: 2,
         cluster: CLUSTER,
         master: M,
         key: KEY,
@@ -100,6 +101,7 @@ fn dead() -> CrashedLog {
 
 fn recorded(segment: u64, epoch: u32) -> CrashedLog {
     CrashedLog {
+        replicas: 2,
         epochs: BTreeMap::from([(SegmentId(segment), ReplicationEpoch(epoch))]),
         ..dead()
     }
@@ -118,6 +120,7 @@ fn search_with(
     let gone = Gone {
         held: BTreeMap::new(),
         backups: gone.to_vec(),
+        ..Gone::default()
     };
     let mut finder = Finder::default();
     finder.suspects.add(&suspects);
@@ -328,6 +331,7 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
     let mut gone = Gone {
         held: BTreeMap::new(),
         backups: vec![D],
+        ..Gone::default()
     };
     let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
         panic!("found");

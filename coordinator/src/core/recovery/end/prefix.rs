@@ -1,0 +1,95 @@
+//! The end of a log that a power failure has cut short (SAFETY 48).
+//!
+//! Each backup then has what it had synced. So the newest heads may be missing, and a head may be
+//! there without the one before it. The log is complete up to the master's synced position.
+//!
+//! # Invariants
+//! 1. The prefix ends with the longest replica of the newest head whose digest is complete. Epochs
+//!    do not matter, because all replicas of a head begin with the same bytes.
+//! 2. The floor is never above the synced position. A prefix that ends below the floor lacks more
+//!    than a power failure explains, and is not offered.
+//! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
+//!    is here, and a backup of each head has fenced the master.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::disk::SyncMark;
+use ramkeep_wire::{SegmentId, WallTime};
+
+use super::{
+    CrashedLog, Finder, FinderStep, Gone, HeldReplica, PowerCut, Stuck, is_certified_head, longest,
+    maybe_with,
+};
+use crate::mutants;
+
+const CUT_SHORT: &str = "a power failure may have lost the latest writes; all earlier ones are \
+    there. `ramkeep recovery accept-power-loss` goes on without them";
+
+impl Finder {
+    /// The next step towards the longest complete prefix, for a log that is not whole. `None`: a
+    /// power failure does not explain what is missing.
+    pub(super) fn prefix(
+        &self,
+        dead: &CrashedLog,
+        shown: &[HeldReplica],
+        gone: &Gone,
+    ) -> Option<FinderStep> {
+        let marks = || shown.iter().filter_map(mark_of);
+        if !gone.has_rebooted && marks().next().is_none() {
+            return None;
+        }
+        let list = marks().map(|mark| mark.list).max().unwrap_or_default();
+        // A backup that was declared crashed before the master's last known write has no later one.
+        let away = gone.crashed_in.iter().filter(|crashed| **crashed > list);
+        let away = away.count();
+        if away >= usize::from(dead.replicas) && !mutants::PREFIX_WITHOUT_BACKUPS.is_planted() {
+            return None;
+        }
+        let floor = dead
+            .floor
+            .filter(|_| !mutants::PREFIX_BELOW_FLOOR.is_planted());
+        let floor = floor.map_or(SegmentId(0), |floor| floor.0);
+        let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
+        for held in shown.iter().filter(|held| held.replica.segment >= floor) {
+            if is_certified_head(&held.replica) && self.may_be_proved(held) {
+                heads.entry(held.replica.segment).or_default().push(held);
+            }
+        }
+        for replicas in heads.into_values().rev() {
+            let held = longest(replicas.iter().copied())?;
+            let Some(facts) = self.facts_of(held) else {
+                return Some(FinderStep::Read(*held));
+            };
+            let last = Some((&held.replica, facts));
+            let loss = match self.complete(dead, last, shown, gone, Some(String::new())) {
+                FinderStep::Stuck(stuck) => stuck.missing,
+                step => return Some(step),
+            };
+            let is_whole = loss.as_ref().is_some_and(|loss| loss.segments.is_empty());
+            if is_whole {
+                let why = match away {
+                    0 => CUT_SHORT.to_owned(),
+                    _ => format!("{CUT_SHORT}; {}", maybe_with(gone)),
+                };
+                let same = replicas
+                    .iter()
+                    .filter(|one| one.replica.length == held.replica.length);
+                let received = same.filter_map(|one| Some(mark_of(one)?.received));
+                let power_cut = Some(PowerCut {
+                    kept_until: received.filter(|time| *time > WallTime(0)).min(),
+                    awaits_backups: away > 0,
+                });
+                return Some(FinderStep::Stuck(Stuck {
+                    why,
+                    missing: loss,
+                    power_cut,
+                }));
+            }
+        }
+        None
+    }
+}
+
+fn mark_of(held: &HeldReplica) -> Option<SyncMark> {
+    SyncMark::from_boot(held.replica.boot)
+}
