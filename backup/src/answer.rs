@@ -18,6 +18,7 @@ use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::core::Backup;
+use crate::held::BackupConnection;
 use crate::mutants;
 use crate::store::FrameStore;
 
@@ -25,27 +26,27 @@ use crate::store::FrameStore;
 pub const KINDS: &[Kind] = &[Kind::Replicate, Kind::BackupRequest];
 
 impl<S: FrameStore> Backup<S> {
-    /// Answers an envelope of [`KINDS`] that came at `now` over the connection number `link`:
-    /// appends the reply to `out`. With `direct`, large parts of a replica leave from their frame.
+    /// Answers an envelope of [`KINDS`] that came at `now` over `connection`: appends the reply
+    /// to `out`, unless the connection must hold it. With `direct`, large parts of a replica leave from their frame.
     ///
     /// # Errors
     /// A refusal closes the connection.
     pub fn answer(
         &mut self,
         now: Micros,
-        link: u64,
+        connection: &mut BackupConnection,
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
         direct: Option<&DirectSender<'_>>,
     ) -> Result<(), Refusal> {
-        let header = &envelope.header;
+        let (header, link) = (&envelope.header, connection.number);
         let own = self.server().map_or(Party::NONE, Party::server);
         let is_meant = own != Party::NONE && header.to == own;
         if !is_meant && !mutants::IGNORE_SERVER_ID.is_planted() {
             return Err(Refusal::Party(own));
         }
         match header.kind {
-            Kind::Replicate => self.answer_replicate(now, link, envelope, out),
+            Kind::Replicate => self.answer_replicate(now, connection, envelope, out),
             Kind::BackupRequest => self.answer_request(now, link, envelope, out, direct),
             other => Err(malformed(&format_args!("{other:?} sent to a backup"))),
         }
@@ -54,7 +55,7 @@ impl<S: FrameStore> Backup<S> {
     fn answer_replicate(
         &mut self,
         now: Micros,
-        link: u64,
+        connection: &mut BackupConnection,
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
@@ -62,10 +63,11 @@ impl<S: FrameStore> Backup<S> {
         let Some(master) = header.from.as_server() else {
             return Err(malformed(&"only a server may send replication"));
         };
-        self.check_link(now, master, header, link)?;
+        self.check_link(now, master, header, connection.number)?;
         let message = Replicate::read(envelope.payload).map_err(|error| malformed(&error))?;
         let ack = self.handle_replicate(now, master, &message);
-        envelope::append(out, header.reply(Kind::ReplicateAck), &ack.to_bytes());
+        let awaited = self.awaited_by(master, &ack);
+        connection.send((header.reply(Kind::ReplicateAck), ack), awaited, out);
         Ok(())
     }
 

@@ -18,11 +18,13 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::BackupStats;
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::limits::KEPT_OF_FRAMES;
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{BootId, ClusterId, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
-use crate::frames::{FrameId, Frames, FramesError, ReplicaIdentity};
+use crate::disk::Disk;
+use crate::frames::{Certified, FrameId, Frames, FramesError, ReplicaIdentity};
 use crate::layout::CertificateSlot;
 use crate::masters::Masters;
 use crate::mutants;
@@ -30,7 +32,7 @@ use crate::replica::{StoredReplica, WriteVerdict};
 use crate::store::{Area, FrameStore};
 
 const KNOWN_FLAGS: u8 =
-    flags::OPEN | flags::CLOSED | flags::COMPLETE | flags::LEASE | flags::CLEANS;
+    flags::OPEN | flags::CLOSED | flags::COMPLETE | flags::LEASE | flags::CLEANS | flags::ON_DISK;
 
 /// Frames are scarce when the free ones exceed the reserve by at most `reserve / FEW_OF_KEPT`.
 const FEW_OF_KEPT: usize = 4;
@@ -60,6 +62,10 @@ pub struct Backup<S> {
     damaged: u32,
     /// When the file system is next checked for space.
     next_room_check: Micros,
+    /// `None` if the frames are in tmpfs.
+    pub(crate) disk: Option<Box<Disk>>,
+    /// Whether this backup has stopped acknowledging for good.
+    pub(crate) is_sealing: bool,
 }
 
 impl<S: FrameStore> Backup<S> {
@@ -68,29 +74,44 @@ impl<S: FrameStore> Backup<S> {
     /// # Errors
     /// [`FramesError`] if the superblock is invalid or does not match the store's geometry.
     pub fn open(store: S, boot: BootId, now: Micros) -> Result<Self, FramesError> {
-        let (mut frames, found) = Frames::open(store, boot)?;
-        let mut inherited = BTreeMap::new();
-        for (frame, slot) in found.replicas {
-            let newer = Inherited { frame, slot };
-            let older = inherited
-                .get(&(slot.master, slot.segment))
-                .is_some_and(|other: &Inherited| rank(&other.slot) > rank(&slot));
-            if older {
-                frames.free(frame);
-            } else if let Some(other) = inherited.insert((slot.master, slot.segment), newer) {
-                frames.free(other.frame);
-            }
-        }
-        Ok(Self {
+        let (frames, found) = Frames::open(store, boot)?;
+        let count = frames.geometry().frames() as usize;
+        let mut backup = Self {
+            disk: (frames.store.is_on_disk()).then(|| Box::new(Disk::new(count))),
             frames,
             replicas: BTreeMap::new(),
-            inherited,
+            inherited: BTreeMap::new(),
             masters: Masters::new(now, found.superblock.lease_us),
             server: None,
             former: found.superblock.server,
             damaged: found.damaged,
             next_room_check: now,
-        })
+            is_sealing: false,
+        };
+        for (frame, slot) in found.replicas {
+            backup.inherit(Inherited { frame, slot });
+        }
+        Ok(backup)
+    }
+
+    /// Takes over a replica that was found. Of two copies, the better one stays.
+    fn inherit(&mut self, mut found: Inherited) {
+        let Inherited { frame, slot } = found;
+        if let Some(disk) = self
+            .disk
+            .as_mut()
+            .filter(|_| slot.boot == self.frames.boot())
+        {
+            disk.inherit((frame, &slot), self.frames.checkpoint_of(frame));
+        }
+        let name = (slot.master, slot.segment);
+        if let Some(mut other) = self.inherited.remove(&name) {
+            if rank(&other.slot) > rank(&slot) {
+                std::mem::swap(&mut found, &mut other);
+            }
+            self.supersede(name, other.frame, found.frame);
+        }
+        self.inherited.insert(name, found);
     }
 
     /// The server that used these frames before; enlistment names it, so that it is declared
@@ -143,7 +164,10 @@ impl<S: FrameStore> Backup<S> {
 
     /// Fences a master that was declared crashed: it can no longer change its replicas.
     pub fn fence(&mut self, master: ServerId) {
-        self.masters.fence(master);
+        if !self.masters.is_fenced(master) {
+            self.masters.fence(master);
+            self.finalize(|name| name.0 == master);
+        }
     }
 
     /// Whether a master is known here to have been declared crashed.
@@ -171,14 +195,32 @@ impl<S: FrameStore> Backup<S> {
     /// Frees a replica, new and inherited; nothing if there is none.
     pub(crate) fn free_replica(&mut self, name: ReplicaName) {
         if let Some(replica) = self.replicas.remove(&name) {
-            self.frames.free(replica.frame);
+            self.release(replica.frame);
         }
-        self.free_inherited(name);
+        if let Some(inherited) = self.inherited.remove(&name) {
+            self.release(inherited.frame);
+        }
+        let superseded = self
+            .disk
+            .as_mut()
+            .map(|disk| disk.take_superseded(|of| of == name));
+        for frame in superseded.into_iter().flatten() {
+            self.release(frame);
+        }
     }
 
-    fn free_inherited(&mut self, name: ReplicaName) {
-        if let Some(inherited) = self.inherited.remove(&name) {
-            self.frames.free(inherited.frame);
+    /// Frees the frame `old` of a replica as soon as its copy in `new` is as safe.
+    fn supersede(&mut self, name: ReplicaName, old: FrameId, new: FrameId) {
+        if !(self.disk.as_mut()).is_some_and(|disk| disk.supersede(name, old, new)) {
+            self.release(old);
+        }
+    }
+
+    /// Frees a frame that no replica uses any more.
+    pub(crate) fn release(&mut self, frame: FrameId) {
+        match self.disk.as_mut().is_none_or(|disk| disk.freed(frame)) {
+            true => self.frames.free(frame),
+            false => self.frames.free_evicted(frame),
         }
     }
 
@@ -284,11 +326,21 @@ impl<S: FrameStore> Backup<S> {
         let fenced = self.masters.is_fenced(master);
         if fenced && !mutants::HEAR_FENCED.is_planted() {
             ack.status = ReplicateStatus::Fenced;
-        } else if self.masters.is_listed(master) && self.well_formed(master, message) {
-            ack.status = self.replicate(name, message, &mut ack);
-        } else if let Some(replica) = self.replicas.get(&name) {
-            describe(replica, &mut ack);
+        } else if !self.accepts(master) || !self.well_formed(master, message) {
+            if let Some(replica) = self.replicas.get(&name) {
+                describe(replica, &mut ack);
+            }
+        } else if message.has(flags::ON_DISK) {
+            ack.status = self.describe_on_disk(name, &mut ack);
+        } else {
+            ack.status = self.replicate(now, name, message, &mut ack);
         }
+        ack.flags |= match &mut self.disk {
+            // Masters should choose another backup.
+            _ if self.is_sealing => DiskState::Slow.to_flags(),
+            Some(disk) => disk.state(now).to_flags(),
+            None => 0,
+        };
         if self.next_room_check <= now {
             self.next_room_check = now + ROOM_CHECK_EVERY;
             self.frames.allocate_ahead();
@@ -300,6 +352,37 @@ impl<S: FrameStore> Backup<S> {
             ack.lease_us = self.masters.grant(now, master);
         }
         ack
+    }
+
+    /// Whether messages of this master may change replicas. A backup that has promised to sync
+    /// before each acknowledgement cannot go on without its disk.
+    #[inline]
+    fn accepts(&self, master: ServerId) -> bool {
+        let is_broken = |disk: &Disk| disk.holds_acks() && disk.has_failed();
+        self.masters.is_listed(master)
+            && !self.is_sealing
+            && !self.disk.as_deref().is_some_and(is_broken)
+    }
+
+    /// Answers a master that asks what the disk has of a replica.
+    fn describe_on_disk(&mut self, name: ReplicaName, ack: &mut ReplicateAck) -> ReplicateStatus {
+        let (Some(replica), Some(disk)) = (self.replicas.get(&name), &mut self.disk) else {
+            return ReplicateStatus::Unknown;
+        };
+        ack.flags = flags::ON_DISK;
+        if let Some(synced) = disk.asked(replica.frame) {
+            (ack.epoch, ack.length) = (synced.epoch, synced.length);
+            ack.flags |= flags::COMPLETE | if synced.closed { flags::CLOSED } else { 0 };
+        }
+        ReplicateStatus::Done
+    }
+
+    /// The batch that must be synced before this acknowledgement may leave, if any.
+    #[inline]
+    pub(crate) fn awaited_by(&self, master: ServerId, ack: &ReplicateAck) -> Option<u64> {
+        let holds = |disk: &&Disk| disk.holds_acks() && !mutants::ACK_BEFORE_SYNC.is_planted();
+        let disk = self.disk.as_deref().filter(holds)?;
+        disk.awaited(self.replicas.get(&(master, ack.segment))?.frame)
     }
 
     /// Whether a message is valid, regardless of the replica's state.
@@ -343,6 +426,7 @@ impl<S: FrameStore> Backup<S> {
     /// Applies a well-formed message, and writes the replica's new state into `ack`.
     fn replicate(
         &mut self,
+        now: Micros,
         name: ReplicaName,
         message: &Replicate<'_>,
         ack: &mut ReplicateAck,
@@ -366,6 +450,10 @@ impl<S: FrameStore> Backup<S> {
                     segment: name.1,
                     kind: message.kind,
                 };
+                if let Some(disk) = &mut self.disk {
+                    self.frames.stamp(frame, &identity);
+                    disk.entered(frame);
+                }
                 vacant.insert(StoredReplica::new(frame, identity, message.epoch))
             }
         };
@@ -377,13 +465,28 @@ impl<S: FrameStore> Backup<S> {
                 ReplicateStatus::Gap
             }
             WriteVerdict::Apply { certify } => {
+                let bytes = u64::from(message.length.saturating_sub(replica.held));
                 apply(&mut self.frames, replica, message, certify);
+                if let Some(disk) = self
+                    .disk
+                    .as_mut()
+                    .filter(|_| bytes > 0 || certify.is_some())
+                {
+                    disk.wrote(now, (replica.frame, replica.identity), bytes, certify);
+                }
                 ReplicateStatus::Done
             }
         };
         describe(replica, ack);
-        if matches!(verdict, WriteVerdict::Apply { certify: Some(_) }) {
-            self.free_inherited(name);
+        let frame = replica.frame;
+        let is_unsynced = |disk: &Disk| !disk.holds_acks() && disk.awaited(frame).is_some();
+        if self.disk.as_deref().is_some_and(is_unsynced) {
+            ack.flags |= flags::UNSYNCED;
+        }
+        if matches!(verdict, WriteVerdict::Apply { certify: Some(_) })
+            && let Some(inherited) = self.inherited.remove(&name)
+        {
+            self.supersede(name, inherited.frame, frame);
         }
         status
     }
@@ -402,7 +505,7 @@ fn apply<S: FrameStore>(
     frames: &mut Frames<S>,
     replica: &mut StoredReplica,
     message: &Replicate<'_>,
-    certify: Option<crate::frames::Certified>,
+    certify: Option<Certified>,
 ) {
     if message.length > replica.held {
         let known = replica.held - message.offset;

@@ -13,6 +13,7 @@ use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
 };
 
+use crate::disk::checkpoint::{self, CHECKPOINT, STAMP};
 use crate::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, Geometry, HEADER, LayoutError, MAX_SEQUENCE,
     SLOT_SEQUENCE, SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Superblock,
@@ -74,6 +75,13 @@ pub enum FramesError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FrameId(pub(crate) u32);
 
+impl FrameId {
+    #[inline]
+    pub(crate) fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
 /// The state of a replica, as written to a certificate slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Certified {
@@ -98,6 +106,25 @@ pub struct ReplicaIdentity {
     pub kind: SegmentKind,
 }
 
+impl CertificateSlot {
+    pub(crate) fn identity(&self) -> ReplicaIdentity {
+        ReplicaIdentity {
+            master: self.master,
+            segment: self.segment,
+            kind: self.kind,
+        }
+    }
+
+    pub(crate) fn certified(&self) -> Certified {
+        Certified {
+            epoch: self.epoch,
+            length: self.length,
+            closed: self.closed,
+            certificate: self.certificate,
+        }
+    }
+}
+
 /// What was in the store when it was opened.
 #[derive(Debug)]
 pub struct InheritedFrames {
@@ -120,6 +147,8 @@ pub struct Frames<S> {
     sequence: u64,
     /// Per frame, the slot that holds its state.
     active: Vec<u8>,
+    /// Per frame, the slot that holds its newest checkpoint.
+    checkpointed: Vec<u8>,
     /// A stack of free frames. The last one freed is taken first, because its memory is resident.
     pub(crate) free: Vec<u32>,
     /// How many frames at the top of `free` are allocated in the file system.
@@ -171,6 +200,7 @@ impl<S: FrameStore> Frames<S> {
             superblock_slot,
             sequence: 0,
             active: vec![1; wanted.frames() as usize],
+            checkpointed: vec![1; wanted.frames() as usize],
             free: Vec::with_capacity(wanted.frames() as usize),
             ready: 0,
             lent: 0,
@@ -200,12 +230,17 @@ impl<S: FrameStore> Frames<S> {
             let page = &self.store.bytes(Area::Frame(index))[..HEADER];
             let header = FrameHeader::read(page, geometry.segment_size());
             found.damaged += u32::from(header.damaged);
-            if let Some((slot, active)) = header.state {
+            if let Some((_, active)) = header.state {
                 self.active[index as usize] = active as u8;
+            }
+            let synced = checkpoint::newest(page, geometry.segment_size());
+            if let Some((slot, active)) = synced {
+                self.checkpointed[index as usize] = active as u8;
                 self.sequence = self.sequence.max(slot.sequence);
-                found.replicas.push((FrameId(index), slot));
-            } else {
-                self.free.push(index);
+            }
+            match checkpoint::replica_in(page, &header, synced.map(|one| one.0), self.boot) {
+                Some(slot) => found.replicas.push((FrameId(index), slot)),
+                None => self.free.push(index),
             }
             // An invalid slot may hold a sequence number that must not be used again.
             self.sequence = self.sequence.max(self.torn_sequence(index));
@@ -216,13 +251,14 @@ impl<S: FrameStore> Frames<S> {
 
     /// The highest sequence number in a frame's slots that may once have been valid.
     fn torn_sequence(&self, index: u32) -> u64 {
-        let numbers = [0, 1].map(|slot| self.slot_sequence(index, slot));
+        let numbers = [0, CERTIFICATE_SLOT].map(|slot| self.slot_sequence(index, slot));
         let possible = numbers.into_iter().filter(|number| *number < MAX_SEQUENCE);
         possible.max().unwrap_or(0)
     }
 
+    /// The sequence number of the slot that starts at `slot` of a frame's header page.
     fn slot_sequence(&self, index: u32, slot: usize) -> u64 {
-        let at = slot * CERTIFICATE_SLOT + SLOT_SEQUENCE;
+        let at = slot + SLOT_SEQUENCE;
         let bytes = &self.store.bytes(Area::Frame(index))[at..];
         bytes
             .first_chunk()
@@ -370,6 +406,54 @@ impl<S: FrameStore> Frames<S> {
     /// Makes `certified` the state of a frame whose bytes have been put.
     #[inline]
     pub fn certify(&mut self, frame: FrameId, identity: &ReplicaIdentity, certified: &Certified) {
+        if mutants::ACK_BEFORE_CERTIFICATE.is_planted() {
+            return;
+        }
+        let active = &mut self.active[frame.index()];
+        if !mutants::CERTIFICATE_IN_PLACE.is_planted() {
+            *active = 1 - *active;
+        }
+        let at = usize::from(*active) * CERTIFICATE_SLOT;
+        self.write_slot((frame, at), identity, certified, self.boot);
+    }
+
+    /// Notes in a new frame that its replica gets checkpoints.
+    pub(crate) fn stamp(&mut self, frame: FrameId, identity: &ReplicaIdentity) {
+        let stamp = checkpoint::stamp(identity.master, identity.segment);
+        for slot in [0, CERTIFICATE_SLOT] {
+            self.store.write(Area::Frame(frame.0), slot + STAMP, &stamp);
+        }
+    }
+
+    /// Writes the checkpoint of a state whose bytes are synced. The last one must be synced too.
+    pub(crate) fn checkpoint(
+        &mut self,
+        frame: FrameId,
+        identity: &ReplicaIdentity,
+        certified: &Certified,
+        mark: BootId,
+    ) {
+        let active = &mut self.checkpointed[frame.index()];
+        *active = 1 - *active;
+        let at = usize::from(*active) * CERTIFICATE_SLOT + CHECKPOINT;
+        self.write_slot((frame, at), identity, certified, mark);
+    }
+
+    /// The newest checkpoint of a frame.
+    pub(crate) fn checkpoint_of(&self, frame: FrameId) -> Option<CertificateSlot> {
+        let page = &self.store.bytes(Area::Frame(frame.0))[..HEADER];
+        Some(checkpoint::newest(page, self.geometry().segment_size())?.0)
+    }
+
+    #[inline]
+    fn write_slot(
+        &mut self,
+        (frame, at): (FrameId, usize),
+        identity: &ReplicaIdentity,
+        certified: &Certified,
+        boot: BootId,
+    ) {
+        const BODY: usize = SLOT_SEQUENCE + 8;
         self.sequence += 1;
         let slot = CertificateSlot {
             sequence: self.sequence,
@@ -377,25 +461,13 @@ impl<S: FrameStore> Frames<S> {
             segment: identity.segment,
             epoch: certified.epoch,
             length: certified.length,
-            boot: self.boot,
+            boot,
             kind: identity.kind,
             closed: certified.closed,
             certificate: certified.certificate,
         };
-        if mutants::ACK_BEFORE_CERTIFICATE.is_planted() {
-            return;
-        }
-        let bytes = slot.to_bytes();
-        let active = &mut self.active[frame.0 as usize];
-        if !mutants::CERTIFICATE_IN_PLACE.is_planted() {
-            *active = 1 - *active;
-        }
-        let (area, at) = (
-            Area::Frame(frame.0),
-            usize::from(*active) * CERTIFICATE_SLOT,
-        );
-        const BODY: usize = SLOT_SEQUENCE + 8;
-        self.store.write(area, at + BODY, &bytes[BODY..]);
+        let area = Area::Frame(frame.0);
+        self.store.write(area, at + BODY, &slot.to_bytes()[BODY..]);
         self.store
             .store_release(area, at + SLOT_SEQUENCE, self.sequence);
     }
@@ -407,26 +479,37 @@ impl<S: FrameStore> Frames<S> {
         &self.store.bytes(Area::Frame(frame.0))[HEADER..]
     }
 
-    /// Frees a frame.
+    /// Frees a frame. It is the next to be taken.
     pub fn free(&mut self, frame: FrameId) {
+        self.free_behind(frame, 0);
+    }
+
+    /// Frees a frame that is not in RAM. It is taken after those that may be.
+    pub(crate) fn free_evicted(&mut self, frame: FrameId) {
+        self.free_behind(frame, self.ready);
+    }
+
+    fn free_behind(&mut self, frame: FrameId, others: usize) {
         self.clear(frame.0);
         debug_assert!(!self.free.contains(&frame.0), "a frame was freed twice");
         // The frame is allocated, unless it is inherited and the file was truncated.
         if self.store.reserve(Area::Frame(frame.0)).is_ok() {
-            self.free.push(frame.0);
+            self.free.insert(self.free.len() - others, frame.0);
             self.ready += 1;
         } else {
             self.free.insert(0, frame.0);
         }
     }
 
-    /// Invalidates both slots, the newer one last (invariant 3).
+    /// Invalidates all slots, of each pair the newer one last (invariant 3).
     fn clear(&mut self, index: u32) {
-        let active = usize::from(self.active[index as usize]);
-        for slot in [1 - active, active] {
-            if self.slot_sequence(index, slot) != 0 {
-                let at = slot * CERTIFICATE_SLOT + SLOT_SEQUENCE;
-                self.store.store_release(Area::Frame(index), at, 0);
+        let at = index as usize;
+        for (first, active) in [(CHECKPOINT, self.checkpointed[at]), (0, self.active[at])] {
+            for slot in [1 - active, active] {
+                let slot = first + usize::from(slot) * CERTIFICATE_SLOT;
+                if self.slot_sequence(index, slot) != 0 {
+                    (self.store).store_release(Area::Frame(index), slot + SLOT_SEQUENCE, 0);
+                }
             }
         }
     }

@@ -9,7 +9,9 @@
 
 mod answer;
 mod core;
+mod disk;
 mod frames;
+mod held;
 pub mod layout;
 mod lists;
 mod mapped;
@@ -19,12 +21,15 @@ mod replica;
 mod requests;
 #[cfg(feature = "shell")]
 pub mod shell;
+mod simulated_disk;
 mod spares;
 mod store;
 
 pub use crate::core::Backup;
 pub use answer::KINDS;
+pub use disk::DiskOptions;
 pub use frames::{Certified, FrameId, Frames, FramesError, InheritedFrames, ReplicaIdentity};
+pub use held::BackupConnection;
 pub use layout::Geometry;
 pub use mapped::{MappedStore, Spare};
 pub use requests::BackupAnswer;

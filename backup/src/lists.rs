@@ -23,6 +23,9 @@ impl<S: FrameStore> Backup<S> {
         let masters = list.servers.iter().filter(|entry| entry.roles.master);
         let masters = masters.map(|entry| entry.server).collect();
         self.masters.list(masters);
+        if let Some(disk) = &mut self.disk {
+            disk.list = list.version;
+        }
         let is_crashed = |entry: &&ServerEntry| entry.state == ServerState::Crashed;
         for entry in list.servers.iter().filter(is_crashed) {
             self.fence(entry.server);

@@ -7,7 +7,7 @@ use std::io;
 
 use ramkeep_memory::{Region, RegionTaken, SharedFile};
 
-use crate::layout::{Geometry, SUPERBLOCK_AREA};
+use crate::layout::{Geometry, HEADER, SUPERBLOCK_AREA};
 use crate::store::{Area, FrameStore};
 
 /// Frames in a [`SharedFile`].
@@ -16,6 +16,7 @@ pub struct MappedStore {
     geometry: Geometry,
     superblock: Region,
     frames: Vec<MappedFrame>,
+    is_on_disk: bool,
 }
 
 #[derive(Debug)]
@@ -52,7 +53,11 @@ impl Spare {
 }
 
 fn prepare(region: &mut Region, pause: impl Fn()) -> io::Result<()> {
-    region.use_huge_pages(&pause);
+    // On a disk, the first write to a page would otherwise read what the last replica left there.
+    match region.is_on_disk() {
+        true => region.discard(HEADER..region.len()),
+        false => region.use_huge_pages(&pause),
+    }
     region.reserve()?;
     let len = region.len();
     for start in (0..len).step_by(PREPARE_STEP) {
@@ -83,6 +88,7 @@ impl MappedStore {
             geometry,
             superblock,
             frames,
+            is_on_disk: file.is_on_disk(),
         })
     }
 
@@ -172,5 +178,13 @@ impl FrameStore for MappedStore {
 
     fn sync(&mut self, area: Area) -> io::Result<()> {
         self.region(area).sync()
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.is_on_disk
+    }
+
+    fn evicted(&mut self, frame: u32) {
+        self.frames[frame as usize].prepared = false;
     }
 }

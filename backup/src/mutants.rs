@@ -22,4 +22,18 @@ planted::mutants! {
     IGNORE_SERVER_ID = "ignore-server-id",
     /// Backup: frees the replicas of a crashed master at once.
     FREE_THE_CRASHED = "free-the-crashed",
+    /// Backup: writes a checkpoint before its bytes are synced.
+    CHECKPOINT_BEFORE_CONTENTS = "checkpoint-before-contents",
+    /// Backup: after a reboot, believes a certificate slot that is newer than the checkpoint.
+    TRUST_UNSYNCED_SLOT = "trust-unsynced-slot",
+    /// Backup: marks a checkpoint as final although it acknowledges more.
+    ALL_CHECKPOINTS_FINAL = "all-checkpoints-final",
+    /// Backup: goes on acknowledging after it has sealed.
+    ACK_AFTER_SEAL = "ack-after-seal",
+    /// Backup: with `--sync-every 0`, acknowledges before the sync.
+    ACK_BEFORE_SYNC = "ack-before-sync",
+    /// Backup: frees an inherited replica before the new copy is synced.
+    SUPERSEDE_UNSYNCED = "supersede-unsynced",
+    /// Backup: takes more than its disk can write on battery.
+    IGNORE_BATTERY = "ignore-battery",
 }

@@ -7,10 +7,15 @@ use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES};
 use ramkeep_wire::{Certificate, Micros, Party, SegmentId, ServerId};
 
 use crate::core::{Backup, Inherited, ReplicaName};
+use crate::disk::Place;
+use crate::disk::checkpoint::FINAL;
 use crate::frames::{Certified, FrameId};
 use crate::mutants;
 use crate::replica::StoredReplica;
 use crate::store::FrameStore;
+
+/// When to repeat the fetch of a replica that is being read from the disk.
+const LOAD_WAIT_US: u64 = 2_000;
 
 /// A response and the bytes that follow it.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,7 +66,7 @@ impl<S: FrameStore> Backup<S> {
                 offset,
                 length,
             } => match self.may_see(now, from, master) {
-                Ok(()) => self.fetch((master, segment), offset, length),
+                Ok(()) => self.fetch(now, (master, segment), offset, length),
                 Err(refusal) => refusal.into(),
             },
         }
@@ -112,7 +117,7 @@ impl<S: FrameStore> Backup<S> {
         let fresh = self.replicas.range(range);
         let fresh = fresh.filter_map(|(_, replica)| self.fresh_info(replica));
         let old = self.inherited.range(range);
-        let old = old.map(|(_, inherited)| inherited_info(inherited));
+        let old = old.map(|(_, inherited)| self.inherited_info(inherited));
         let mut page: Vec<ReplicaInfo> = fresh.take(MAX_INVENTORY).collect();
         page.extend(old.take(MAX_INVENTORY));
         page.sort_by_key(|replica| replica.segment);
@@ -120,13 +125,32 @@ impl<S: FrameStore> Backup<S> {
         page
     }
 
-    fn fetch(&self, name: ReplicaName, offset: u32, length: u32) -> BackupAnswer<'_> {
+    fn fetch(
+        &mut self,
+        now: Micros,
+        name: ReplicaName,
+        offset: u32,
+        length: u32,
+    ) -> BackupAnswer<'_> {
         let Some((frame, replica)) = self.complete(name) else {
             return BackupResponse::Unknown.into();
         };
         let wanted = length.min(MAX_REPLICATE_BYTES as u32);
         let end = offset.saturating_add(wanted).min(replica.length);
         let start = offset.min(end);
+        let is_last = end == replica.length;
+        match self
+            .disk
+            .as_mut()
+            .map(|disk| disk.fetch(now, frame, is_last))
+        {
+            None | Some(Place::Memory(_)) => {}
+            Some(Place::Unreadable) => return BackupResponse::Unknown.into(),
+            Some(Place::Disk | Place::Loading) => {
+                let wait_us = LOAD_WAIT_US;
+                return BackupResponse::NotYet { wait_us }.into();
+            }
+        }
         let response = BackupResponse::Bytes {
             replica,
             length: end - start,
@@ -143,7 +167,7 @@ impl<S: FrameStore> Backup<S> {
             .and_then(|replica| Some((replica.frame, self.fresh_info(replica)?)));
         fresh.or_else(|| {
             let inherited = self.inherited.get(&name)?;
-            Some((inherited.frame, inherited_info(inherited)))
+            Some((inherited.frame, self.inherited_info(inherited)))
         })
     }
 
@@ -168,20 +192,25 @@ impl<S: FrameStore> Backup<S> {
             inherited: false,
         })
     }
-}
 
-fn inherited_info(inherited: &Inherited) -> ReplicaInfo {
-    let slot = &inherited.slot;
-    ReplicaInfo {
-        master: slot.master,
-        segment: slot.segment,
-        kind: slot.kind,
-        epoch: slot.epoch,
-        length: slot.length,
-        closed: slot.closed,
-        certificate: slot.certificate,
-        boot: slot.boot,
-        inherited: true,
+    /// A final checkpoint proves as much as a replica of this boot (SAFETY 45).
+    fn inherited_info(&self, inherited: &Inherited) -> ReplicaInfo {
+        let slot = &inherited.slot;
+        ReplicaInfo {
+            master: slot.master,
+            segment: slot.segment,
+            kind: slot.kind,
+            epoch: slot.epoch,
+            length: slot.length,
+            closed: slot.closed,
+            certificate: slot.certificate,
+            boot: if slot.boot == FINAL {
+                self.boot()
+            } else {
+                slot.boot
+            },
+            inherited: true,
+        }
     }
 }
 

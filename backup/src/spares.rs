@@ -5,7 +5,7 @@
 use ramkeep_wire::SegmentId;
 
 use crate::core::Backup;
-use crate::frames::Frames;
+use crate::frames::{FrameId, Frames};
 use crate::mapped::{MappedStore, Spare};
 
 /// Frames that are always kept prepared. Each master opens one head at a time, seldom together with
@@ -14,6 +14,8 @@ pub(crate) const SPARES: usize = 2;
 /// One frame in this many is prepared while the machine is idle. When a server dies, recovery and
 /// re-replication need many frames at once.
 const STOCK_SHARE: usize = 8;
+/// With `--replica-memory`, at most one in this many of the frames in RAM is a spare.
+const RESIDENT_SHARE: usize = 4;
 
 impl Frames<MappedStore> {
     /// Lends out a free frame to prepare, if there are fewer than `wanted`. The last free frame
@@ -54,6 +56,8 @@ impl Backup<MappedStore> {
             let mut later = self.replicas.range((master, SegmentId(0))..);
             later.next().is_some_and(|(name, _)| name.0 == master)
         };
+        let resident = self.disk.as_ref().and_then(|disk| disk.most_resident());
+        let wanted = resident.map_or(wanted, |most| wanted.min(SPARES.max(most / RESIDENT_SHARE)));
         self.frames
             .lend_spare(match self.masters.fenced().any(is_held) {
                 true => wanted.min(self.spares_for_writes()),
@@ -75,6 +79,9 @@ impl Backup<MappedStore> {
 
     /// Takes back a lent frame. If it is prepared, it is the next one to be taken.
     pub fn give_back(&mut self, spare: Spare) {
+        if let Some(disk) = self.disk.as_mut().filter(|_| spare.is_prepared()) {
+            disk.entered(FrameId(spare.index));
+        }
         self.frames.give_back(spare);
     }
 }

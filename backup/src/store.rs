@@ -8,9 +8,10 @@
 use std::io;
 
 use crate::layout::{Geometry, SUPERBLOCK_AREA};
+use crate::simulated_disk::{SimulatedDisk, range_of};
 
 /// One area of the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Area {
     /// The two superblock slots.
     Superblock,
@@ -46,6 +47,12 @@ pub trait FrameStore {
     /// # Errors
     /// An IO error.
     fn sync(&mut self, area: Area) -> io::Result<()>;
+
+    /// Whether there is a disk below, so that synced bytes outlive a reboot.
+    fn is_on_disk(&self) -> bool;
+
+    /// The contents of a frame are about to leave RAM.
+    fn evicted(&mut self, _frame: u32) {}
 }
 
 /// Frames on the heap, for the simulator and for tests. To simulate a kill, keep the store and open
@@ -62,6 +69,7 @@ pub struct MemoryStore {
     left: Option<usize>,
     /// Frames that may still be reserved; `None` for no limit.
     room: Option<u32>,
+    disk: Option<SimulatedDisk>,
 }
 
 impl MemoryStore {
@@ -75,7 +83,45 @@ impl MemoryStore {
             zeros: vec![0; geometry.frame_len()],
             left: None,
             room: None,
+            disk: None,
         }
+    }
+
+    /// Puts the store on a disk, which has all that was stored so far.
+    pub fn put_on_disk(&mut self) {
+        self.disk = Some(SimulatedDisk::default());
+    }
+
+    /// A sync of the whole store begins.
+    pub fn begin_sync(&mut self) {
+        if let Some(mut disk) = self.disk.take() {
+            disk.begin_sync(|area| self.bytes(area));
+            self.disk = Some(disk);
+        }
+    }
+
+    /// What was stored before the last [`Self::begin_sync`] is on the disk.
+    pub fn finish_sync(&mut self) {
+        if let Some(disk) = &mut self.disk {
+            disk.finish_sync();
+        }
+    }
+
+    /// The power fails. `is_written` says of each unsynced sector whether it reached the disk.
+    pub fn lose_power(&mut self, is_written: impl FnMut() -> bool) {
+        let back = self.disk.as_mut().map(|disk| disk.lose_power(is_written));
+        for ((area, sector), bytes) in back.into_iter().flatten() {
+            self.area_mut(area)[range_of(sector)].copy_from_slice(&bytes);
+        }
+    }
+
+    /// The bytes `offset..offset + len` of an area, to be written.
+    fn writing(&mut self, area: Area, offset: usize, len: usize) -> &mut [u8] {
+        if let Some(mut disk) = self.disk.take() {
+            disk.writing(area, offset..offset + len, self.bytes(area));
+            self.disk = Some(disk);
+        }
+        &mut self.area_mut(area)[offset..offset + len]
     }
 
     /// Kills the process after `bytes` more bytes are stored: what it stores later is lost. A
@@ -154,15 +200,15 @@ impl FrameStore for MemoryStore {
 
     fn write(&mut self, area: Area, offset: usize, bytes: &[u8]) {
         let granted = self.spend(bytes.len(), false);
-        let end = offset + bytes.len();
-        let target = &mut self.area_mut(area)[offset..end];
+        let target = self.writing(area, offset, bytes.len());
         target[..granted].copy_from_slice(&bytes[..granted]);
     }
 
     fn store_release(&mut self, area: Area, offset: usize, value: u64) {
         assert!(offset.is_multiple_of(8), "number at odd offset {offset}");
         if self.spend(8, true) == 8 {
-            self.area_mut(area)[offset..offset + 8].copy_from_slice(&value.to_le_bytes());
+            self.writing(area, offset, 8)
+                .copy_from_slice(&value.to_le_bytes());
         }
     }
 
@@ -185,7 +231,14 @@ impl FrameStore for MemoryStore {
             .map_or(all, |room| all.min(have.count() + room as usize))
     }
 
-    fn sync(&mut self, _area: Area) -> io::Result<()> {
+    fn sync(&mut self, area: Area) -> io::Result<()> {
+        if let Some(disk) = &mut self.disk {
+            disk.sync_area(area);
+        }
         Ok(())
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.disk.is_some()
     }
 }

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use common::*;
-use ramkeep_backup::Geometry;
 use ramkeep_backup::shell::{BackupService, OpenError, Stock};
+use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -19,7 +19,13 @@ use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
 
 fn open(directory: &Path) -> Result<BackupService, OpenError> {
-    BackupService::open(directory, geometry(3), Micros(0), Stock::WhenQuiet)
+    BackupService::open(
+        directory,
+        geometry(3),
+        Micros(0),
+        Stock::WhenQuiet,
+        DiskOptions::default(),
+    )
 }
 
 fn enlisted(directory: &Path, server: ServerId) -> BackupService {
@@ -139,7 +145,16 @@ fn a_restarted_process_has_its_replicas_and_names_the_former_server() {
         offset: 0,
         length: 8192,
     };
-    let replies = exchange(&backup, Party(91), &[request(&fetch)]).unwrap();
+    // On a disk, the replica is loaded first.
+    let waits = |replies: &Vec<Vec<u8>>| {
+        std::thread::sleep(std::time::Duration::from_millis(1));
+        matches!(
+            BackupResponse::read(&replies[0]),
+            Ok((BackupResponse::NotYet { .. }, _))
+        )
+    };
+    let fetches = (0..10_000).map(|_| exchange(&backup, Party(91), &[request(&fetch)]).unwrap());
+    let replies = fetches.into_iter().find(|replies| !waits(replies)).unwrap();
     let (response, bytes) = BackupResponse::read(&replies[0]).unwrap();
     let BackupResponse::Bytes { replica, .. } = response else {
         panic!("{response:?}")
@@ -178,8 +193,14 @@ fn a_batch_is_answered_in_order_in_one_piece() {
 #[test]
 fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
     let folder = tempfile::tempdir().unwrap();
-    let backup =
-        BackupService::open(folder.path(), geometry(9), Micros(0), Stock::WhenQuiet).unwrap();
+    let backup = BackupService::open(
+        folder.path(),
+        geometry(9),
+        Micros(0),
+        Stock::WhenQuiet,
+        DiskOptions::default(),
+    )
+    .unwrap();
     backup
         .core()
         .lock()
@@ -329,7 +350,13 @@ fn frames_of_a_newer_version_are_refused_as_such_and_left_alone() {
     for change in changes {
         let (folder, bytes) = changed_frames(change);
         // With more frames, so that the file would grow.
-        let refused = BackupService::open(folder.path(), geometry(5), Micros(0), Stock::WhenQuiet);
+        let refused = BackupService::open(
+            folder.path(),
+            geometry(5),
+            Micros(0),
+            Stock::WhenQuiet,
+            DiskOptions::default(),
+        );
         let refused = refused.unwrap_err().to_string();
         assert!(refused.starts_with("a newer ramkeep wrote"), "{refused}");
         assert!(!refused.contains("another directory"), "{refused}");
@@ -383,12 +410,24 @@ fn frames_of_another_cluster_or_size_are_refused() {
     drop(backup);
     for (frames, size) in [(2, SIZE), (3, SIZE / 2)] {
         let wanted = Geometry::new(frames, size).unwrap();
-        let refused =
-            BackupService::open(folder.path(), wanted, Micros(0), Stock::WhenQuiet).unwrap_err();
+        let refused = BackupService::open(
+            folder.path(),
+            wanted,
+            Micros(0),
+            Stock::WhenQuiet,
+            DiskOptions::default(),
+        )
+        .unwrap_err();
         assert!(matches!(refused, OpenError::NotOurs { .. }), "{refused}");
     }
-    let more =
-        BackupService::open(folder.path(), geometry(5), Micros(0), Stock::WhenQuiet).unwrap();
+    let more = BackupService::open(
+        folder.path(),
+        geometry(5),
+        Micros(0),
+        Stock::WhenQuiet,
+        DiskOptions::default(),
+    )
+    .unwrap();
     assert_eq!(more.core().lock().stats().frames, 5);
     assert_eq!(more.core().lock().replaces(), Some(BACKUP));
 }
@@ -414,8 +453,14 @@ fn the_directory_is_made_for_its_owner_only() {
 #[test]
 fn frames_that_are_being_prepared_count_as_free() {
     let directory = tempfile::tempdir().unwrap();
-    let service =
-        BackupService::open(directory.path(), geometry(4), Micros(0), Stock::WhenQuiet).unwrap();
+    let service = BackupService::open(
+        directory.path(),
+        geometry(4),
+        Micros(0),
+        Stock::WhenQuiet,
+        DiskOptions::default(),
+    )
+    .unwrap();
     let core = service.core();
     let mut backup = core.lock();
     let lent: Vec<_> = std::iter::from_fn(|| backup.lend_spare(4)).collect();

@@ -4,7 +4,7 @@
 mod common;
 
 use common::*;
-use ramkeep_backup::{FrameStore, Frames, Geometry, MemoryStore};
+use ramkeep_backup::{BackupConnection, FrameStore, Frames, Geometry, MemoryStore};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
 use ramkeep_wire::limits::KEPT_OF_FRAMES;
@@ -424,7 +424,15 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
     let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
     let header = Header::new(Kind::BackupRequest, 1, to, from);
     let (request, mut copied) = (Envelope { header, payload }, Vec::new());
-    backup.answer(NOW, 1, &request, &mut copied, None).unwrap();
+    backup
+        .answer(
+            NOW,
+            &mut BackupConnection::new(1),
+            &request,
+            &mut copied,
+            None,
+        )
+        .unwrap();
     assert!(envelope::parse(&copied).is_ok_and(|whole| whole.is_some()));
     for room in [0, 20, 50_000, copied.len()] {
         let socket = |front: &[u8], back: &[u8]| {
@@ -432,7 +440,14 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
             room
         };
         let (direct, mut out) = (ramkeep_rpc::DirectSender::new(&socket, 1), Vec::new());
-        (backup.answer(NOW, 1, &request, &mut out, Some(&direct))).unwrap();
+        (backup.answer(
+            NOW,
+            &mut BackupConnection::new(1),
+            &request,
+            &mut out,
+            Some(&direct),
+        ))
+        .unwrap();
         assert!(out == copied[room..]);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
+use ramkeep_backup::{Backup, BackupConnection, Frames, Geometry, MemoryStore};
 use ramkeep_benches::store::{CLUSTER, whole};
 use ramkeep_master::core::{Master, MasterConfig};
 use ramkeep_master::store::{DataSession, MasterLease, WallClock};
@@ -59,7 +59,9 @@ impl LinkCarrier for Loopback {
 fn backup_turn(backup: Option<&mut Backup<MemoryStore>>, sent: &[u8], acks: &mut Vec<u8>) {
     if let Some(backup) = backup {
         let envelope = Batch::new(sent).next().unwrap();
-        return backup.answer(NOW, 1, &envelope, acks, None).unwrap();
+        return backup
+            .answer(NOW, &mut BackupConnection::new(1), &envelope, acks, None)
+            .unwrap();
     }
     let header = envelope::parse_header(sent).unwrap().unwrap();
     if header.kind == Kind::Replicate {

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use ramkeep_backup::DiskOptions;
 use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
 use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
@@ -68,6 +69,18 @@ pub(crate) struct ServerArgs {
     /// The cluster's segment size; used only when the --data directory is empty
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
+    /// With --data on a disk: the latest writes that a sudden power failure may cost; 0 syncs each
+    /// write before it is acknowledged
+    #[arg(long, default_value = "1s", value_name = "TIME", value_parser = units::duration)]
+    sync_every: Duration,
+    /// With --data on a disk: the time that is left after SIGPWR or SIGTERM; masters slow down
+    /// before more is unwritten than the disk can write in it
+    #[arg(long, default_value = "2m", value_name = "TIME", value_parser = units::duration)]
+    battery: Duration,
+    /// With --data on a disk: the RAM for replicas; older ones stay only on the disk [default: all
+    /// stay in RAM]
+    #[arg(long, value_name = "SIZE")]
+    replica_memory: Option<Size>,
     /// Worker threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     workers: u16,
@@ -141,6 +154,14 @@ impl ServerArgs {
             let found = geometry(&self.data).filter(|_| !self.no_backup);
             let frames = found.map_or(0, |found| found.file_len() as u64);
             machine::check_room(memory, Size(frames), None, &self.data);
+        }
+    }
+
+    fn disk(&self) -> DiskOptions {
+        DiskOptions {
+            sync_every: self.sync_every,
+            battery: self.battery,
+            replica_memory: self.replica_memory.map(|size| size.0),
         }
     }
 
@@ -277,7 +298,7 @@ async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure
     } else {
         Stock::WhenQuiet
     };
-    let open = || BackupService::open(&args.data, geometry, clock::now(), stock);
+    let open = || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk());
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
     data_watch::of_server(&args.data);

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use ramkeep_backup::Geometry;
+use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_backup::shell::{BackupService, Stock};
 use ramkeep_coordinator::core::default_settings;
 use ramkeep_rpc::{
@@ -81,7 +81,7 @@ fn start() -> FuzzedServer {
     let geometry = Geometry::new(4, 8 << 20).expect("a possible geometry");
     let frames = directory.path().join("frames");
     let backup =
-        BackupService::open(&frames, geometry, clock::now(), Stock::WhenQuiet).expect("new frames");
+        BackupService::open(&frames, geometry, clock::now(), Stock::WhenQuiet, DiskOptions::default()).expect("new frames");
     let options = ServerOptions {
         roles: Roles {
             master: true,

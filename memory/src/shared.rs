@@ -18,12 +18,13 @@ use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
 use crate::pages::{self, HUGE_PAGE};
@@ -32,8 +33,12 @@ use crate::sigbus;
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
 
-/// The type of a ramfs, as `statfs` reports it.
+/// The types of a ramfs and a tmpfs, as `statfs` reports them.
 const RAMFS: u32 = 0x8584_58f6;
+const TMPFS: u32 = 0x0102_1994;
+
+/// The bytes that one read of [`SharedFile::load`] asks the disk for.
+const LOAD_STEP: usize = 1 << 20;
 
 /// The advice that gathers pages into huge ones, since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
@@ -72,6 +77,7 @@ struct FileMapping {
     /// Where the file lies in `map`.
     within: Range<usize>,
     file: File,
+    is_on_disk: bool,
     /// Start to end of the regions that exist.
     taken: Mutex<BTreeMap<usize, usize>>,
 }
@@ -116,11 +122,19 @@ impl SharedFile {
         }
         sigbus::install_handler();
         let (map, within) = map_aligned(&file, len)?;
+        let is_on_disk = ![RAMFS, TMPFS].contains(&file_system(&file)?);
+        if is_on_disk {
+            // Reading ahead makes large folios, and a sync writes a whole folio for one byte.
+            map.advise_range(Advice::Random, within.start, within.len())?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)
+                .map_err(io::Error::from)?;
+        }
         Ok(Self {
             inner: Arc::new(FileMapping {
                 map,
                 within,
                 file,
+                is_on_disk,
                 taken: Mutex::new(BTreeMap::new()),
             }),
         })
@@ -136,6 +150,54 @@ impl SharedFile {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Whether the file is on a disk, and not in tmpfs or ramfs.
+    #[must_use]
+    pub fn is_on_disk(&self) -> bool {
+        self.inner.is_on_disk
+    }
+
+    /// Waits until all that was written before, through any region, is on the disk.
+    ///
+    /// # Errors
+    /// An IO error. The contents of the disk are then unknown, also after a later success.
+    pub fn sync(&self) -> io::Result<()> {
+        self.inner.file.sync_data()
+    }
+
+    /// Reads `range` into RAM and maps it, so that a reader does not wait for the disk.
+    ///
+    /// # Errors
+    /// An IO error. Touching those bytes would end the process.
+    pub fn load(&self, range: Range<usize>) -> io::Result<()> {
+        let mut buffer = vec![0; LOAD_STEP.min(range.len())];
+        for start in range.clone().step_by(LOAD_STEP) {
+            let part = &mut buffer[..LOAD_STEP.min(range.end - start)];
+            self.inner.file.read_exact_at(part, start as u64)?;
+        }
+        let start = self.inner.within.start + range.start;
+        let _refused = (self.inner.map).advise_range(Advice::PopulateRead, start, range.len());
+        Ok(())
+    }
+
+    /// Drops the synced pages of `range` from RAM. Contents stay. Only a hint.
+    ///
+    /// # Panics
+    /// If the range reaches past the file's end.
+    pub fn evict(&self, range: Range<usize>) {
+        assert!(range.end <= self.len());
+        let (pages, inner) = (pages::inside(&range), &self.inner);
+        let Some(len) = std::num::NonZeroU64::new(pages.len() as u64) else {
+            return;
+        };
+        let (start, advice) = (inner.within.start + pages.start, UncheckedAdvice::DontNeed);
+        // SAFETY: the range lies in a shared mapping of a file. There this advice only unmaps the
+        // pages: the file keeps their bytes, unsynced ones too, and the next access maps them again.
+        let _refused = unsafe { inner.map.unchecked_advise_range(advice, start, pages.len()) };
+        // The kernel drops no page that is mapped or dirty.
+        let advice = rustix::fs::Advice::DontNeed;
+        let _refused = rustix::fs::fadvise(&inner.file, pages.start as u64, Some(len), advice);
     }
 
     /// Takes the bytes `range`, until the region is dropped.
@@ -164,6 +226,11 @@ impl SharedFile {
             len: range.len(),
         })
     }
+}
+
+/// The type of the file system under `file`.
+fn file_system(file: &File) -> io::Result<u32> {
+    Ok(rustix::fs::fstatfs(file)?.f_type as u32)
 }
 
 /// Maps `len` bytes of `file` at a multiple of [`HUGE_PAGE`]. Returns a larger mapping, and where
@@ -220,15 +287,37 @@ impl Region {
         let touched = pages::around(&(self.start..self.start + self.len));
         let end = touched.end.min(self.file.within.len());
         let (start, len) = (touched.start as u64, (end - touched.start) as u64);
-        let (file, flags) = (&self.file.file, rustix::fs::FallocateFlags::KEEP_SIZE);
+        let (file, flags) = (&self.file.file, FallocateFlags::KEEP_SIZE);
         match rustix::fs::fallocate(file, flags, start, len) {
             // A ramfs has no size, so it is never full.
-            Err(Errno::OPNOTSUPP) if rustix::fs::fstatfs(file)?.f_type as u32 == RAMFS => Ok(()),
+            Err(Errno::OPNOTSUPP) if file_system(file)? == RAMFS => Ok(()),
             Err(Errno::OPNOTSUPP) => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 "this file system cannot reserve space (fallocate): use a directory on tmpfs, ext4 or XFS",
             )),
             reserved => Ok(reserved?),
+        }
+    }
+
+    /// As [`SharedFile::is_on_disk`].
+    #[must_use]
+    pub fn is_on_disk(&self) -> bool {
+        self.file.is_on_disk
+    }
+
+    /// Gives up the contents of `range`, so that no access reads them from the disk. They become
+    /// zeros, or stay if the file system cannot do that. Call [`reserve`](Self::reserve) afterwards.
+    ///
+    /// # Panics
+    /// If the range reaches past the region's end.
+    pub fn discard(&mut self, range: Range<usize>) {
+        assert!(range.start <= range.end && range.end <= self.len);
+        let (file, start) = (&self.file.file, (self.start + range.start) as u64);
+        // Zeroing locks out page faults in the whole file, so it is skipped where it is needless.
+        let data = rustix::fs::seek(file, SeekFrom::Data(start));
+        if data.is_ok_and(|data| data < start + range.len() as u64) {
+            let flags = FallocateFlags::ZERO_RANGE | FallocateFlags::KEEP_SIZE;
+            let _refused = rustix::fs::fallocate(file, flags, start, range.len() as u64);
         }
     }
 
@@ -254,7 +343,8 @@ impl Region {
 
     /// Maps the pages of `range`, so that the first write to each costs no page fault. Contents
     /// stay; for room, [`reserve`](Self::reserve) first. Only a hint: a system that can't do it
-    /// ahead does it at the first write.
+    /// ahead does it at the first write. On a disk the pages are mapped for reading, since a sync
+    /// would write those that are writable.
     ///
     /// # Panics
     /// If the range reaches past the region's end.
@@ -263,7 +353,10 @@ impl Region {
         #[cfg(target_os = "linux")]
         {
             let start = self.in_map() + range.start;
-            let advice = memmap2::Advice::PopulateWrite;
+            let advice = match self.file.is_on_disk {
+                true => Advice::PopulateRead,
+                false => Advice::PopulateWrite,
+            };
             let _refused = self.file.map.advise_range(advice, start, range.len());
         }
     }

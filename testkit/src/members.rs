@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use paxos::limits::Timing;
-use ramkeep_backup::layout::Geometry;
 use ramkeep_backup::shell::{BackupService, Stock};
+use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_client::{Client, Error};
 use ramkeep_cluster::ClusterDirectory;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
@@ -212,7 +212,13 @@ impl EmbeddedServer {
         geometry: Geometry,
     ) -> Result<Self, Error> {
         let identity = Identity::new(None).with_transport(Transport::Unix);
-        let backup = BackupService::open(directory, geometry, clock::now(), Stock::Never);
+        let backup = BackupService::open(
+            directory,
+            geometry,
+            clock::now(),
+            Stock::Never,
+            DiskOptions::default(),
+        );
         let backup = Some(backup.map_err(failed("a server's frames"))?);
         let pool = WorkerPool::start(1, PollMode::Never).map_err(failed("a server's threads"))?;
         let shell = ServerShell::new(options, backup, identity.clone(), pool.first_worker());

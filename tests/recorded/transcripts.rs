@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
+use ramkeep_backup::{Backup, BackupConnection, Frames, Geometry, MemoryStore};
 use ramkeep_cluster::blocking::eventually;
 use ramkeep_wire::coordinator::{Answer, Response};
 use ramkeep_wire::data::{Items, Op, ResponseItem, Status};
@@ -173,7 +173,15 @@ fn a_backup_answers_an_old_master_as_the_old_backup_did() {
             let envelope = one.envelope();
             if ramkeep_backup::KINDS.contains(&envelope.header.kind) {
                 let (now, mut answer) = (Micros(60_000_000), Vec::new());
-                backup.answer(now, 1, &envelope, &mut answer, None).unwrap();
+                backup
+                    .answer(
+                        now,
+                        &mut BackupConnection::new(1),
+                        &envelope,
+                        &mut answer,
+                        None,
+                    )
+                    .unwrap();
                 answers.push_back(answer);
             } else if let Kind::ReplicateAck | Kind::BackupResponse = envelope.header.kind {
                 let is_same = answers.pop_front().as_ref() == Some(&one.bytes);

@@ -83,8 +83,8 @@ pub enum OpenError {
         error: SharedFileError,
     },
     /// No thread could be started.
-    #[error("the threads that prefault frames could not be started: {0}")]
-    Prefaulter(#[source] io::Error),
+    #[error("the backup's threads could not be started: {0}")]
+    Threads(#[source] io::Error),
     /// The same file was mapped twice in this process.
     #[error(transparent)]
     Region(#[from] RegionTaken),
@@ -178,7 +178,7 @@ pub(super) fn open(
     directory: &Path,
     geometry: Geometry,
     now: Micros,
-) -> Result<(Backup<MappedStore>, DirectoryLock), OpenError> {
+) -> Result<(Backup<MappedStore>, SharedFile, DirectoryLock), OpenError> {
     let boot = boot_id().map_err(at(Path::new(BOOT_ID_FILE)))?;
     let path = directory.join(FRAME_FILE);
     check_role(directory, &path)?;
@@ -191,7 +191,7 @@ pub(super) fn open(
     let file = SharedFile::open(&path, geometry.file_len()).map_err(file_at(&path))?;
     let store = MappedStore::new(&file, geometry)?;
     let backup = Backup::open(store, boot, now).map_err(not_ours(&path))?;
-    Ok((backup, lock))
+    Ok((backup, file, lock))
 }
 
 /// Refuses to create frames beside a coordinator's journal. A directory that already has both is
@@ -228,9 +228,17 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), Open
     Frames::format(&mut store, boot).map_err(not_ours(&new))?;
     store.sync(Area::Superblock).map_err(at(&new))?;
     fs::rename(&new, directory.join(FRAME_FILE)).map_err(at(&new))?;
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(at(directory))
+    sync_names(directory).map_err(at(directory))
+}
+
+/// Syncs a directory and those above it, which may be new too.
+fn sync_names(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()?;
+    for above in fs::canonicalize(directory)?.ancestors().skip(1) {
+        // A directory that this user cannot open or sync was not made by this process.
+        let _ = File::open(above).and_then(|above| above.sync_all());
+    }
+    Ok(())
 }
 
 /// Validates an existing file before it is mapped or extended.

@@ -3,18 +3,44 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
+use ramkeep_rpc::{Batch, Peer, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
+use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 
 use super::directory::{self, DirectoryLock, OpenError};
+use super::disk_threads::DiskThreads;
 use super::prefaulter::{Prefaulter, Stock};
 use crate::core::Backup;
+use crate::disk::DiskOptions;
+use crate::held::BackupConnection;
 use crate::layout::Geometry;
 use crate::mapped::MappedStore;
+
+/// A seal is given up when the disk takes this much longer than the battery lasts.
+const SEAL_OVERTIME: Duration = Duration::from_secs(10);
+/// How often a seal looks whether the disk is done.
+const SEAL_POLL: Duration = Duration::from_millis(1);
+
+/// Why the replicas are not all on the disk.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SealError {
+    /// A sync failed, now or earlier.
+    #[error("the disk has failed: {0}")]
+    Failed(String),
+    /// The disk hangs, or is far slower than it was.
+    #[error("the disk has not written the last {bytes} bytes within {} s", waited.as_secs())]
+    Unfinished {
+        /// The bytes that are not synced.
+        bytes: u64,
+        /// How long the seal waited.
+        waited: Duration,
+    },
+}
 
 /// The backup of this process. Clones share it; the directory is unlocked when all are gone.
 #[derive(Clone, Debug)]
@@ -26,13 +52,14 @@ pub struct BackupService {
 #[derive(Debug)]
 struct BackupState {
     prefaulter: Option<Prefaulter>,
+    disk: Option<DiskThreads>,
     core: Arc<Mutex<Backup<MappedStore>>>,
     _lock: DirectoryLock,
 }
 
 impl BackupService {
     /// Opens the frames in `directory` at `now`, or makes them, and prepares them as `stock` says.
-    /// The directory may be in tmpfs.
+    /// The directory may be in tmpfs; on a disk, `options` apply.
     ///
     /// # Errors
     /// [`OpenError`] if the directory is in use, or its contents are foreign or damaged.
@@ -41,8 +68,10 @@ impl BackupService {
         geometry: Geometry,
         now: Micros,
         stock: Stock,
+        options: DiskOptions,
     ) -> Result<Self, OpenError> {
-        let (core, lock) = directory::open(directory, geometry, now)?;
+        let (mut core, file, lock) = directory::open(directory, geometry, now)?;
+        core.set_disk_options(options);
         let stats = core.stats();
         tracing::info!(
             directory = %directory.display(),
@@ -60,11 +89,43 @@ impl BackupService {
         let core = Arc::new(Mutex::new(core));
         Ok(Self {
             shared: Arc::new(BackupState {
-                prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Prefaulter)?,
+                prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Threads)?,
+                disk: DiskThreads::start(&core, file, geometry).map_err(OpenError::Threads)?,
                 core,
                 _lock: lock,
             }),
         })
+    }
+
+    /// Stops acknowledging for good, and blocks until all replicas are on the disk. They then prove
+    /// the ends of their logs after a reboot. Returns at once if the frames are in tmpfs.
+    ///
+    /// # Errors
+    /// If the disk has failed, or takes longer than the battery lasts.
+    pub fn seal(&self) -> Result<(), SealError> {
+        let began = Instant::now();
+        self.shared.core.lock().seal();
+        loop {
+            let (is_synced, report) = {
+                let mut core = self.shared.core.lock();
+                (core.is_synced(), core.disk_report(clock::now()))
+            };
+            let (bytes, waited) = (report.unwritten, began.elapsed());
+            match report.error {
+                Some(error) => return Err(SealError::Failed(error)),
+                None if is_synced => return Ok(()),
+                None if waited > Duration::from_micros(report.battery_us) + SEAL_OVERTIME => {
+                    return Err(SealError::Unfinished { bytes, waited });
+                }
+                None => std::thread::sleep(SEAL_POLL),
+            }
+        }
+    }
+
+    /// The disk under the frames, for `status`.
+    #[must_use]
+    pub fn disk_report(&self) -> DiskReport {
+        self.shared.core.lock().disk_report(clock::now())
     }
 
     /// The backup's core, which the server core calls directly.
@@ -75,9 +136,10 @@ impl BackupService {
 }
 
 impl Service for BackupService {
-    fn open(&self, peer: &Peer, _wake: Wake) -> Box<dyn Session> {
+    fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         Box::new(BackupSession {
-            link: peer.number,
+            connection: BackupConnection::new(peer.number),
+            wake,
             shared: Arc::clone(&self.shared),
         })
     }
@@ -92,7 +154,8 @@ fn warn_of_room(core: &Backup<MappedStore>) {
 }
 
 struct BackupSession {
-    link: u64,
+    connection: BackupConnection,
+    wake: Wake,
     shared: Arc<BackupState>,
 }
 
@@ -103,11 +166,15 @@ impl Session for BackupSession {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        while out.len() <= MAX_UNSENT {
+        while out.len() <= MAX_UNSENT && !self.connection.is_full() {
             let Some(envelope) = batch.next() else { break };
             let mut core = self.shared.core.lock();
             let (free, lacked) = (core.free_frames(), core.lacks_room());
-            core.answer(now, self.link, &envelope, out, batch.direct())?;
+            let held = self.connection.holds();
+            core.answer(now, &mut self.connection, &envelope, out, batch.direct())?;
+            if !held {
+                self.wait_for_sync();
+            }
             if core.lacks_room() && !lacked {
                 warn_of_room(&core);
             }
@@ -118,5 +185,31 @@ impl Session for BackupSession {
             }
         }
         Ok(())
+    }
+
+    fn poll(&mut self, _now: Micros, out: &mut Vec<u8>) -> bool {
+        let (core, before) = (self.shared.core.lock(), out.len());
+        self.connection.release(&core, out);
+        self.wait_for_sync();
+        out.len() > before
+    }
+
+    fn holds(&self) -> bool {
+        self.connection.holds()
+    }
+}
+
+impl BackupSession {
+    /// Asks for a wake after the next sync, if acknowledgements are held. Call it under the core's
+    /// lock, so that no sync ends unnoticed.
+    fn wait_for_sync(&self) {
+        if let Some(disk) = self
+            .shared
+            .disk
+            .as_ref()
+            .filter(|_| self.connection.holds())
+        {
+            disk.wake_after_sync(&self.wake);
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ramkeep_backup::{Backup, MemoryStore};
+use ramkeep_backup::{Backup, BackupConnection, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer};
 use ramkeep_master::store::{Cleaned, WallClock};
@@ -290,7 +290,8 @@ impl ServerNode {
             return Ok(());
         }
         let backup = self.core.backup().expect("nothing else is served");
-        backup.lock().answer(now, inbound.0, envelope, out, None)?;
+        let connection = &mut BackupConnection::new(inbound.0);
+        backup.lock().answer(now, connection, envelope, out, None)?;
         if let Some(liar) = &mut self.liar {
             *out = liar.answer(envelope, std::mem::take(out));
         }

@@ -1,0 +1,188 @@
+//! The way of a replica's state to the disk. States travel in numbered batches, and a batch takes
+//! two syncs: one for its bytes, and one for its checkpoints. The second is also the first of the
+//! next batch.
+//!
+//! # Invariants
+//! 1. A sync covers what was written before it began. So a batch is closed before its first sync,
+//!    and its checkpoints are written between the two (SAFETY 44).
+//! 2. A state whose frame was freed gets no checkpoint.
+//! 3. Batches reach the disk in order.
+
+use std::time::Duration;
+
+use ramkeep_wire::disk::SyncMark;
+use ramkeep_wire::{BootId, ListVersion, Micros, WallTime};
+
+use super::checkpoint::FINAL;
+use super::pace::Backlog;
+use crate::frames::{Certified, FrameId, ReplicaIdentity};
+
+/// A replica's state, with what its checkpoint will say of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FrameState {
+    pub(super) identity: ReplicaIdentity,
+    pub(super) certified: Certified,
+    /// When the state was received, if this process received it.
+    pub(super) received: Option<Micros>,
+    pub(super) list: ListVersion,
+    /// The backup acknowledges nothing beyond this state before that is synced too.
+    pub(super) is_final: bool,
+}
+
+impl FrameState {
+    /// The boot id of its checkpoint. A closed replica proves no end, so its time says more.
+    pub(super) fn mark(&self, now: Micros, wall: WallTime) -> BootId {
+        if self.is_final && !self.certified.closed {
+            return FINAL;
+        }
+        let received = self.received.map(|at| now.0.saturating_sub(at.0));
+        let received = WallTime(received.map_or(0, |ago| wall.0.saturating_sub(ago)));
+        let list = self.list;
+        SyncMark { received, list }.to_boot()
+    }
+}
+
+/// What is known of one frame.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FrameProgress {
+    pub(super) newest: Option<FrameState>,
+    /// The batch that has the newest state; 0 if none is needed.
+    pub(super) batch: u64,
+    /// The state that is on the disk.
+    pub(super) synced: Option<Certified>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Batch {
+    is_used: bool,
+    /// When its first write came, if it has one.
+    since: Option<Micros>,
+    bytes: u64,
+    states: Vec<(FrameId, FrameState)>,
+}
+
+/// The three batches under way.
+#[derive(Clone, Debug)]
+pub(super) struct Batches {
+    pub(super) frames: Vec<FrameProgress>,
+    /// Takes the new writes. Its states are copied when it is closed.
+    open: Batch,
+    changed: Vec<FrameId>,
+    /// Closed: its bytes are synced, or being synced.
+    contents: Batch,
+    /// Its checkpoints are being synced.
+    checkpoints: Batch,
+    /// The number of the open batch.
+    number: u64,
+    /// All batches up to this number are on the disk.
+    pub(super) synced: u64,
+    /// The bytes of those batches.
+    pub(super) written: u64,
+}
+
+impl Batches {
+    pub(super) fn new(frames: usize) -> Self {
+        Self {
+            frames: vec![FrameProgress::default(); frames],
+            open: Batch::default(),
+            changed: Vec::new(),
+            contents: Batch::default(),
+            checkpoints: Batch::default(),
+            number: 1,
+            synced: 0,
+            written: 0,
+        }
+    }
+
+    /// Notes new bytes in some frame.
+    #[inline]
+    pub(super) fn wrote(&mut self, now: Micros, bytes: u64) {
+        self.open.since.get_or_insert(now);
+        self.open.bytes += bytes;
+        self.touch();
+    }
+
+    /// Makes sure that the open batch is synced, also if nothing is added to it.
+    #[inline]
+    pub(super) fn touch(&mut self) {
+        self.open.is_used = true;
+    }
+
+    /// Notes a frame's new state.
+    #[inline]
+    pub(super) fn changed(&mut self, frame: FrameId, state: FrameState) {
+        self.touch();
+        let progress = &mut self.frames[frame.index()];
+        progress.newest = Some(state);
+        if std::mem::replace(&mut progress.batch, self.number) != self.number {
+            self.changed.push(frame);
+        }
+    }
+
+    /// Forgets a frame's replica (invariant 2).
+    pub(super) fn freed(&mut self, frame: FrameId) {
+        self.frames[frame.index()] = FrameProgress::default();
+        self.changed.retain(|other| *other != frame);
+        for batch in [&mut self.contents, &mut self.checkpoints] {
+            batch.states.retain(|(other, _)| *other != frame);
+        }
+    }
+
+    /// Whether the frame's newest state is on the disk.
+    #[inline]
+    pub(super) fn is_synced(&self, frame: FrameId) -> bool {
+        self.frames[frame.index()].batch <= self.synced
+    }
+
+    /// The bytes of the open batch, unless it is empty.
+    #[inline]
+    pub(super) fn open(&self) -> Option<u64> {
+        self.open.is_used.then_some(self.open.bytes)
+    }
+
+    /// Whether a closed batch waits for its second sync.
+    pub(super) fn needs_checkpoints(&self) -> bool {
+        self.contents.is_used
+    }
+
+    /// What is not on the disk, if anything.
+    #[inline]
+    pub(super) fn backlog(&self, now: Micros) -> Option<Backlog> {
+        let all = [&self.checkpoints, &self.contents, &self.open];
+        let since = all.iter().find_map(|batch| batch.since);
+        let lag = since.map_or(Duration::ZERO, |since| now.since(since));
+        let bytes = all.iter().map(|batch| batch.bytes).sum();
+        all.iter()
+            .any(|batch| batch.is_used)
+            .then_some(Backlog { bytes, lag })
+    }
+
+    /// A sync is about to begin: closes the open batch if `closes`. Returns the states whose
+    /// checkpoints must be written first.
+    pub(super) fn begin(&mut self, closes: bool) -> &[(FrameId, FrameState)] {
+        self.checkpoints = std::mem::take(&mut self.contents);
+        if closes {
+            self.contents = std::mem::take(&mut self.open);
+            let state = |frame: FrameId| Some((frame, self.frames[frame.index()].newest?));
+            self.contents.states = self.changed.drain(..).filter_map(state).collect();
+            self.number += 1;
+        }
+        &self.checkpoints.states
+    }
+
+    /// The states whose bytes the running sync writes, and the number of those bytes.
+    pub(super) fn contents(&self) -> (&[(FrameId, FrameState)], u64) {
+        (&self.contents.states, self.contents.bytes)
+    }
+
+    /// The sync has succeeded. Returns the states that are on the disk from now on.
+    pub(super) fn finish(&mut self) -> Vec<(FrameId, FrameState)> {
+        let done = std::mem::take(&mut self.checkpoints);
+        self.synced += u64::from(done.is_used);
+        self.written += done.bytes;
+        for (frame, state) in &done.states {
+            self.frames[frame.index()].synced = Some(state.certified);
+        }
+        done.states
+    }
+}

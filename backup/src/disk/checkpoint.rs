@@ -1,0 +1,68 @@
+//! Checkpoints: the state of a replica that is known to be on the disk, and so outlives a power
+//! failure.
+//!
+//! The kernel writes pages back in any order. After a reboot, a certificate slot may therefore name
+//! bytes that never reached the disk. A checkpoint is a copy of that slot, written only after the
+//! bytes were synced. The header page of a frame holds, each row in a sector of its own:
+//!
+//! ```text
+//!     0 certificate slot 0, at 128 the stamp      1024 checkpoint slot 0
+//!  2048 certificate slot 1, at 2176 the stamp     3072 checkpoint slot 1
+//! ```
+//! A checkpoint slot is a certificate slot whose boot id is a [`SyncMark`] or [`FINAL`]. The stamp
+//! is the replica's master and segment (two u64). It says that the replica gets checkpoints.
+//!
+//! # Invariants
+//! 1. A checkpoint is written only after its bytes are synced, and never over the newest one that
+//!    is synced (SAFETY 44).
+//! 2. Within one boot the certificate slots count. After a reboot the checkpoint counts, and a
+//!    stamped replica without one is gone.
+//! 3. A build that knows no checkpoints reads the file as before. A checkpoint or stamp that such a
+//!    build left behind names another replica, and is ignored.
+//!
+//! [`SyncMark`]: ramkeep_wire::disk::SyncMark
+
+use ramkeep_wire::{BootId, SegmentId, ServerId};
+
+use crate::layout::{CERTIFICATE_SLOT, CertificateSlot, FrameHeader, SLOT_LEN};
+use crate::mutants;
+
+/// Where a checkpoint slot lies behind the certificate slot of the same number.
+pub(crate) const CHECKPOINT: usize = CERTIFICATE_SLOT / 2;
+/// Where the stamp lies behind each certificate slot.
+pub(crate) const STAMP: usize = SLOT_LEN;
+/// In the place of a checkpoint's boot id: the backup acknowledged nothing beyond this state.
+pub(crate) const FINAL: BootId = BootId(*b"RKFINAL\0\0\0\0\0\0\0\0\0");
+
+pub(crate) fn stamp(master: ServerId, segment: SegmentId) -> [u8; 16] {
+    (u128::from(master.0) | u128::from(segment.0) << 64).to_le_bytes()
+}
+
+/// The newest checkpoint in a header page, and its slot (0 or 1).
+pub(crate) fn newest(page: &[u8], segment_size: u32) -> Option<(CertificateSlot, usize)> {
+    FrameHeader::read(&page[CHECKPOINT..], segment_size).state
+}
+
+/// The replica that a frame holds for a process in the boot `boot` (invariant 2).
+pub(crate) fn replica_in(
+    page: &[u8],
+    header: &FrameHeader,
+    checkpoint: Option<CertificateSlot>,
+    boot: BootId,
+) -> Option<CertificateSlot> {
+    let Some((state, slot)) = header.state else {
+        // The kernel may have read both slots while they were written.
+        return checkpoint.filter(|_| header.damaged);
+    };
+    if state.boot == boot {
+        return Some(state);
+    }
+    let name = stamp(state.master, state.segment);
+    let own = checkpoint.filter(|one| stamp(one.master, one.segment) == name);
+    if let Some(own) = own.filter(|_| mutants::TRUST_UNSYNCED_SLOT.is_planted()) {
+        let boot = own.boot;
+        return Some(CertificateSlot { boot, ..state });
+    }
+    let is_stamped = page[slot * CERTIFICATE_SLOT + STAMP..].starts_with(&name);
+    own.or((!is_stamped).then_some(state))
+}

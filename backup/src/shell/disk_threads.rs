@@ -1,0 +1,160 @@
+//! The two threads that wait for the disk, so that no worker does. One syncs the frames. The other
+//! reads replicas into RAM, and drops them from it.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{self, Waker};
+use std::thread::{self, JoinHandle, Thread};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_memory::SharedFile;
+use ramkeep_rpc::{Wake, clock};
+
+use crate::core::Backup;
+use crate::frames::FrameId;
+use crate::layout::{Geometry, HEADER};
+use crate::mapped::MappedStore;
+
+/// How often the loader looks for a replica whose fetch has ended, while too many are in RAM.
+const EVICT_EVERY: Duration = Duration::from_millis(100);
+
+/// The threads. Dropping this joins them.
+#[derive(Debug)]
+pub(super) struct DiskThreads {
+    shared: Arc<DiskWork>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct DiskWork {
+    core: Arc<Mutex<Backup<MappedStore>>>,
+    file: SharedFile,
+    geometry: Geometry,
+    /// The connections that hold acknowledgements.
+    holding: Mutex<Vec<Wake>>,
+    is_over: AtomicBool,
+}
+
+struct Unpark(Thread);
+
+impl task::Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl DiskThreads {
+    /// `None` if the frames are on no disk.
+    pub(super) fn start(
+        core: &Arc<Mutex<Backup<MappedStore>>>,
+        file: SharedFile,
+        geometry: Geometry,
+    ) -> io::Result<Option<Self>> {
+        let Some((sync_wanted, loader_wanted)) = core.lock().disk_wakes() else {
+            return Ok(None);
+        };
+        let mut threads = Self {
+            shared: Arc::new(DiskWork {
+                core: Arc::clone(core),
+                file,
+                geometry,
+                holding: Mutex::default(),
+                is_over: AtomicBool::new(false),
+            }),
+            threads: Vec::new(),
+        };
+        threads.spawn("frame sync", sync_wanted, DiskWork::sync)?;
+        threads.spawn("frame loader", loader_wanted, DiskWork::load)?;
+        Ok(Some(threads))
+    }
+
+    /// Repeats `step`, which returns how long to wait unless `wake` is raised.
+    fn spawn(&mut self, name: &str, wake: Wake, step: fn(&DiskWork) -> Duration) -> io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        let run = move || {
+            wake.forward_to(Waker::from(Arc::new(Unpark(thread::current()))));
+            while !shared.is_over.load(Ordering::Acquire) {
+                let _ = wake.take();
+                let wait = step(&shared);
+                if !wait.is_zero() && !wake.is_raised() {
+                    thread::park_timeout(wait);
+                }
+            }
+        };
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        self.threads.push(thread);
+        Ok(())
+    }
+
+    /// Raises `wake` after the next sync. Call it under the core's lock.
+    pub(super) fn wake_after_sync(&self, wake: &Wake) {
+        self.shared.holding.lock().push(wake.clone());
+    }
+}
+
+impl DiskWork {
+    fn sync(&self) -> Duration {
+        let mut core = self.core.lock();
+        let now = clock::now();
+        match core.sync_due() {
+            None => return Duration::MAX,
+            Some(due) if due > now => return due.since(now),
+            Some(_) => core.begin_sync(now, clock::wall()),
+        }
+        drop(core);
+        let result = self.file.sync().map_err(|error| error.to_string());
+        if let Err(error) = &result {
+            tracing::error!(%error, "the disk of --data has failed: its copies will not outlive a \
+                power failure. Stop this server, and start it on another disk");
+        }
+        let holding = {
+            let mut core = self.core.lock();
+            core.finish_sync(clock::now(), result);
+            std::mem::take(&mut *self.holding.lock())
+        };
+        holding.iter().for_each(Wake::wake);
+        Duration::ZERO
+    }
+
+    fn load(&self) -> Duration {
+        let mut core = self.core.lock();
+        if let Some(frame) = core.poll_evict(clock::now()) {
+            drop(core);
+            self.file.evict(self.contents(frame));
+        } else if let Some(frame) = core.poll_load() {
+            drop(core);
+            let read = self.file.load(self.contents(frame));
+            if let Err(error) = &read {
+                tracing::error!(%error, "a replica cannot be read from the disk of --data");
+            }
+            (self.core.lock()).handle_loaded(clock::now(), frame, read.is_ok());
+        } else {
+            return match core.evicts_soon() {
+                true => EVICT_EVERY,
+                false => Duration::MAX,
+            };
+        }
+        Duration::ZERO
+    }
+
+    /// The header page stays in RAM, because freeing the frame writes to it.
+    fn contents(&self, frame: FrameId) -> Range<usize> {
+        let start = self.geometry.frame_at(frame.0);
+        start + HEADER..start + self.geometry.frame_len()
+    }
+}
+
+impl Drop for DiskThreads {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Ordering::Release);
+        for thread in self.threads.drain(..) {
+            thread.thread().unpark();
+            if thread.join().is_err() {
+                tracing::error!("a thread of the backup's disk panicked");
+            }
+        }
+    }
+}

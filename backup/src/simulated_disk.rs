@@ -1,0 +1,81 @@
+//! A disk under a [`MemoryStore`](crate::MemoryStore), for the simulator and for tests.
+//!
+//! # Invariants
+//! 1. A sync makes durable what was written before it began, and only once it has ended.
+//! 2. After a power failure each sector that is not synced has its durable bytes, those of the
+//!    running sync, or its newest ones. Sectors do not tear, and keep no order among themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use crate::store::Area;
+
+const SECTOR: usize = 512;
+
+type Sector = (Area, usize);
+
+/// The difference between a store's bytes and those on its disk.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SimulatedDisk {
+    /// The durable bytes of the sectors that are not synced.
+    durable: BTreeMap<Sector, Vec<u8>>,
+    /// The sectors that the running sync writes.
+    syncing: BTreeMap<Sector, Vec<u8>>,
+    /// The sectors that were written since it began.
+    dirty: BTreeSet<Sector>,
+}
+
+pub(crate) fn range_of(sector: usize) -> Range<usize> {
+    sector * SECTOR..(sector + 1) * SECTOR
+}
+
+impl SimulatedDisk {
+    /// `range` of an area, which holds `bytes`, is about to be written.
+    pub(crate) fn writing(&mut self, area: Area, range: Range<usize>, bytes: &[u8]) {
+        for sector in range.start / SECTOR..range.end.div_ceil(SECTOR) {
+            let old = || bytes[range_of(sector)].to_vec();
+            self.durable.entry((area, sector)).or_insert_with(old);
+            self.dirty.insert((area, sector));
+        }
+    }
+
+    pub(crate) fn begin_sync<'a>(&mut self, bytes: impl Fn(Area) -> &'a [u8]) {
+        for (area, sector) in std::mem::take(&mut self.dirty) {
+            let now = bytes(area)[range_of(sector)].to_vec();
+            self.syncing.insert((area, sector), now);
+        }
+    }
+
+    pub(crate) fn finish_sync(&mut self) {
+        for (sector, bytes) in std::mem::take(&mut self.syncing) {
+            match self.dirty.contains(&sector) {
+                true => self.durable.insert(sector, bytes),
+                false => self.durable.remove(&sector),
+            };
+        }
+    }
+
+    /// Syncs one area at once.
+    pub(crate) fn sync_area(&mut self, area: Area) {
+        self.durable.retain(|sector, _| sector.0 != area);
+        self.syncing.retain(|sector, _| sector.0 != area);
+        self.dirty.retain(|sector| sector.0 != area);
+    }
+
+    /// The sectors that go back, with their bytes. `is_written` decides each unsynced write.
+    pub(crate) fn lose_power(
+        &mut self,
+        mut is_written: impl FnMut() -> bool,
+    ) -> Vec<(Sector, Vec<u8>)> {
+        let Self {
+            durable,
+            mut syncing,
+            ..
+        } = std::mem::take(self);
+        let back = durable.into_iter().filter_map(|(sector, old)| {
+            let between = syncing.remove(&sector).filter(|_| is_written());
+            (!is_written()).then(|| (sector, between.unwrap_or(old)))
+        });
+        back.collect()
+    }
+}
