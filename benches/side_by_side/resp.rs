@@ -1,4 +1,4 @@
-//! RESP2, as redis speaks it: GET, MGET, SET, and SET followed by WAIT or WAITAOF.
+//! RESP2, as redis speaks it: GET, MGET, SET, and SET followed by WAIT and WAITAOF.
 
 use std::io::Write as _;
 
@@ -21,8 +21,8 @@ pub(crate) struct Resp {
     not_durable: u32,
     /// With `WAITAOF`, the syncs of the primary that a durable write also waits for: 0 or 1.
     primary_syncs: Option<u32>,
-    /// The next number is the primary's in a reply to `WAITAOF`.
-    is_primary_next: bool,
+    /// The numbers that were seen of this batch's replies to `WAIT` and `WAITAOF`.
+    waited: usize,
 }
 
 impl Resp {
@@ -32,6 +32,22 @@ impl Resp {
             primary_syncs: Some(on_primary.into()),
             ..Self::default()
         }
+    }
+
+    /// Takes a number of a reply to `WAIT` or `WAITAOF`. Returns the writes that it completes.
+    fn count(&mut self, copies: u32) -> BenchResult<u32> {
+        let wanted: &[u32] = match self.primary_syncs {
+            None => &[REPLICAS],
+            Some(syncs) => &[REPLICAS, syncs, REPLICAS],
+        };
+        if copies < wanted[self.waited] {
+            return Err(format!("only {copies} replicas acknowledged").into());
+        }
+        self.waited = (self.waited + 1) % wanted.len();
+        Ok(match self.waited {
+            0 => std::mem::take(&mut self.not_durable),
+            _ => 0,
+        })
     }
 }
 
@@ -59,12 +75,12 @@ impl Protocol for Resp {
             }
         }
         if op == MeasuredOp::DurableSet {
-            out.extend_from_slice(match self.primary_syncs {
-                None => b"*3\r\n$4\r\nWAIT\r\n",
-                Some(0) => b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n0\r\n",
-                Some(_) => b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n",
-            });
-            out.extend_from_slice(b"$1\r\n2\r\n$1\r\n0\r\n");
+            out.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n");
+            // Without the WAIT, replicas answer before their sync, and again only a second later.
+            if let Some(syncs) = self.primary_syncs {
+                let command = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n";
+                write!(out, "{command}{syncs}\r\n$1\r\n2\r\n$1\r\n0\r\n").expect("a Vec takes all");
+            }
         }
     }
 
@@ -97,21 +113,8 @@ impl Protocol for Resp {
                 self.not_durable += 1;
                 Ok(Some((used, 0)))
             }
-            (Some(b'*'), MeasuredOp::DurableSet) if self.primary_syncs.is_some() => {
-                self.is_primary_next = true;
-                Ok(Some((used, 0)))
-            }
-            (Some(b':'), MeasuredOp::DurableSet) if self.is_primary_next => {
-                self.is_primary_next = false;
-                match Some(number(head)?) >= self.primary_syncs {
-                    true => Ok(Some((used, 0))),
-                    false => Err("the primary has not synced".into()),
-                }
-            }
-            (Some(b':'), MeasuredOp::DurableSet) => match number(head)? {
-                REPLICAS => Ok(Some((used, std::mem::take(&mut self.not_durable)))),
-                fewer => Err(format!("only {fewer} replicas acknowledged").into()),
-            },
+            (Some(b'*'), MeasuredOp::DurableSet) if self.waited == 1 => Ok(Some((used, 0))),
+            (Some(b':'), MeasuredOp::DurableSet) => Ok(Some((used, self.count(number(head)?)?))),
             _ => Err(unexpected(head)),
         }
     }
@@ -193,7 +196,7 @@ mod tests {
     #[test]
     fn synced_writes_complete_only_with_both_numbers_of_the_wait() {
         let parse = |on_primary, reply: &str| {
-            let input = format!("+OK\r\n*2\r\n{reply}");
+            let input = format!("+OK\r\n:2\r\n*2\r\n{reply}");
             let mut resp = Resp::synced(on_primary);
             let parsed = resp.parse(MeasuredOp::DurableSet, input.as_bytes(), &asked(&[1]));
             parsed.ok().map(|progress| progress.completed)
