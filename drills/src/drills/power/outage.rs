@@ -27,7 +27,7 @@ pub(super) enum Warning {
     Shutdown,
     /// SIGPWR to all processes at once. The power goes after this time, whatever still runs.
     Battery(Duration),
-    /// Nothing. Some machines may keep their power.
+    /// Nothing. Some machines may keep their power, and disks may have a part of what is unsynced.
     None,
 }
 
@@ -54,6 +54,12 @@ impl Warning {
                 // Two servers in three, so that often all copies of a head are among them.
                 let last = machines.len() - 1;
                 machines.retain(|at| random.below(3) > 0 || *at == last);
+            }
+            if random.below(2) == 0 {
+                let mut parts = SplitMix(random.draw());
+                for &at in &machines {
+                    site.machines[at].write_back_some(&mut parts)?;
+                }
             }
             let cut = site.cut_power(&machines).await?;
             return Ok(PowerCut {

@@ -14,15 +14,17 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use paxos::rng::SplitMix;
 use ramkeep_cli_support::Failure;
 use ramkeep_cluster::Planned;
-use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, major, minor};
+use rustix::fs::{Advice, FallocateFlags, MemfdFlags, SealFlags, major, minor};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Has a new random id for each reader.
@@ -34,6 +36,8 @@ const CGROUPS_2: &str = "/sys/fs/cgroup";
 const CANARY: &str = "canary";
 const SYNCED: &[u8] = b"synced";
 const CACHED: &[u8] = b"cached";
+/// Bytes that the kernel writes early, or not.
+const WRITTEN_PART: NonZeroU64 = NonZeroU64::new(128 << 10).expect("it is not 0");
 /// Joins the cgroup `$0` if it exists, and runs the other arguments.
 const JOIN: &str = r#"[ ! -d "$0" ] || echo $$ >"$0/cgroup.procs" && exec "$@""#;
 
@@ -107,6 +111,23 @@ impl DrillMachine {
     pub(crate) fn write_canary(&self) -> io::Result<()> {
         let canary = OpenOptions::new().write(true).open(self.file(CANARY))?;
         canary.write_all_at(CACHED, 0)
+    }
+
+    /// Lets the kernel write random parts of the files, as it may do at any time.
+    pub(crate) fn write_back_some(&self, random: &mut SplitMix) -> io::Result<()> {
+        for entry in fs::read_dir(self.inside(&self.directory))? {
+            // A file may have been renamed meanwhile.
+            let Ok(file) = File::open(entry?.path()) else {
+                continue;
+            };
+            let parts = 0..file.metadata()?.len().div_ceil(WRITTEN_PART.get());
+            for part in parts.filter(|_| random.below(2) == 0) {
+                // This advice starts the writeback of dirty pages.
+                let at = part * WRITTEN_PART.get();
+                rustix::fs::fadvise(&file, at, Some(WRITTEN_PART), Advice::DontNeed)?;
+            }
+        }
+        Ok(())
     }
 
     /// From now on the device fails every write.
