@@ -1,0 +1,355 @@
+//! A master's part in a snapshot: the steps, their limits, and the export beside the cleaner.
+#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use ramkeep_master::core::{Master, MasterConfig, Sink};
+use ramkeep_master::mutants;
+use ramkeep_master::store::Cleaned;
+use ramkeep_wire::certificate::CertificateKey;
+use ramkeep_wire::coordinator::{Answer, Request, Response, Settings};
+use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::entry::Entry;
+use ramkeep_wire::limits::{MAX_SNAPSHOT_PAUSE, MAX_SNAPSHOT_SILENCE, SNAPSHOT_PART};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::replicate::Replicate;
+use ramkeep_wire::segment::entries;
+use ramkeep_wire::snapshot::SnapshotResponse::{Done, NotYet, Refused};
+use ramkeep_wire::snapshot::SnapshotStep::{Advance, End, Fetch, List, Pause, Prepare, Resume};
+use ramkeep_wire::snapshot::{
+    CutId, SnapshotRefusal, SnapshotRequest, SnapshotResponse, SnapshotStep,
+};
+use ramkeep_wire::{
+    Ballot, ClusterId, EndedClients, KeyHash, Micros, Secrets, SegmentId, ServerId, TableId,
+    Version, postcards,
+};
+
+const TABLE: TableId = TableId(1);
+const PREPARE: SnapshotStep = Prepare { write_delay_us: 0 };
+const LIST: SnapshotStep = List { from: SegmentId(0) };
+
+/// The versions of the live objects, by key.
+type Objects = BTreeMap<Vec<u8>, Version>;
+
+struct NoBackups;
+
+impl Sink for NoBackups {
+    fn replicate(&mut self, _: ServerId, _: &Replicate<'_>) {}
+    fn free(&mut self, _: ServerId, _: Vec<SegmentId>) {}
+    fn keep(&mut self, _: ServerId, _: Vec<SegmentId>) {}
+}
+
+/// A master without backups that owns one table, and an operator.
+struct Bench {
+    master: Master,
+    now: Micros,
+    cut: CutId,
+    objects: Objects,
+}
+
+impl Bench {
+    fn without_lease(segment_size: u32, seed: u64) -> Self {
+        let master = Master::new(MasterConfig {
+            me: ServerId(1),
+            cluster: ClusterId([1; 16]),
+            secrets: Secrets::default(),
+            key: CertificateKey([1; 32]),
+            settings: Settings {
+                replicas: 0,
+                lease_us: 60_000_000,
+                backup_wait_us: 2_000_000,
+                heartbeat_us: 100_000,
+                suspect_us: 500_000,
+                segment_size,
+            },
+            memory: (72 << 10) + 24 * u64::from(segment_size),
+            seed,
+        });
+        let (master, first, last) = (master.unwrap(), KeyHash(0), KeyHash(u64::MAX));
+        let table = TABLE;
+        (master
+            .store()
+            .take_tablets(&[TabletGrant { table, first, last }]))
+        .unwrap();
+        Self {
+            master,
+            now: Micros(1),
+            cut: CutId {
+                snapshot: [1; 16],
+                attempt: 1,
+            },
+            objects: Objects::new(),
+        }
+    }
+
+    fn new(segment_size: u32) -> Self {
+        let bench = Self::without_lease(segment_size, 1);
+        bench.grant_lease();
+        bench
+    }
+
+    fn grant_lease(&self) {
+        let heard = Answer::Heard {
+            list: None,
+            lease_us: 60_000_000,
+            ended: EndedClients::default(),
+            over: Vec::new(),
+        };
+        let asked = Request::Heartbeat(self.master.heartbeat());
+        let response = Response::new(Ballot::default(), heard);
+        (self.master).handle_answer(self.now, self.now, &asked, Some(&response));
+        self.master.pump(self.now, &mut NoBackups);
+    }
+
+    fn pass(&mut self, time: std::time::Duration) {
+        self.now = self.now + time;
+        self.master.handle_tick(self.now);
+    }
+
+    fn ask_for_bytes(&self, step: SnapshotStep) -> (SnapshotResponse, Vec<u8>) {
+        let (cut, mut out) = (self.cut, Vec::new());
+        (self.master).handle_snapshot(self.now, &SnapshotRequest { cut, step }, &mut out);
+        let (response, bytes) = postcards::decode_front(&out).unwrap();
+        (response, bytes.to_vec())
+    }
+
+    fn ask(&self, step: SnapshotStep) -> SnapshotResponse {
+        self.ask_for_bytes(step).0
+    }
+
+    fn steps<const N: usize>(&self, steps: [SnapshotStep; N]) {
+        for step in steps {
+            assert_eq!(self.ask(step), Done);
+        }
+    }
+
+    /// Cuts the log. Returns the lengths of its segments.
+    fn cut(&self) -> BTreeMap<SegmentId, u32> {
+        self.steps([PREPARE, Pause, Resume]);
+        let SnapshotResponse::Segments { page, more, .. } = self.ask(LIST) else {
+            panic!("the cut is durable");
+        };
+        assert!(!more);
+        page.into_iter().collect()
+    }
+
+    fn fetch(&self, segment: SegmentId, length: u32) -> Vec<u8> {
+        let offsets = (0..length).step_by(SNAPSHOT_PART);
+        let parts = offsets.map(|offset| self.ask_for_bytes(Fetch { segment, offset }));
+        let bytes: Vec<u8> = parts.flat_map(|(_, bytes)| bytes).collect();
+        assert_eq!(bytes.len(), length as usize);
+        bytes
+    }
+
+    /// Fetches and releases the segment that the master names.
+    fn fetch_next(&self, lengths: &BTreeMap<SegmentId, u32>) -> Option<Vec<u8>> {
+        let SnapshotResponse::Next { segment, .. } = self.ask(Advance { done: vec![] }) else {
+            panic!("the export goes on");
+        };
+        let bytes = self.fetch(segment?, lengths[&segment?]);
+        self.ask(Advance {
+            done: vec![segment?],
+        });
+        Some(bytes)
+    }
+
+    /// Writes a value of `len` bytes, or removes the key if that is 0.
+    fn mutate(&mut self, key: u8, len: usize) -> Status {
+        let (store, key) = (self.master.store(), [key]);
+        let (guard, tablets, rules) = (store.pin(), store.tablets(), RejectRules::default());
+        let owned = tablets.owned(TABLE, &key).unwrap();
+        let answer = match len {
+            0 => store.writer().remove(&guard, owned, rules),
+            _ => store.writer().write(&guard, owned, &vec![7; len], rules),
+        };
+        match (answer.status, len) {
+            (Status::Ok, 0) => self.objects.remove(&key[..]),
+            (Status::Ok, _) => self.objects.insert(key.to_vec(), answer.version),
+            _ => None,
+        };
+        answer.status
+    }
+
+    fn clean(&self, steps: usize) {
+        let works = |_: &usize| !matches!(self.master.clean(Some(100)), Cleaned::Rests);
+        (0..steps).take_while(works).count();
+    }
+
+    fn is_paused(&self) -> bool {
+        self.master.store().write_refusal() == Some(Status::RetryLater)
+    }
+}
+
+fn live_objects(segments: &[Vec<u8>]) -> Objects {
+    let mut newest = BTreeMap::new();
+    for entry in segments.iter().flat_map(|bytes| entries(bytes)) {
+        let (key, found) = match entry.unwrap().1 {
+            Entry::Object(object) => (object.key, (object.version, false)),
+            Entry::Tombstone(dead) => (dead.key, (dead.version, true)),
+            _ => continue,
+        };
+        let known = newest.entry(key.to_vec()).or_insert(found);
+        *known = found.max(*known);
+    }
+    let live = newest.into_iter().filter(|(_, (_, is_dead))| !is_dead);
+    live.map(|(key, (version, _))| (key, version)).collect()
+}
+
+#[test]
+fn a_pause_that_ends_by_itself_counts_only_if_the_log_has_not_grown() {
+    for (writes, expected) in [(false, Done), (true, Refused(SnapshotRefusal::PauseEnded))] {
+        let mut bench = Bench::new(8 << 10);
+        bench.steps([PREPARE, Pause]);
+        bench.pass(MAX_SNAPSHOT_PAUSE / 2);
+        // A repeated request does not make the pause longer.
+        bench.steps([PREPARE, Pause]);
+        assert!(bench.is_paused());
+        bench.pass(MAX_SNAPSHOT_PAUSE / 2);
+        assert!(!bench.is_paused());
+        if writes {
+            bench.mutate(1, 10);
+        }
+        assert_eq!(bench.ask(Resume), expected);
+        assert_eq!(bench.master.store().is_exporting(), !writes);
+    }
+}
+
+#[test]
+fn nothing_is_shown_without_the_lease_or_out_of_turn() {
+    let bench = Bench::without_lease(8 << 10, 1);
+    let (segment, out_of_turn) = (SegmentId(1), Refused(SnapshotRefusal::OutOfTurn));
+    assert_eq!(bench.ask(Pause), Refused(SnapshotRefusal::Forgotten));
+    bench.steps([PREPARE]);
+    assert_eq!(bench.ask(Resume), out_of_turn);
+    bench.steps([Pause]);
+    assert_eq!(bench.ask(LIST), out_of_turn);
+    bench.steps([Resume]);
+    assert_eq!(bench.ask(LIST), NotYet);
+    assert_eq!(bench.ask(Fetch { segment, offset: 0 }), out_of_turn);
+    bench.grant_lease();
+    assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
+    assert_eq!(bench.ask(Pause), out_of_turn);
+    for (segment, offset) in [
+        (segment, 8 << 10),
+        (segment, u32::MAX),
+        (SegmentId(u64::MAX), 0),
+    ] {
+        assert_eq!(bench.ask(Fetch { segment, offset }), out_of_turn);
+    }
+    bench.master.fence();
+    assert_eq!(bench.ask(LIST), Refused(SnapshotRefusal::NoMaster));
+}
+
+#[test]
+fn another_snapshot_waits_for_the_end_or_the_silence_of_the_first() {
+    let mut bench = Bench::new(8 << 10);
+    bench.cut();
+    let first = bench.cut;
+    bench.cut.snapshot = [2; 16];
+    assert_eq!(bench.ask(PREPARE), Refused(SnapshotRefusal::Busy));
+    let end = End { corrupt: None };
+    assert_eq!(bench.ask(end.clone()), Refused(SnapshotRefusal::Forgotten));
+    assert!(bench.master.store().is_exporting());
+    bench.pass(MAX_SNAPSHOT_SILENCE);
+    assert!(!bench.master.store().is_exporting());
+    bench.steps([PREPARE, Pause, end]);
+    assert!(!bench.is_paused());
+    bench.cut = first;
+    bench.cut();
+}
+
+#[test]
+fn a_later_try_replaces_an_earlier_one_and_not_the_reverse() {
+    let mut bench = Bench::new(8 << 10);
+    bench.steps([PREPARE, Pause]);
+    bench.cut.attempt = 2;
+    bench.steps([PREPARE]);
+    assert!(!bench.is_paused());
+    bench.cut.attempt = 1;
+    assert_eq!(bench.ask(PREPARE), Refused(SnapshotRefusal::OutOfTurn));
+    assert_eq!(bench.ask(Pause), Refused(SnapshotRefusal::Forgotten));
+}
+
+#[test]
+fn logs_of_equal_ids_and_keys_have_different_names() {
+    let listed = |seed| {
+        let bench = Bench::without_lease(8 << 10, seed);
+        bench.grant_lease();
+        bench.cut();
+        bench.ask(LIST)
+    };
+    assert_eq!(listed(1), listed(1));
+    assert_ne!(listed(1), listed(2));
+}
+
+#[test]
+fn an_eighth_of_the_log_is_copied_aside_then_the_cleaner_waits() {
+    let mut bench = Bench::new(256 << 10);
+    for key in 0..200 {
+        assert_eq!(bench.mutate(key % 100, 20_000), Status::Ok);
+    }
+    let (lengths, objects) = (bench.cut(), bench.objects.clone());
+    let gone = |bench: &Bench| bench.master.store().writer().log().cleaner_steps().gone;
+    bench.clean(500);
+    assert_eq!(
+        (gone(&bench), bench.master.clean(Some(100))),
+        (3, Cleaned::Waits)
+    );
+    let mut segments = Vec::from_iter(bench.fetch_next(&lengths));
+    bench.clean(500);
+    assert_eq!(gone(&bench), 4, "the segment that waited is fetched first");
+    segments.extend(std::iter::from_fn(|| bench.fetch_next(&lengths)));
+    assert_eq!(live_objects(&segments), objects);
+}
+
+#[derive(Clone, Debug)]
+enum Happening {
+    Mutate(u8, usize),
+    Clean(usize),
+    Fetch,
+}
+
+fn happenings() -> impl Strategy<Value = Vec<Happening>> {
+    let one = prop_oneof![
+        12 => (0..100u8, 1..1_500usize).prop_map(|(key, len)| Happening::Mutate(key, len)),
+        4 => (0..100u8).prop_map(|key| Happening::Mutate(key, 0)),
+        4 => (1..6usize).prop_map(Happening::Clean),
+        1 => Just(Happening::Fetch),
+    ];
+    prop::collection::vec(one, 0..500)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn a_cut_at_any_step_of_the_cleaner_reads_as_the_store_was(
+        before in happenings(),
+        during in happenings(),
+    ) {
+        let mut bench = Bench::new(8 << 10);
+        let (mut cut, mut segments) = (None, Vec::new());
+        for part in [before, during] {
+            for happening in part {
+                match (happening, &cut) {
+                    (Happening::Mutate(key, len), _) => drop(bench.mutate(key, len)),
+                    (Happening::Clean(steps), _) => bench.clean(steps),
+                    (Happening::Fetch, Some((lengths, _))) => {
+                        segments.extend(bench.fetch_next(lengths));
+                    }
+                    (Happening::Fetch, None) => {}
+                }
+            }
+            cut.get_or_insert_with(|| (bench.cut(), bench.objects.clone()));
+        }
+        let (lengths, objects) = cut.unwrap();
+        segments.extend(std::iter::from_fn(|| bench.fetch_next(&lengths)));
+        prop_assert_eq!(segments.len(), lengths.len());
+        prop_assert_eq!(live_objects(&segments), objects);
+    }
+}
+
+planted::caught! {
+    mutants::EXPORT_WITHOUT_LEASE => nothing_is_shown_without_the_lease_or_out_of_turn,
+}
