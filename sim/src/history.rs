@@ -253,6 +253,19 @@ impl History {
         operation.outcome = outcome;
     }
 
+    /// Records a read that began and ended at these earlier stamps.
+    pub fn record_read(
+        &mut self,
+        (invoked, returned): (u64, u64),
+        client: u32,
+        place: &TableKey,
+        outcome: Observed,
+    ) {
+        let ticket = self.invoke_at(invoked, client, place, Invocation::Read);
+        let operation = &mut self.operations[ticket.key][ticket.operation];
+        (operation.returned, operation.outcome) = (returned, outcome);
+    }
+
     /// Returns a new stamp.
     pub fn tick(&mut self) -> u64 {
         self.stamp += 1;

@@ -41,6 +41,7 @@ pub fn mutants() -> std::collections::BTreeSet<planted::Mutant> {
         ramkeep_master::mutants::ALL,
         ramkeep_rpc::mutants::ALL,
         ramkeep_server::mutants::ALL,
+        ramkeep_snapshot::mutants::ALL,
         ramkeep_wire::mutants::ALL,
     ];
     lists.concat().into_iter().collect()

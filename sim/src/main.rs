@@ -44,6 +44,9 @@ struct Arguments {
     /// In each seed the cluster begins with the oldest release, and is upgraded.
     #[arg(long)]
     mixed: bool,
+    /// In each seed operators take snapshots.
+    #[arg(long)]
+    snapshots: bool,
     /// Play this scenario of docs/safety.md (see --list), or `all`.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     scenario: Option<String>,
@@ -180,6 +183,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         crash_at: arguments.crash_at,
         liar: arguments.liar,
         mixed: arguments.mixed,
+        snapshots: arguments.snapshots,
         lines: lines(arguments),
     }
 }
@@ -198,6 +202,8 @@ struct Totals {
     /// Seeds with mixed versions, and those of them in which the cluster version rose.
     mixed: u64,
     raised: u64,
+    /// Snapshots that were checked, and that failed.
+    snapshots: (usize, usize),
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
     struck: BTreeMap<(CrashPoint, Dying), u32>,
@@ -221,6 +227,8 @@ impl Totals {
         self.held_up += u64::from(report.held_up);
         self.mixed += u64::from(report.raised.is_some());
         self.raised += u64::from(report.raised == Some(true));
+        self.snapshots.0 += report.snapshots.0;
+        self.snapshots.1 += report.snapshots.1;
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
         }
@@ -279,6 +287,8 @@ impl Totals {
         );
         let (mixed, raised) = (self.mixed, self.raised);
         println!("mixed versions in {mixed} seeds; the cluster version rose in {raised} of them");
+        let (checked, failed) = self.snapshots;
+        println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         println!("faults: {:?}", self.faults);
         for point in CrashPoint::ALL {
             let struck = Dying::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));

@@ -14,6 +14,7 @@ fn play(seed: u64, point: CrashPoint) -> RunReport {
         crash_at: Some(point),
         liar: false,
         mixed: false,
+        snapshots: false,
         lines: Lines::No,
     })
 }

@@ -11,6 +11,7 @@ use ramkeep_coordinator::mutants as coordinator;
 use ramkeep_master::mutants as master;
 use ramkeep_rpc::mutants as rpc;
 use ramkeep_server::mutants as server;
+use ramkeep_snapshot::mutants as snapshot;
 use sim::run::{Options, RunReport, run};
 use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
@@ -20,6 +21,14 @@ const SEEDS: u64 = 300;
 
 /// Faults that whole runs don't show, with where they are caught instead.
 const ELSEWHERE: &[(Mutant, &str)] = &[
+    (
+        snapshot::READER_IGNORES_TAKEOVER,
+        "snapshot/tests/reader.rs: tablets seldom come back to a master that had them",
+    ),
+    (
+        master::EXPORT_WITHOUT_LEASE,
+        "master/tests/snapshot.rs: the driver's second look at the map also finds a zombie",
+    ),
     (
         ramkeep_wire::mutants::TOO_NEW_IS_DAMAGE,
         "coordinator/tests/core/too_new.rs: no simulated master writes an entry that another can't read",
@@ -314,6 +323,7 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
         crash_at: None,
         liar: false,
         mixed: false,
+        snapshots: false,
         lines: Lines::No,
     })
 }
@@ -464,6 +474,59 @@ const OF_UPGRADES: &[(Mutant, &str)] = &[
         "safety_41_old_clients_are_sent_nothing_new",
     ),
 ];
+
+/// Faults of snapshots, each with its scenario.
+const OF_SNAPSHOTS: &[(Mutant, &str)] = &[
+    (
+        snapshot::CUT_ONE_BY_ONE,
+        "safety_50_all_masters_are_cut_at_one_instant",
+    ),
+    (
+        master::CUT_WITHOUT_PAUSE,
+        "safety_50_all_masters_are_cut_at_one_instant",
+    ),
+    (
+        master::ACCEPT_BROKEN_PAUSE,
+        "safety_50_a_pause_ends_by_itself_and_voids_its_try",
+    ),
+    (
+        master::PAUSE_FOR_EVER,
+        "safety_50_a_pause_ends_by_itself_and_voids_its_try",
+    ),
+    (
+        snapshot::CUT_IGNORES_MAP,
+        "safety_51_a_change_of_the_map_voids_the_try",
+    ),
+    (
+        master::EXPORT_NOT_DURABLE,
+        "safety_52_a_cut_that_is_not_durable_is_not_exported",
+    ),
+    (
+        master::FREE_BEFORE_EXPORT,
+        "safety_53_a_slow_store_slows_writes_and_gets_every_segment",
+    ),
+    (
+        master::SNAPSHOT_HOLDS_FOR_EVER,
+        "safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write",
+    ),
+    (
+        master::SNAPSHOT_HOLDS_FOR_EVER,
+        "safety_53_a_killed_operator_leaves_nothing_behind",
+    ),
+    (
+        snapshot::EXPORT_UNVERIFIED,
+        "safety_54_corrupt_memory_is_not_stored",
+    ),
+    (
+        snapshot::READER_IGNORES_TOMBSTONES,
+        "snapshot_a_later_one_fetches_only_new_segments",
+    ),
+];
+
+#[test]
+fn faults_of_snapshots_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_SNAPSHOTS);
+}
 
 #[test]
 fn faults_of_upgrades_are_caught_by_their_own_scenario() {

@@ -17,6 +17,7 @@ fn options(seed: u64, lines: Lines) -> Options {
         crash_at: None,
         liar: false,
         mixed: false,
+        snapshots: false,
         lines,
     }
 }
@@ -77,6 +78,20 @@ fn a_cluster_is_upgraded_under_faults() {
         report.raised
     });
     assert!(reports.collect::<Vec<_>>().contains(&Some(true)));
+}
+
+#[test]
+fn snapshots_under_faults_show_one_instant() {
+    let reports = (0..SEEDS / 2).map(|seed| {
+        let snapshots = true;
+        let report = run(Options {
+            snapshots,
+            ..options(seed, Lines::No)
+        });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        report.snapshots.0
+    });
+    assert!(reports.sum::<usize>() >= 4);
 }
 
 /// Writers on a full master wait for a search for overdue objects. They time out if it pauses.

@@ -3,6 +3,7 @@
 pub mod durable;
 mod gaps;
 pub mod group;
+pub mod instant;
 pub mod linear;
 pub mod log_end;
 mod model;

@@ -5,6 +5,7 @@ pub mod client;
 pub mod coordinator;
 mod liar;
 pub mod server;
+mod snapshots;
 
 use ramkeep_wire::Micros;
 
@@ -17,6 +18,7 @@ pub use client::ClientNode;
 pub use coordinator::CoordinatorNode;
 pub use liar::{Liar, Lie};
 pub use server::ServerNode;
+pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};
 
 /// A simulated process.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub enum SimNode {
     Client(Box<ClientNode>),
     /// An admin, which creates and drops tables.
     Admin(Box<AdminNode>),
+    /// An operator who takes snapshots.
+    Snapshots(Box<SnapshotNode>),
     /// A process from outside the cluster.
     Stranger(Box<StrangerNode>),
 }
@@ -41,6 +45,7 @@ impl SimNode {
             Self::Server(node) => node.start(context),
             Self::Client(node) => node.poke(context),
             Self::Admin(node) => node.poke(context),
+            Self::Snapshots(_) => {}
             Self::Stranger(node) => node.start(context),
         }
     }
@@ -52,6 +57,7 @@ impl SimNode {
             Self::Server(node) => node.net(context, event),
             Self::Client(node) => node.net(context, event),
             Self::Admin(node) => node.net(context, event),
+            Self::Snapshots(node) => node.net(context, event),
             Self::Stranger(node) => node.net(context, event),
         }
     }
@@ -63,6 +69,7 @@ impl SimNode {
             Self::Server(node) => node.timer(context),
             Self::Client(node) => node.timer(context),
             Self::Admin(node) => node.timer(context),
+            Self::Snapshots(node) => node.timer(context),
             Self::Stranger(node) => node.timer(context),
         }
     }
@@ -75,6 +82,7 @@ impl SimNode {
             Self::Server(node) => node.next_timeout(),
             Self::Client(node) => node.next_timeout(),
             Self::Admin(node) => node.next_timeout(),
+            Self::Snapshots(node) => node.next_timeout(),
             Self::Stranger(node) => node.next_timeout(),
         }
     }

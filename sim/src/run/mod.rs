@@ -7,9 +7,11 @@ mod operator;
 mod quiet;
 mod room;
 mod setup;
+mod snapshots;
 
 use self::clients::RunClients;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
+use self::snapshots::RunSnapshots;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -44,6 +46,8 @@ pub struct Options {
     pub liar: bool,
     /// The cluster begins with the oldest release and is upgraded, whatever the seed says.
     pub mixed: bool,
+    /// Operators take snapshots, whatever the seed says.
+    pub snapshots: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -87,6 +91,8 @@ pub struct RunReport {
     pub held_up: bool,
     /// In a run of mixed versions: whether the cluster version rose.
     pub raised: Option<bool>,
+    /// The snapshots that were completed and checked, and those that failed.
+    pub snapshots: (usize, usize),
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -120,6 +126,7 @@ struct Run {
     /// The clients' machines. The first client is permanent.
     clients: Vec<usize>,
     admins: Vec<usize>,
+    snapshots: RunSnapshots,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -215,6 +222,7 @@ impl Run {
                 self.quiet_since = now;
                 faults::end(&mut self.world);
                 self.group_must_work();
+                self.stop_snapshots();
                 self.world.schedule(now + POLL, DriverStep::Health);
             }
             DriverStep::Health => return self.check_health(now),
@@ -250,6 +258,7 @@ impl Run {
             self.check_durability();
         }
         self.judge_group();
+        self.judge_snapshots();
         self.report.too_full = self.too_full();
         if !self.report.gave_up {
             self.judge_history();

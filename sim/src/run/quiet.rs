@@ -46,6 +46,7 @@ impl Run {
             }
             self.read_since = Some(self.world.history.tick());
             self.read_everything();
+            self.take_last_snapshot();
         } else if now > self.quiet_since + PATIENCE && self.read_since.is_none() {
             self.stop_workloads();
         }
@@ -131,6 +132,7 @@ impl Run {
             }
         }
         lacking.extend(self.group_lacks());
+        lacking.extend(self.snapshots_lack());
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return vec!["the coordinators have decided nothing".into()];
         };

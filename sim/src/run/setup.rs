@@ -11,6 +11,7 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::clients::RunClients;
+use super::snapshots::RunSnapshots;
 use super::{Options, Run, RunReport};
 use crate::crash_points::{CrashPoint, Decisions};
 use crate::faults::{Faults, RareFaults, Upgrade};
@@ -101,6 +102,7 @@ impl Run {
             replicas,
             frames,
             admins,
+            snapshots: RunSnapshots::default(),
             group_only,
             beyond,
             quiet_since: Micros(0),
@@ -120,6 +122,7 @@ impl Run {
             world,
         };
         run.schedule_steps(&mut rng, options);
+        run.plan_snapshots(options);
         run
     }
 

@@ -11,6 +11,7 @@ mod lies;
 mod recovery;
 mod refusals;
 mod replication;
+mod snapshots;
 mod stage;
 mod tries;
 mod upgrades;
@@ -118,6 +119,18 @@ pub const ALL: &[Scenario] = scenarios![
     refusals::refusal_a_quota_holds_through_a_recovery,
     refusals::refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusals::refusal_a_write_may_have_run_before_its_table_was_dropped,
+    snapshots::safety_50_all_masters_are_cut_at_one_instant,
+    snapshots::safety_50_a_pause_ends_by_itself_and_voids_its_try,
+    snapshots::safety_51_a_change_of_the_map_voids_the_try,
+    snapshots::safety_52_a_cut_that_is_not_durable_is_not_exported,
+    snapshots::safety_53_a_slow_store_slows_writes_and_gets_every_segment,
+    snapshots::safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write,
+    snapshots::safety_53_a_killed_operator_leaves_nothing_behind,
+    snapshots::safety_54_corrupt_memory_is_not_stored,
+    snapshots::snapshot_a_later_one_fetches_only_new_segments,
+    snapshots::snapshot_two_at_once_take_turns_or_one_is_refused,
+    snapshots::snapshot_a_drop_changes_nothing_and_a_crash_fails_it,
+    snapshots::snapshot_an_old_cluster_is_asked_nothing,
 ];
 
 impl Scenario {

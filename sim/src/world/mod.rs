@@ -12,6 +12,7 @@ mod death;
 pub mod directories;
 mod machines;
 mod releases;
+mod snapshots;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -58,7 +59,7 @@ pub enum MachineRole {
     Coordinator(CoordinatorConfig),
     /// A server; boot and nonce change with each start.
     Server(ServerConfig),
-    /// A client or an admin.
+    /// A client, an admin or an operator.
     Client,
     /// A process from outside the cluster.
     Stranger,
@@ -399,7 +400,7 @@ impl World {
         }
     }
 
-    /// Collects the crash points that a process has reached, or a stranger's findings.
+    /// Collects the crash points that a process has reached, or its findings.
     fn note_points(&mut self, process: ProcessId) {
         let Some(running) = self.processes.get_mut(&process) else {
             return;
@@ -409,6 +410,7 @@ impl World {
             SimNode::Server(node) => node.watch.take_points(),
             SimNode::Coordinator(node) => node.take_points(),
             SimNode::Stranger(node) => return self.wrongs.append(&mut node.wrongs),
+            SimNode::Snapshots(node) => return self.wrongs.append(&mut node.wrongs),
             SimNode::Client(_) | SimNode::Admin(_) => return,
         };
         let reached = points.into_iter().map(|point| Reached { point, machine });

@@ -245,10 +245,12 @@ impl ScenarioStage {
         (self.clients.iter()).all(|c| self.world.client(*c).is_some_and(|c| c.is_idle()))
     }
 
-    /// The last operation on a key.
+    /// The operation on a key that began last.
     #[must_use]
     pub fn last(&self, key: &str) -> &RecordedOp {
-        self.operations(key).last().expect("the script began one")
+        let operations = self.operations(key).iter();
+        let last = operations.max_by_key(|operation| operation.invoked);
+        last.expect("the script began one")
     }
 
     /// All operations on a key.

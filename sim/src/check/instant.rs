@@ -1,0 +1,115 @@
+//! Judges a snapshot: it must show all keys as they were at one instant (SAFETY 50).
+//!
+//! The snapshot enters the history as a read of every key. All these reads begin and end at the
+//! instant, with no event between them, so the checkers of single keys also judge the order across
+//! masters: no write that began later is in it, and every write that had returned is.
+
+use std::collections::BTreeMap;
+
+use ramkeep_client::Object;
+use ramkeep_snapshot::take::{Cut, ReadError, SegmentName, Survey};
+use ramkeep_wire::{Micros, TableId, WallTime};
+
+use crate::context::Context;
+use crate::history::{History, Observed, TableKey};
+use crate::lifetimes::{Sighting, number_of};
+
+/// The client number of a snapshot's reads.
+const OPERATOR: u32 = u32::MAX;
+
+/// The moment at which a driver took all masters to be paused.
+#[derive(Clone, Debug)]
+pub struct CutInstant {
+    stamps: (u64, u64),
+    time: Micros,
+    wall: WallTime,
+    /// The tables that the coordinators had decided on.
+    tables: Vec<TableId>,
+}
+
+impl CutInstant {
+    /// The present moment.
+    pub fn now(context: &mut Context<'_>) -> Self {
+        let state = context.group.state();
+        let records = state.iter().flat_map(|state| state.tables().iter());
+        Self {
+            tables: records.map(|record| record.table.table).collect(),
+            stamps: (context.history.tick(), context.history.tick()),
+            time: context.events.now(),
+            wall: context.wall(),
+        }
+    }
+
+    /// Reads a complete snapshot from `store`, and records it in the history.
+    ///
+    /// # Errors
+    /// If it cannot be read, or has other tables than the cluster had.
+    pub fn record(
+        &self,
+        history: &mut History,
+        cut: &Cut,
+        store: &BTreeMap<SegmentName, Vec<u8>>,
+    ) -> Result<(), String> {
+        let tables: Vec<TableId> = cut.tables.iter().map(|one| one.table).collect();
+        if tables != self.tables {
+            return Err(format!("it has {tables:?} instead of {:?}", self.tables));
+        }
+        let mut objects = self.objects(cut, store).map_err(|why| why.to_string())?;
+        let lives = history.lifetimes.iter_mut();
+        for life in lives.filter(|life| tables.contains(&life.table)) {
+            let found = objects.remove(&(life.table, life.key.clone()));
+            // An overdue object stays in the log until its master meets it.
+            if found.as_ref().is_none_or(|(_, is_overdue)| !is_overdue) {
+                life.sightings.push(Sighting {
+                    asked: self.time,
+                    answered: self.time,
+                    found: found.map(|(object, _)| object),
+                });
+            }
+        }
+        let known = history.keys().map(|(place, _)| place);
+        let known = known.filter(|place| tables.contains(&place.0));
+        let mut reads: BTreeMap<_, _> = known.map(|one| (one.clone(), Observed::Absent)).collect();
+        for (place, (Object { version, value, .. }, _)) in objects {
+            if number_of(&place.1).is_some() {
+                return Err(format!("nobody wrote {place:?}"));
+            }
+            let value = value.to_vec();
+            reads.insert(place, Observed::Found { version, value });
+        }
+        for (place, outcome) in reads {
+            history.record_read(self.stamps, OPERATOR, &place, outcome);
+        }
+        Ok(())
+    }
+
+    /// The objects of a snapshot, each with whether it was overdue.
+    fn objects(
+        &self,
+        cut: &Cut,
+        store: &BTreeMap<SegmentName, Vec<u8>>,
+    ) -> Result<BTreeMap<TableKey, (Object, bool)>, ReadError> {
+        let bytes = |name: &SegmentName| store.get(name).ok_or(ReadError::Missing(name.segment));
+        let mut objects = BTreeMap::new();
+        for master in &cut.masters {
+            let mut survey = Survey::new(cut, master, |_| true);
+            for name in &master.segments {
+                survey.read(name, bytes(name)?)?;
+            }
+            let live = survey.finish()?;
+            for name in live.segments() {
+                for one in live.read(name, bytes(name)?)? {
+                    let ttl = one.expiry.map(|deadline| self.wall.until(deadline));
+                    let object = Object {
+                        value: one.value.to_vec().into(),
+                        version: one.version,
+                        ttl: ttl.flatten(),
+                        is_counter: one.counter,
+                    };
+                    objects.insert((one.table, one.key.to_vec()), (object, ttl == Some(None)));
+                }
+            }
+        }
+        Ok(objects)
+    }
+}

@@ -1,0 +1,38 @@
+//! The operators who take snapshots of a world.
+
+use ramkeep_wire::ProtocolVersion;
+
+use super::{MachineRole, World};
+use crate::node::{SimNode, SnapshotNode, SnapshotOrder};
+
+impl World {
+    /// Adds the machine of an operator who takes snapshots, and starts it.
+    pub fn add_snapshot_taker(&mut self) -> usize {
+        let address = format!("operator{}", self.machines.len());
+        let node = SimNode::Snapshots(Box::new(SnapshotNode::new(&self.coordinators)));
+        let usual = std::mem::replace(&mut self.releases.usual, ProtocolVersion::NEWEST);
+        let machine = self.add_process(MachineRole::Client, address, node);
+        self.releases.usual = usual;
+        machine
+    }
+
+    /// The operator on a machine, if its process runs.
+    #[must_use]
+    pub fn snapshot_taker(&self, machine: usize) -> Option<&SnapshotNode> {
+        match self.node(machine)? {
+            SimNode::Snapshots(node) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// As [`SnapshotNode::order`].
+    pub fn order_snapshots(&mut self, machine: usize, orders: &[SnapshotOrder]) {
+        if let Some(process) = self.machines[machine].process {
+            self.with(process, |node, context| {
+                if let SimNode::Snapshots(node) = node {
+                    node.order(context, orders);
+                }
+            });
+        }
+    }
+}
