@@ -54,7 +54,8 @@ pub async fn prune(
         Selection::One(wanted) => vec![find(place, Some(wanted)).await?],
     };
     let marker = Work::Prune.marker(&RunId::after(None)?);
-    place.put(&marker, Bytes::new()).await?;
+    // It only explains the unused files to `verify`. A full place must be pruned without it.
+    drop(place.put(&marker, Bytes::new()).await);
     for label in &removed {
         place.remove(&label.path()).await?;
     }

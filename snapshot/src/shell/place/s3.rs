@@ -36,6 +36,15 @@ const SOURCES: [&[Key]; 5] = [
     &[Key::MetadataEndpoint],
 ];
 
+/// The settings that sign a request. `object_store` panics if one does not fit into a header.
+const IN_HEADERS: [Key; 5] = [
+    Key::AccessKeyId,
+    Key::SecretAccessKey,
+    Key::Token,
+    Key::Region,
+    Key::DefaultRegion,
+];
+
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
     store: AmazonS3,
@@ -168,6 +177,10 @@ fn configured(
             && let Ok(key) = name.to_ascii_lowercase().parse()
             && let Some(value) = value.to_str().filter(|value| !value.is_empty())
         {
+            if IN_HEADERS.contains(&key) && !value.bytes().all(|one| one.is_ascii_graphic()) {
+                let why = format!("{name} has a space, a line break or another odd character");
+                return Err(Error::Usage(why));
+            }
             builder = builder.with_config(key, value);
         }
     }
@@ -225,6 +238,12 @@ mod tests {
         }
         assert!(settings(KEYS).is_ok());
         assert!(settings("AWS_METADATA_ENDPOINT=http://127.0.0.1:1").is_ok());
+    }
+
+    #[test]
+    fn a_key_that_ends_with_a_line_break_is_refused() {
+        let refused = settings(&format!("{KEYS}\n"));
+        assert!(matches!(refused, Err(Error::Usage(_))));
     }
 
     #[test]
