@@ -77,6 +77,7 @@ fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
     assert_eq!(pruned["removed"], serde_json::json!([first["id"]]));
     assert_eq!(pruned["kept"], 2, "one of each cluster");
     place.run("verify").json();
+    (place.run_on(&other, "restore --replace")).assert_failed(2, "several clusters");
     assert_eq!(place.run_on(&other, "restore").json()["objects"], 159);
     assert_eq!(dump(&other), dump(&source));
     let id = second["id"].as_str().unwrap();

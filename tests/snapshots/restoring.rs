@@ -9,7 +9,7 @@ use ramkeep_client::Error;
 use rustix::process::Signal;
 
 use crate::gate::{Gate, Held};
-use crate::harness::{Cluster, await_that, send};
+use crate::harness::{Cluster, await_that, run, send};
 use crate::support::{
     Place, REMOVED_VERSION, Running, client, cluster, dump, fill, fill_sample, objects, table_names,
 };
@@ -168,4 +168,39 @@ fn a_cluster_that_is_too_small_says_so_and_gets_no_table() {
     assert_eq!(table_names(&client(&target)), ["there"]);
     client(&target).drop_table("there").unwrap();
     assert_eq!(place.run_on(&target, "restore").json()["objects"], 450);
+}
+
+#[test]
+fn only_operators_create_and_restore() {
+    let (directory, place) = (tempfile::tempdir().unwrap(), Place::new());
+    let at = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let authority = ["--authority", &at("authority")];
+    run(&[&["cert", "init", "--json"][..], &authority].concat()).json();
+    for role in ["client", "operator"] {
+        run(&[
+            &["cert", role, role, "--json", "--out", &at(role)][..],
+            &authority,
+        ]
+        .concat())
+        .json();
+    }
+    let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
+    let live = Cluster::start(&[&flags[..], &authority].concat());
+    fill(&live, "t", 1);
+    let run_as = |role, line| {
+        let proof = [
+            "--encrypt",
+            "--transport",
+            "tcp",
+            "--certificate",
+            &at(role),
+        ];
+        live.run(&[&place.arguments(line)[..], &proof].concat())
+    };
+    for line in ["create", "restore --table t --as u"] {
+        let before = (place.files(""), dump(&live));
+        run_as("client", line).assert_failed(5, "denied");
+        assert_eq!((place.files(""), dump(&live)), before);
+        run_as("operator", line).json();
+    }
 }

@@ -6,16 +6,14 @@ use clap::Args;
 use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, Printer, Size, StopSignals, units,
 };
-use ramkeep_client::Error;
 use ramkeep_snapshot::shell::{
     Draft, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
 };
 use ramkeep_snapshot::take::TakeOptions;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
 
 use super::list::snapshot_json;
-use super::{Activity, PlaceArgs, count, failure, unless_stopped};
+use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
 
 /// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
@@ -47,12 +45,7 @@ fn write_delay(text: &str) -> Result<Duration, String> {
 impl CreateArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let (start, place) = (Instant::now(), self.place.open()?);
-        let coordinators = CoordinatorClient::of(&self.connect)?;
-        let cluster = coordinators.status().await?.cluster;
-        if coordinators.cluster_version() < ProtocolVersion::V13 {
-            let feature = "snapshot create";
-            return Err(Error::NeedsUpgrade { feature }.into());
-        }
+        let cluster = admit(&CoordinatorClient::of(&self.connect)?).await?;
         let mut signals = StopSignals::listen()?;
         let activity = Activity::new("looking for the previous snapshot");
         let begin = Draft::begin(&place, cluster, self.name.clone());

@@ -12,9 +12,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ramkeep_cli_support::runtime::block_on;
-use ramkeep_cli_support::{Failure, FailureKind, Printer, StopSignals};
+use ramkeep_cli_support::{CoordinatorClient, Failure, FailureKind, Printer, StopSignals};
 use ramkeep_snapshot::shell::{Error, Place};
 use ramkeep_snapshot::take::TakeError;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::{ClusterId, ProtocolVersion};
 
 use self::create::CreateArgs;
 use self::prune::PruneArgs;
@@ -64,6 +66,17 @@ pub(crate) fn run(args: &SnapshotArgs, output: Printer) -> Result<(), Failure> {
         SnapshotArgs::Restore(args) => block_on(args.run(output)),
         SnapshotArgs::Prune(args) => block_on(args.run(output)),
     }
+}
+
+/// The cluster's id. Fails unless the cluster has snapshots, and this process is an operator.
+async fn admit(coordinators: &CoordinatorClient) -> Result<ClusterId, Failure> {
+    let cluster = coordinators.status().await?.cluster;
+    if coordinators.cluster_version() < ProtocolVersion::V13 {
+        let feature = "a snapshot";
+        return Err(ramkeep_client::Error::NeedsUpgrade { feature }.into());
+    }
+    coordinators.ask(&Request::RenameTables(Vec::new())).await?;
+    Ok(cluster)
 }
 
 fn failure(error: Error) -> Failure {

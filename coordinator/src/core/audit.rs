@@ -68,7 +68,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
             format!("set the quota of {} to {quota}", named(*table, state))
         }
         Request::DropTable { name, .. } => format!("drop table {name}"),
-        Request::RenameTables(names) if names.is_empty() => "begin a restore".to_owned(),
+        Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
         Request::RenameTables(names) => {
             let each = names.iter().take(MAX_RENAMED);
             let each = each.map(|(table, name)| format!("{} to {name}", named(*table, state)));

@@ -146,7 +146,8 @@ pub enum Request {
     /// The logs that have lost their latest writes to a power failure, and nothing else.
     PowerLosses,
     /// Give tables other names, all at once or not at all. One may take the name that another gives
-    /// up. Ids, objects, rights and quotas stay. At most [`MAX_RENAMED`].
+    /// up. Ids, objects, rights and quotas stay. At most [`MAX_RENAMED`]. With none, it checks that
+    /// the sender may take and restore snapshots.
     RenameTables(Vec<(TableId, String)>),
 }
 

@@ -21,15 +21,14 @@ use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals,
 };
 use ramkeep_client::{Client, Error};
-use ramkeep_snapshot::shell::{Contents, Label, Manifest, Place, SavedTable, choose};
-use ramkeep_wire::ProtocolVersion;
-use ramkeep_wire::coordinator::Request;
+use ramkeep_snapshot::shell::{Catalog, Contents, Label, Manifest, Place, SavedTable, choose};
+use ramkeep_wire::ClusterId;
 use ramkeep_wire::limits::is_table_name;
 use serde_json::json;
 
 use self::objects::Written;
 use self::staging::{Staging, is_staging};
-use super::{Activity, PlaceArgs, count, failure, unless_stopped};
+use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
 
 /// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
@@ -65,6 +64,7 @@ struct Wanted<'a> {
 /// The cluster that is restored into.
 struct Target<'a> {
     connect: &'a ConnectArgs,
+    cluster: ClusterId,
     client: Client,
     coordinators: CoordinatorClient,
     output: Printer,
@@ -84,6 +84,8 @@ impl RestoreArgs {
         let (label, manifest) = chosen.map_err(failure)?;
         let wanted = self.wanted(&label, &manifest)?;
         let target = Target::connect(&self.connect, output).await?;
+        self.check_choice(&place, (&label, &manifest), &target)
+            .await?;
         let existing = target.table_names().await?;
         if !self.replace {
             check_free(&wanted, &existing)?;
@@ -117,6 +119,34 @@ impl RestoreArgs {
         }
     }
 
+    /// The newest snapshot may be the wrong one if several clusters share the place.
+    async fn check_choice(
+        &self,
+        place: &Place,
+        (label, manifest): (&Label, &Manifest),
+        target: &Target<'_>,
+    ) -> Result<(), Failure> {
+        if self.snapshot.is_some() || manifest.cluster.0 == target.cluster.0 {
+            return Ok(());
+        }
+        let catalog = Catalog::survey(place).await.map_err(failure)?;
+        if catalog
+            .readable()
+            .all(|(_, one)| one.cluster == manifest.cluster)
+        {
+            return Ok(());
+        }
+        let text = format!(
+            "{place} has snapshots of several clusters, and the newest, {label}, is not of this \
+             one; --snapshot chooses one"
+        );
+        if self.replace {
+            return Err(Failure::usage(text).because("--replace needs it here"));
+        }
+        target.output.warn("several_clusters", &text);
+        Ok(())
+    }
+
     fn wanted<'a>(&'a self, label: &Label, of: &'a Manifest) -> Result<Vec<Wanted<'a>>, Failure> {
         let is_saved = |name: &&String| of.tables.iter().any(|table| table.name == **name);
         if let Some(name) = self.table.iter().find(|name| !is_saved(name)) {
@@ -138,17 +168,12 @@ impl RestoreArgs {
 }
 
 impl<'a> Target<'a> {
-    /// Fails unless the cluster can restore, and this process may.
     async fn connect(connect: &'a ConnectArgs, output: Printer) -> Result<Self, Failure> {
         let coordinators = CoordinatorClient::of(connect)?;
-        coordinators.status().await?;
-        if coordinators.cluster_version() < ProtocolVersion::V13 {
-            let feature = "snapshot restore";
-            return Err(Error::NeedsUpgrade { feature }.into());
-        }
-        coordinators.ask(&Request::RenameTables(Vec::new())).await?;
+        let cluster = admit(&coordinators).await?;
         Ok(Self {
             connect,
+            cluster,
             client: connect.client().await?,
             coordinators,
             output,
