@@ -14,6 +14,8 @@ use crate::units::{self, Size};
 const LONGEST: Duration = Duration::from_hours(24);
 /// The shortest `--battery`.
 const SHORTEST_BATTERY: Duration = Duration::from_millis(1);
+/// A server that is late goes on sealing for some seconds beyond its battery, and then has to exit.
+const BEYOND_BATTERY: Duration = Duration::from_secs(15);
 /// The least `--replica-memory`, in segments: the open replicas and those on their way to the disk.
 const LEAST_REPLICA_SEGMENTS: u64 = 8;
 
@@ -54,6 +56,11 @@ impl DiskArgs {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// The time after which a stopping server has sealed, or has given up.
+    pub fn longest_seal(&self) -> Duration {
+        self.battery + BEYOND_BATTERY
     }
 
     /// The flags that differ from their defaults, each with its value.

@@ -86,6 +86,7 @@ fn check(matches: &ArgMatches) -> Result<(), Failure> {
     match CliCommand::from_arg_matches(matches) {
         Ok(CliCommand::Up(args)) => plan::check(&args),
         Ok(CliCommand::Coordinator(args)) => args.check(),
+        Ok(CliCommand::Server(args)) => args.check(),
         // The parser has checked all values. An error here is a missing argument.
         _ => Ok(()),
     }

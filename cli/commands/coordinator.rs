@@ -248,7 +248,7 @@ impl RunArgs {
         })?;
         let requests = StopRequests::accept(StopTerms {
             storage: stopping::storage(&config.directory),
-            battery_us: 0,
+            longest_seal_us: 0,
         });
         data_watch::of_coordinator(&config.directory);
         // A parent warns for all its children.

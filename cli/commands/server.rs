@@ -5,6 +5,8 @@
 //! 2. A server that was declared crashed carries no state over to a new identity. Its process
 //!    restarts with only its arguments and its frames, and joins as a new server.
 //! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).
+//! 4. A server that is told to stop seals its directory, however far its start has come. It seals
+//!    while it still listens, so that it does not count as crashed meanwhile.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,16 +17,22 @@ use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
 use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_cli_support::{
-    CredentialArgs, Failure, Printer, Size, StopSignals, machine, runtime, spool, units,
+    CredentialArgs, DiskArgs, Failure, Printer, Size, StopSignals, machine, runtime, spool, units,
 };
 use ramkeep_cluster::{Announcement, ProcessRole};
-use ramkeep_rpc::{Address, BindError, Identity, PollMode, Router, Serving, WorkerPool, clock};
+use ramkeep_rpc::{
+    Address, BindError, Identity, PollMode, ProcessHealth, Router, Serving, StopRequests,
+    WorkerPool, clock,
+};
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::coordinator::Roles;
+use ramkeep_wire::stop::{StopTerms, Storage};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
+use crate::process::sealing::Sealer;
+use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch, growth};
 
 /// How long a stopping server waits for backups, to finish its held replies.
@@ -69,18 +77,8 @@ pub(crate) struct ServerArgs {
     /// The cluster's segment size; used only when the --data directory is empty
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
-    /// With --data on a disk: the latest writes that a sudden power failure may cost; 0 syncs each
-    /// write before it is acknowledged
-    #[arg(long, default_value = "1s", value_name = "TIME", value_parser = units::duration)]
-    sync_every: Duration,
-    /// With --data on a disk: the time that is left after SIGPWR or SIGTERM; masters slow down
-    /// before more is unwritten than the disk can write in it
-    #[arg(long, default_value = "2m", value_name = "TIME", value_parser = units::duration)]
-    battery: Duration,
-    /// With --data on a disk: the RAM for replicas; older ones stay only on the disk [default: all
-    /// stay in RAM]
-    #[arg(long, value_name = "SIZE")]
-    replica_memory: Option<Size>,
+    #[command(flatten)]
+    disk: DiskArgs,
     /// Worker threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     workers: u16,
@@ -95,6 +93,16 @@ pub(crate) struct ServerArgs {
 }
 
 impl ServerArgs {
+    /// Refuses flags that do not fit each other.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let found = geometry(&self.data);
+        let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
+        match self.no_backup {
+            true => Ok(()),
+            false => self.disk.check(segment_size),
+        }
+    }
+
     fn roles(&self) -> Roles {
         Roles {
             master: !self.no_master,
@@ -147,21 +155,48 @@ impl ServerArgs {
         connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
 
-    /// Warns if this server would not fit when it is full. A parent checks for all its children.
-    fn check_room(&self) {
-        if self.parent.is_none() {
-            let memory = if self.no_master { Size(0) } else { self.memory };
-            let found = geometry(&self.data).filter(|_| !self.no_backup);
-            let frames = found.map_or(0, |found| found.file_len() as u64);
-            machine::check_room(memory, Size(frames), None, &self.data);
+    /// Warns if this server would not fit when it is full, or has no disk. A parent checks for all
+    /// its children.
+    fn warn_of_machine(&self) {
+        if self.parent.is_some() {
+            return;
+        }
+        let memory = if self.no_master { Size(0) } else { self.memory };
+        let found = geometry(&self.data).filter(|_| !self.no_backup);
+        let frames = found.map_or(0, |found| found.file_len() as u64);
+        machine::check_room(memory, Size(frames), self.disk.replica_memory, &self.data);
+        match self.no_backup {
+            true => self.disk.warn_of_no_effect("this server has --no-backup"),
+            false => self.disk.warn_if_in_memory(&self.data),
         }
     }
 
-    fn disk(&self) -> DiskOptions {
+    /// Lets operators see the disk of `backup`, and stop the server.
+    fn sealer(&self, backup: Option<BackupService>, identity: Identity) -> Result<Sealer, Failure> {
+        let mut storage = Storage::Nothing;
+        if let Some(backup) = backup.clone() {
+            ProcessHealth::report_disk(move || backup.disk_report());
+            storage = stopping::storage(&self.data);
+        }
+        let longest_seal = self.disk.longest_seal().as_micros();
+        let requests = StopRequests::accept(StopTerms {
+            storage,
+            longest_seal_us: u64::try_from(longest_seal).unwrap_or(u64::MAX),
+        });
+        Ok(Sealer {
+            backup,
+            storage,
+            requests,
+            coordinators: self.coordinators()?,
+            identity,
+        })
+    }
+
+    fn disk_options(&self) -> DiskOptions {
         DiskOptions {
-            sync_every: self.sync_every,
-            battery: self.battery,
-            replica_memory: self.replica_memory.map(|size| size.0),
+            sync_every: self.disk.sync_every,
+            battery: self.disk.battery,
+            replica_memory: self.disk.replica_memory.map(|size| size.0),
         }
     }
 
@@ -176,47 +211,96 @@ impl ServerArgs {
     }
 }
 
-/// Runs a server until a signal. A server that is declared crashed restarts.
+/// Runs a server until it is stopped. A server that is declared crashed restarts.
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
+    let runtime = runtime::current_thread()?;
+    let mut signals = runtime.block_on(async { StopSignals::listen() })?;
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
+    args.check()?;
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::give_back_large_buffers();
-    let runtime = runtime::current_thread()?;
     let pool = WorkerPool::start(args.workers.into(), args.poll)
         .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?;
-    let ended = runtime.block_on(serve(args, &pool, output));
+    let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
     pool.shutdown();
-    match ended? {
-        ServerExit::Stopped => Ok(()),
-        ServerExit::Crashed(end) => {
-            spool::say(format_args!("ramkeep: {end}; joining again as a new one"));
-            spool::flush();
-            Err(process::exec_again())
-        }
+    let ServerExit::Crashed(end) = ended? else {
+        return Ok(());
+    };
+    signals.exit_at_once()?;
+    if runtime.block_on(signals.pending()).is_some() {
+        return Ok(());
     }
+    spool::say(format_args!("ramkeep: {end}; joining again as a new one"));
+    spool::flush();
+    Err(process::exec_again())
 }
 
 /// Why a server has ended.
 enum ServerExit {
-    /// A signal stopped the server.
-    Stopped,
+    /// A signal or an operator stopped the server.
+    Stopped(StopCause),
     /// The coordinators declared the server crashed.
     Crashed(ServerEnd),
 }
 
+/// How far a server's start has come.
+#[derive(Default)]
+struct StartProgress {
+    listening: Vec<Serving>,
+    has_joined: bool,
+}
+
+async fn serve_and_seal(
+    args: &ServerArgs,
+    pool: &WorkerPool,
+    signals: &mut StopSignals,
+    output: Printer,
+) -> Result<ServerExit, Failure> {
+    let identity = args.credentials.watched_identity()?;
+    let (backup, early) = open_backup(args, signals).await?;
+    let sealer = args.sealer(backup, identity)?;
+    let mut progress = StartProgress::default();
+    let ended = match early {
+        Some(cause) => Ok(ServerExit::Stopped(cause)),
+        None => tokio::select! {
+            biased;
+            cause = StopCause::next(signals, sealer.requests) => Ok(ServerExit::Stopped(cause)),
+            ended = serve(args, pool, &sealer, &mut progress, output) => ended,
+        },
+    };
+    // A directory that the cluster has refused may be a copy, which must not prove a log's end.
+    if progress.has_joined
+        && !matches!(ended, Ok(ServerExit::Stopped(_)))
+        && let Err(failure) = sealer.seal().await
+    {
+        tracing::error!("{failure}");
+    }
+    let cause = match ended {
+        Ok(ServerExit::Stopped(cause)) => Some(cause),
+        _ => StopCause::pending(signals, sealer.requests).await,
+    };
+    let Some(cause) = cause else {
+        return ended;
+    };
+    let sealed = sealer.stop(cause).await;
+    // The server runs on meanwhile, until the pending writes are durable.
+    for one in progress.listening {
+        one.stop(STOP_GRACE).await;
+    }
+    sealed.and(ended).map(|_| ServerExit::Stopped(cause))
+}
+
+/// Joins the cluster, and waits until the server ends by itself. It runs on if this is dropped.
 async fn serve(
     args: &ServerArgs,
     pool: &WorkerPool,
+    sealer: &Sealer,
+    progress: &mut StartProgress,
     output: Printer,
 ) -> Result<ServerExit, Failure> {
-    let mut signals = StopSignals::listen()?;
-    let identity = args.credentials.watched_identity()?;
-    let backup = tokio::select! {
-        backup = open_backup(args) => backup?,
-        () = signals.recv() => return Ok(ServerExit::Stopped),
-    };
+    let (backup, identity) = (sealer.backup.clone(), &sealer.identity);
     let shell = ServerShell::new(
         args.options()?,
         backup,
@@ -224,15 +308,15 @@ async fn serve(
         pool.first_worker(),
     )
     .map_err(Failure::new)?;
-    let listening = listen(args, pool, &identity, &shell.router())?;
-    let addresses = args.advertised(&listening)?;
-    args.check_room();
+    progress.listening = listen(args, pool, identity, &shell.router())?;
+    let addresses = args.advertised(&progress.listening)?;
+    args.warn_of_machine();
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
     let server = tokio::select! {
         server = shell.joined() => server,
         ended = end_of(args, &mut running) => return ended,
-        () = signals.recv() => return Ok(ServerExit::Stopped),
     };
+    progress.has_joined = true;
     let announcement = Announcement {
         role: args.role(),
         id: server.0,
@@ -241,16 +325,7 @@ async fn serve(
     };
     // The server has already joined, so a closed standard output must not end it.
     drop(output.line(announcement.text(), &announcement.json()));
-    tokio::select! {
-        ended = end_of(args, &mut running) => return ended,
-        () = signals.recv() => {}
-    }
-    // Keep the server running until the pending writes are durable.
-    tokio::select! {
-        _ = &mut running => {}
-        () = stop(listening) => {}
-    }
-    Ok(ServerExit::Stopped)
+    end_of(args, &mut running).await
 }
 
 /// Waits until the server ends by itself, and returns why.
@@ -269,11 +344,16 @@ async fn end_of(
     }
 }
 
-async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure> {
+/// Opens the frames. If a signal ends the wait for their growth, opens them as they are, and returns
+/// the signal too.
+async fn open_backup(
+    args: &ServerArgs,
+    signals: &mut StopSignals,
+) -> Result<(Option<BackupService>, Option<StopCause>), Failure> {
     if args.no_backup {
-        return Ok(None);
+        return Ok((None, None));
     }
-    let geometry = args.geometry().map_err(|_| {
+    let mut geometry = args.geometry().map_err(|_| {
         let flag = match args.frames {
             Some(frames) => format!("--frames {frames}"),
             None => format!("--memory {}", args.memory),
@@ -289,20 +369,34 @@ async fn open_backup(args: &ServerArgs) -> Result<Option<BackupService>, Failure
             "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
         )));
     }
+    let mut early = None;
     if let Some(found) = superblock(&args.data) {
         let (coordinators, identity) = (args.coordinators()?, args.credentials.identity()?);
-        growth::until_safe(&found, geometry, &coordinators, &identity).await;
+        tokio::select! {
+            () = growth::until_safe(&found, geometry, &coordinators, &identity) => {}
+            signal = signals.next() => {
+                (geometry, early) = (found.geometry, Some(StopCause::Signal(signal)));
+            }
+        }
     }
     let stock = if args.prefault {
         Stock::AtOnce
     } else {
         Stock::WhenQuiet
     };
-    let open = || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk());
+    let open = || {
+        BackupService::open(
+            &args.data,
+            geometry,
+            clock::now(),
+            stock,
+            args.disk_options(),
+        )
+    };
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
     data_watch::of_server(&args.data);
-    Ok(Some(backup))
+    Ok((Some(backup), early))
 }
 
 fn listen(
@@ -317,10 +411,4 @@ fn listen(
     listening
         .map(|one| Ok(pool.offer_transports(one?)))
         .collect()
-}
-
-async fn stop(listening: Vec<Serving>) {
-    for one in listening {
-        one.stop(STOP_GRACE).await;
-    }
 }

@@ -30,7 +30,7 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
 async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     // Servers that must seal are not killed in mid-start: the signal waits until they can be stopped.
-    let must_seal = plan.servers.iter().any(|one| !one.battery.is_zero());
+    let must_seal = plan.servers.iter().any(|one| !one.longest_seal.is_zero());
     let mut cluster = tokio::select! {
         started = Cluster::start(plan, |event| print_event(output, event)) => started?,
         () = signals.recv(), if !must_seal => return Ok(()),

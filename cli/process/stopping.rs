@@ -22,6 +22,14 @@ impl StopCause {
             who = requests.asked() => Self::Operator(who),
         }
     }
+
+    /// A cause that has come already.
+    pub(crate) async fn pending(signals: &mut StopSignals, requests: StopRequests) -> Option<Self> {
+        match requests.asker() {
+            Some(who) => Some(Self::Operator(who)),
+            None => signals.pending().await.map(Self::Signal),
+        }
+    }
 }
 
 /// What the files in `directory` lie on.

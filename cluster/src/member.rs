@@ -23,7 +23,7 @@ use crate::error::{ClusterError, PARENT_REPORTS};
 use crate::event::{Announcement, ClusterEvent, ProcessRole};
 use crate::namespace::Namespace;
 
-/// Time between SIGTERM and SIGKILL, beyond the battery of a server.
+/// Time between SIGTERM and SIGKILL, beyond the time that a server may take to seal.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// Longest wait for a new process to announce itself.
 const START_PATIENCE: Duration = Duration::from_secs(20);
@@ -42,7 +42,7 @@ pub struct Planned {
     /// Its network namespace. `None` for that of the parent.
     pub namespace: Option<Namespace>,
     /// How long it may take to seal its replicas. Zero if they are not kept on a disk.
-    pub battery: Duration,
+    pub longest_seal: Duration,
 }
 
 impl Planned {
@@ -237,10 +237,10 @@ impl ChildProcess {
             if timeout(STOP_PATIENCE, self.process.wait()).await.is_ok() {
                 return;
             }
-            let (server, battery) = (self.announcement.id, self.planned.battery);
-            if !battery.is_zero() {
-                tracing::warn!("waiting up to {battery:?} for server {server} to seal");
-                if timeout(battery, self.process.wait()).await.is_ok() {
+            let (server, seal) = (self.announcement.id, self.planned.longest_seal);
+            if !seal.is_zero() {
+                tracing::warn!("waiting up to {seal:?} for server {server} to seal");
+                if timeout(seal, self.process.wait()).await.is_ok() {
                     return;
                 }
             }

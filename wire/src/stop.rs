@@ -32,7 +32,7 @@ pub struct StopTerms {
     /// Where its files are.
     pub storage: Storage,
     /// The longest time that it takes to seal, microseconds.
-    pub battery_us: u64,
+    pub longest_seal_us: u64,
 }
 
 /// Where a process keeps its frames or its journal.

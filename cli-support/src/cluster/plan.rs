@@ -133,7 +133,7 @@ fn add_server_flags(args: &UpArgs, one: &mut Planned) {
         one.flag(flag, value);
     }
     if args.data.is_some() && !machine::is_in_memory(&one.directory) {
-        one.battery = args.disk.battery;
+        one.longest_seal = args.disk.longest_seal();
     }
 }
 
@@ -193,7 +193,7 @@ fn planned(
         arguments: vec![command.into(), "--json".into()],
         directory: root.directory(name)?,
         namespace,
-        battery: Duration::ZERO,
+        longest_seal: Duration::ZERO,
     };
     let credentials = credentials(args, role, name, root)?;
     one.flag("--data", one.directory.clone())

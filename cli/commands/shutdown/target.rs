@@ -94,13 +94,14 @@ impl Target {
         Some(self.reached.as_ref().ok()?.1.storage)
     }
 
-    /// Stops the process. It gets `patience` beyond its battery.
+    /// Stops the process. It gets `patience` beyond its longest seal.
     pub(super) async fn stop(self, patience: Duration) -> StoppedProcess {
         let is_server = self.is_server();
         let outcome = match self.reached {
             Err(outcome) => outcome,
             Ok((caller, terms)) => {
-                let patience = patience.saturating_add(Duration::from_micros(terms.battery_us));
+                let patience =
+                    patience.saturating_add(Duration::from_micros(terms.longest_seal_us));
                 match call(&caller, StopRequest::Stop, patience).await {
                     Ok(StopResponse::Stopped) => match terms.storage {
                         Storage::Disk if is_server => StopOutcome::Sealed,

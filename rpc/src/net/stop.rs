@@ -40,10 +40,10 @@ impl StopRequests {
         ASKED.wait().await
     }
 
-    /// Whether an operator has asked.
+    /// The sender of a request that has come already.
     #[must_use]
-    pub fn is_asked(self) -> bool {
-        ASKED.initialized()
+    pub fn asker(self) -> Option<&'static str> {
+        ASKED.get().map(String::as_str)
     }
 
     /// Answers all requests, also later ones. The first outcome stays.

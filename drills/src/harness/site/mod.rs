@@ -68,7 +68,7 @@ impl Site {
             arguments: Vec::new(),
             directory: root.directory("trial")?,
             namespace: None,
-            battery: Duration::ZERO,
+            longest_seal: Duration::ZERO,
         };
         let made = DrillMachine::make(&mut planned, SPARE_DISK).map(drop);
         let needs = "this drill needs root, loop devices, util-linux and mkfs.ext4";
