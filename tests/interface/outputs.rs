@@ -37,6 +37,12 @@ const HEALTHY: &str = "
     load: rows.jsonl --table t
     scan: t
     export: t exported.jsonl
+    snapshot create: snapshots --name n
+    snapshot list: snapshots
+    snapshot verify: snapshots
+    snapshot restore: snapshots --table t --as t2
+    snapshot prune: snapshots --keep 1
+    table drop: t2
     table quota: t 1MiB
     table list:
     grant: read --user alice --table t
@@ -47,6 +53,7 @@ const HEALTHY: &str = "
     user unblock: bob
     user unblock: far --server
     config show:
+    recovery accept-power-loss:
     upgrade status:
     upgrade finish:
     bench: --keys 10 --warm-up 0s --seconds 1 --depth 1 --client-poll never
@@ -161,7 +168,8 @@ impl Reader {
     /// Starts a cluster with one copy of each write. Returns `up` and what it says of its servers.
     fn start(&mut self) -> (Supervised, Vec<Value>) {
         let flags = "--port 0 --servers 2 --backups 1 --replicas 1 --memory 32MiB --poll never";
-        let up = format!("up --json {flags} --authority authority --data data");
+        let up =
+            format!("up --json {flags} --replica-memory 16MiB --authority authority --data data");
         let (up, mut servers) = (
             Supervised::start(&mut self.command(&up)).unwrap(),
             Vec::new(),
@@ -181,6 +189,17 @@ impl Reader {
         let pid = Pid::from_raw(process["pid"].as_i64().unwrap() as i32).unwrap();
         kill_process(pid, Signal::KILL).unwrap();
         self.note("up", &up.line().unwrap());
+    }
+
+    /// Starts another cluster, and stops it.
+    fn read_shutdown(&mut self) {
+        let flags = "--port 0 --coordinators 1 --servers 1 --replicas 0 --memory 32MiB";
+        let up = Supervised::start(&mut self.command(&format!("up --json {flags}"))).unwrap();
+        self.coordinators = up.until_ready().unwrap().1.join(",");
+        self.read("shutdown", "");
+        while let Ok(line) = up.line() {
+            self.note("up", &line);
+        }
     }
 
     fn read_failures(&mut self) {
@@ -268,6 +287,7 @@ fn json_fields_and_metrics_are_as_listed() {
     let cluster = status["cluster"].as_str().unwrap();
     let flags = format!("--data data/coordinator-1 --confirm {cluster}");
     reader.read("coordinator rescue", &flags);
+    reader.read_shutdown();
     let is_meant = |line: &str| line.starts_with("metric ") || line.starts_with("json ");
     names::check(&reader.names, |line| {
         is_meant(line) && !line.starts_with("json drill ")

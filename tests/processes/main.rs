@@ -29,6 +29,7 @@ mod restoring;
 mod rights;
 mod settings;
 mod starting;
+mod stopping;
 mod supervision;
 mod surroundings;
 mod tables;

@@ -347,3 +347,22 @@ fn nobody_is_let_in_by_everybody_unless_all_say_so() {
         both.assert_failed(2, "--insecure lets everybody in");
     }
 }
+
+#[test]
+fn only_an_operator_stops_a_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    let file = File::create(&log).unwrap().into();
+    let mut guarded = Guarded::start_logging(directory.path(), &["--coordinators", "1"], file);
+    for who in ["alice", "sven"] {
+        let refused = guarded.run(who, "shutdown");
+        refused.assert_failed(5, "only an operator may stop");
+    }
+    guarded.may("alice", "table create orders");
+    guarded.may("alice", "put orders k v");
+    guarded.may("olga", "shutdown");
+    assert!(guarded.cluster.up.child.wait().unwrap().success());
+    let log = std::fs::read_to_string(log).unwrap();
+    let stops = log.matches(r#"who="operator olga" what="stop""#);
+    assert_eq!(stops.count(), 3, "{log}");
+}
