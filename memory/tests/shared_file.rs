@@ -169,3 +169,24 @@ fn huge_pages_change_no_byte_of_a_region_or_its_neighbours() {
         .for_each(|region| region.use_huge_pages(|| {}));
     assert!(fs::read(&path).unwrap() == [1, 0, 3].map(|byte| vec![byte; PART]).concat());
 }
+
+#[test]
+fn evicting_and_loading_change_no_byte() {
+    // The target folder is on a disk, unless the whole build is in memory.
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let len = 3 << 20;
+    let file = SharedFile::open(&folder.path().join("frames"), len).unwrap();
+    let mut region = file.region(0..len).unwrap();
+    region.reserve().unwrap();
+    for (byte, is_synced) in [(7, true), (9, false)] {
+        region.fill(byte);
+        if is_synced {
+            file.sync().unwrap();
+        }
+        file.evict(100..len - 100);
+        file.load(4096..len).unwrap();
+        assert!(region.iter().all(|found| *found == byte));
+    }
+    region.discard(4096..len - 1);
+    assert!(region[..4096].iter().all(|found| *found == 9) && region[len - 1] == 9);
+}

@@ -1,0 +1,440 @@
+//! Frames on a disk: what a power failure leaves, the budgets, and replicas that leave RAM.
+#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
+
+mod common;
+
+use std::time::Duration;
+
+use common::*;
+use proptest::prelude::*;
+use ramkeep_backup::{
+    Area, Backup, BackupConnection, DiskOptions, FrameStore, Frames, MemoryStore,
+};
+use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
+use ramkeep_wire::disk::{DiskLimit, DiskState, SyncMark};
+use ramkeep_wire::envelope::{self, Header, Kind};
+use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
+use ramkeep_wire::*;
+
+const WALL: WallTime = WallTime(1_800_000_000_000_000);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A backup on a disk, with its clock.
+struct Machine {
+    backup: Memory,
+    now: Micros,
+    options: DiskOptions,
+}
+
+impl Machine {
+    fn new(options: DiskOptions) -> Self {
+        let mut store = MemoryStore::new(geometry(16));
+        Frames::format(&mut store, BOOT).unwrap();
+        store.put_on_disk();
+        Self::start(store, BOOT, options)
+    }
+
+    fn start(store: MemoryStore, boot: BootId, options: DiskOptions) -> Self {
+        let mut backup = Backup::open(store, boot, Micros(0)).unwrap();
+        backup.set_disk_options(options);
+        backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
+        let now = NOW;
+        Self {
+            backup,
+            now,
+            options,
+        }
+    }
+
+    fn restart(self) -> Self {
+        let boot = self.backup.boot();
+        Self::start(self.backup.into_store(), boot, self.options)
+    }
+
+    fn reboot(self, is_written: impl FnMut() -> bool) -> Self {
+        let boot = BootId([self.backup.boot().0[0] + 1; 16]);
+        let mut store = self.backup.into_store();
+        store.lose_power(is_written);
+        Self::start(store, boot, self.options)
+    }
+
+    fn send(&mut self, segment: &Segment, offset: u32, flags: u8) -> ReplicateAck {
+        (self.backup).handle_replicate(self.now, segment.master, &segment.message(offset, flags))
+    }
+
+    /// The length that the disk has of a replica.
+    fn synced(&mut self, segment: &Segment) -> u32 {
+        let ack = self.send(segment, segment.bytes.len() as u32, flags::ON_DISK);
+        assert_ne!(ack.flags & flags::ON_DISK, 0, "{ack:?}");
+        ack.length
+    }
+
+    fn state(&mut self, segment: &Segment) -> DiskState {
+        DiskState::from_flags(
+            self.send(segment, segment.bytes.len() as u32, flags::LEASE)
+                .flags,
+        )
+    }
+
+    /// Begins a sync if one is due.
+    fn begin(&mut self) -> bool {
+        let is_due = self.backup.sync_due().is_some_and(|due| due <= self.now);
+        if is_due {
+            self.backup
+                .begin_sync(self.now, WallTime(WALL.0 + self.now.0));
+            self.backup.store_mut().begin_sync();
+        }
+        is_due
+    }
+
+    fn finish(&mut self) {
+        self.backup.store_mut().finish_sync();
+        self.backup.finish_sync(self.now, Ok(()));
+    }
+
+    /// Runs the syncs that are due, and counts them.
+    fn sync(&mut self) -> usize {
+        std::iter::from_fn(|| self.begin().then(|| self.finish())).count()
+    }
+
+    fn fetch(&mut self, segment: &Segment) -> (BackupResponse, Vec<u8>) {
+        let request = BackupRequest::Fetch {
+            master: MASTER,
+            segment: segment.id,
+            offset: 0,
+            length: SIZE,
+        };
+        let answer = (self.backup).handle_request(self.now, Party::server(MASTER), request);
+        (answer.response, answer.bytes.to_vec())
+    }
+
+    /// The replica of a segment, which must match its certificate.
+    fn replica(&mut self, segment: &Segment) -> Option<ReplicaInfo> {
+        self.fetch(segment);
+        while let Some(frame) = self.backup.poll_load() {
+            self.backup.handle_loaded(self.now, frame, true);
+        }
+        proved(&mut self.backup, segment)
+    }
+
+    /// Whether the leader would take this replica as proof of a log's end.
+    fn proves_end(&self, replica: &ReplicaInfo) -> bool {
+        replica.boot == self.backup.boot()
+    }
+}
+
+fn every(sync_every: Duration) -> DiskOptions {
+    DiskOptions {
+        sync_every,
+        ..DiskOptions::default()
+    }
+}
+
+#[test]
+fn a_sudden_power_failure_leaves_the_checkpoint_and_its_time() {
+    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let ack = machine.send(segment.grow(700), 0, OPEN);
+    assert_ne!(ack.flags & flags::UNSYNCED, 0);
+    assert_eq!(machine.sync(), 0, "writes share a sync");
+    machine.now = NOW + SECOND / 4;
+    assert_eq!((machine.sync(), machine.synced(&segment)), (2, 700));
+    machine.send(segment.grow(700), 700, MORE);
+
+    let mut machine = machine.reboot(|| true);
+    let replica = machine.replica(&segment).unwrap();
+    let mark = SyncMark::from_boot(replica.boot).unwrap();
+    assert_eq!(
+        (replica.length, mark.received),
+        (700, WallTime(WALL.0 + NOW.0))
+    );
+
+    machine.backup.seal();
+    machine.sync();
+    let again = machine.reboot(|| false).replica(&segment);
+    assert_eq!(again, Some(replica), "a later seal proves nothing");
+}
+
+#[test]
+fn a_replica_that_cannot_change_proves_its_end_after_a_reboot() {
+    let seal = |mut machine: Machine| {
+        machine.backup.seal();
+        machine
+    };
+    let fence = |mut machine: Machine| {
+        machine.backup.fence(MASTER);
+        machine
+    };
+    for stop in [seal, fence, Machine::restart] {
+        let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+        machine.send(segment.grow(700), 0, OPEN);
+        let mut machine = stop(machine);
+        let late = machine.send(segment.grow(9), 700, MORE | flags::LEASE);
+        assert!(late.status != ReplicateStatus::Done && late.lease_us == 0);
+        assert!(!machine.backup.is_synced());
+        machine.sync();
+        assert!(machine.backup.is_synced());
+
+        let mut machine = machine.reboot(|| false).reboot(|| false);
+        let replica = machine.replica(&segment).unwrap();
+        assert!(replica.length == 700 && machine.proves_end(&replica));
+    }
+}
+
+/// Sends a message over a connection, and returns the acknowledgements that leave at once.
+fn answer(
+    machine: &mut Machine,
+    link: &mut BackupConnection,
+    segment: &Segment,
+    flags: u8,
+) -> Vec<u8> {
+    let (mut payload, mut bytes, mut out) = (Vec::new(), Vec::new(), Vec::new());
+    segment.message(0, flags).write(&mut payload);
+    let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
+    envelope::append(
+        &mut bytes,
+        Header::new(Kind::Replicate, 1, to, from),
+        &payload,
+    );
+    let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
+    (machine
+        .backup
+        .answer(machine.now, link, &envelope, &mut out, None))
+    .unwrap();
+    out
+}
+
+fn released(machine: &Machine, link: &mut BackupConnection) -> Vec<ReplicateAck> {
+    let mut out = Vec::new();
+    link.release(&machine.backup, &mut out);
+    let acks = out.chunks(envelope::HEADER_LEN + ReplicateAck::LEN);
+    acks.map(|ack| ReplicateAck::read(&ack[envelope::HEADER_LEN..]).unwrap())
+        .collect()
+}
+
+#[test]
+fn with_an_interval_of_zero_acknowledgements_wait_for_their_sync() {
+    let (mut machine, mut segment) = (Machine::new(every(Duration::ZERO)), Segment::new(MASTER, 1));
+    let link = &mut BackupConnection::new(1);
+    assert_eq!(answer(&mut machine, link, segment.grow(100), OPEN), []);
+    assert!(machine.begin());
+    assert_eq!(answer(&mut machine, link, segment.grow(100), OPEN), []);
+    let mut lengths = Vec::new();
+    for _ in 0..3 {
+        machine.finish();
+        lengths.push(Vec::from_iter(
+            released(&machine, link).iter().map(|ack| ack.length),
+        ));
+        machine.begin();
+    }
+    assert_eq!(lengths, [vec![], vec![100], vec![200]]);
+
+    answer(&mut machine, link, segment.grow(100), OPEN);
+    assert!(machine.begin());
+    machine.backup.finish_sync(NOW, Err("it is gone".into()));
+    assert_eq!(released(&machine, link)[0].status, ReplicateStatus::Refused);
+    let refused = machine.send(segment.grow(100), 300, MORE);
+    assert_eq!(refused.status, ReplicateStatus::Refused);
+
+    let mut machine = machine.reboot(|| false);
+    let replica = machine.replica(&segment).unwrap();
+    assert!(replica.length == 200 && machine.proves_end(&replica));
+}
+
+#[test]
+fn a_disk_that_hangs_is_late_then_at_its_budget_then_slow() {
+    let battery = 4 * SECOND;
+    let mut machine = Machine::new(DiskOptions {
+        battery,
+        ..every(SECOND)
+    });
+    let mut segment = Segment::new(MASTER, 1);
+    machine.send(segment.grow(100), 0, OPEN | CLOSE);
+    assert!(machine.begin());
+    let states = [700, 900, 2_100, 4_100].map(|ms| {
+        machine.now = NOW + Duration::from_millis(ms);
+        machine.state(&segment)
+    });
+    use DiskState::{AtBudget, Good, Late, Slow};
+    assert_eq!(states, [Good, Late, AtBudget, Slow]);
+    machine.finish();
+    machine.sync();
+    let report = machine.backup.disk_report(machine.now);
+    assert_eq!(
+        (report.state, report.limited_by),
+        (Good, Some(DiskLimit::Battery))
+    );
+    assert!(report.rate < 100_000, "{report:?}");
+    let later = machine.backup.disk_report(machine.now + 6 * SECOND);
+    assert_eq!(
+        (later.limited_by, later.unwritten, later.written),
+        (None, 0, 100)
+    );
+}
+
+#[test]
+fn masters_are_held_back_at_half_of_what_the_battery_allows() {
+    // The first rate, 8 MiB/s, writes 32 KiB in this time.
+    let battery = Duration::from_micros(3_907);
+    let mut machine = Machine::new(DiskOptions {
+        battery,
+        ..every(SECOND)
+    });
+    let states = [1, 2, 3].map(|id| {
+        let ack = machine.send(Segment::new(MASTER, id).grow(8_000), 0, OPEN);
+        DiskState::from_flags(ack.flags)
+    });
+    assert_eq!(
+        states,
+        [DiskState::Good, DiskState::Good, DiskState::AtBudget]
+    );
+}
+
+#[test]
+fn after_a_failed_sync_the_backup_goes_on_in_memory_and_says_so() {
+    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    machine.send(segment.grow(100), 0, OPEN);
+    assert_eq!(machine.synced(&segment), 0);
+    assert!(machine.begin());
+    machine.backup.finish_sync(NOW, Err("it is gone".into()));
+    let ack = machine.send(segment.grow(100), 100, CLOSE);
+    assert_eq!(ack.status, ReplicateStatus::Done);
+    assert_eq!(DiskState::from_flags(ack.flags), DiskState::Failed);
+    assert_eq!((machine.sync(), machine.synced(&segment)), (0, 0));
+    assert_eq!(machine.backup.disk_report(NOW).error.unwrap(), "it is gone");
+    assert_eq!(machine.replica(&segment).unwrap().length, 200);
+}
+
+#[test]
+fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
+    let replica_memory = Some(2 * u64::from(SIZE));
+    let mut machine = Machine::new(DiskOptions {
+        replica_memory,
+        ..every(SECOND)
+    });
+    let segments = [(1, CLOSE), (2, CLOSE), (3, MORE), (4, MORE)].map(|(id, flags)| {
+        let mut segment = Segment::new(MASTER, id);
+        machine.send(segment.grow(100), 0, OPEN | flags);
+        segment
+    });
+    let evicted = |machine: &mut Machine| {
+        std::iter::from_fn(|| machine.backup.poll_evict(machine.now)).count()
+    };
+    assert_eq!(evicted(&mut machine), 0);
+    machine.sync();
+    assert_eq!(evicted(&mut machine), 2);
+    assert_eq!(machine.fetch(&segments[2]).1, segments[2].bytes);
+
+    for was_read in [false, true] {
+        assert!(matches!(
+            machine.fetch(&segments[0]).0,
+            BackupResponse::NotYet { .. }
+        ));
+        let frame = machine.backup.poll_load().unwrap();
+        machine.backup.handle_loaded(NOW, frame, was_read);
+        assert_eq!(evicted(&mut machine), 0, "it waits for its fetch");
+        let (response, bytes) = machine.fetch(&segments[0]);
+        assert_eq!(response == BackupResponse::Unknown, !was_read);
+        assert_eq!(bytes == segments[0].bytes, was_read);
+    }
+    assert_eq!(evicted(&mut machine), 1);
+    assert_eq!(
+        machine.backup.disk_report(NOW).resident,
+        2 * u64::from(SIZE)
+    );
+}
+
+/// The last release reads only the certificate slots, and rewrites only those.
+#[test]
+fn a_frame_that_the_last_release_has_used_again_is_not_hidden_by_its_checkpoint() {
+    let (mut machine, mut first) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    machine.send(first.grow(100), 0, OPEN | CLOSE);
+    machine.sync();
+    let area = machine.backup.area_of(MASTER, first.id).unwrap();
+
+    let (mut old, mut second) = (backup(16), Segment::new(MASTER, 2));
+    send(&mut old, second.grow(300), 0, OPEN);
+    let theirs = old.store().bytes(old.area_of(MASTER, second.id).unwrap());
+    for range in [0..128, 2048..2176, 4096..theirs.len()] {
+        (machine.backup.store_mut()).write(area, range.start, &theirs[range]);
+    }
+    let mut machine = machine.reboot(|| true);
+    assert_eq!(machine.replica(&first), None);
+    let replica = machine.replica(&second).unwrap();
+    assert!(replica.length == 300 && !machine.proves_end(&replica));
+}
+
+/// These bytes are stored data: they never change.
+#[test]
+fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
+    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    machine.send(segment.grow(100), 0, OPEN);
+    machine.synced(&segment);
+    machine.sync();
+    machine.backup.seal();
+    machine.sync();
+    let area: Area = machine.backup.area_of(MASTER, segment.id).unwrap();
+    let page = machine.backup.store().bytes(area);
+    let stamp = b"\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0";
+    assert_eq!([&page[128..144], &page[2176..2192]], [stamp; 2]);
+    let marks = [
+        b"RKSYNC\0\0\0\0\xe8\x53\x5c\x18\xa3\x01",
+        b"RKFINAL\0\0\0\0\0\0\0\0\0",
+    ];
+    for (slot, mark) in [1024, 3072].into_iter().zip(marks) {
+        assert_eq!(&page[slot + 32..slot + 48], mark);
+        assert_eq!(page[slot + 8..slot + 32], page[8..32]);
+        assert_eq!(page[slot + 48..slot + 124], page[48..124]);
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Append(usize),
+    /// Begins or ends a sync.
+    Disk,
+    Kill,
+    /// The bits say which sectors reached the disk.
+    PowerFails(u64),
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        4 => (1..200usize).prop_map(Event::Append),
+        6 => Just(Event::Disk),
+        1 => Just(Event::Kill),
+        1 => any::<u64>().prop_map(Event::PowerFails),
+    ]
+}
+
+proptest! {
+    /// The master copies its head to each new process, under a new epoch.
+    #[test]
+    fn what_was_reported_as_synced_outlives_kills_and_power_failures(
+        events in prop::collection::vec(event(), 1..40),
+    ) {
+        let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+        let (mut synced, mut is_syncing) = (0, false);
+        machine.send(segment.grow(1), 0, OPEN);
+        for event in events {
+            match event {
+                Event::Append(count) => drop(machine.send(segment.grow(count), 0, OPEN)),
+                Event::Disk if std::mem::take(&mut is_syncing) => machine.finish(),
+                Event::Disk => is_syncing = machine.begin(),
+                Event::Kill | Event::PowerFails(_) => {
+                    machine = match event {
+                        Event::PowerFails(mut bits) => machine.reboot(|| {
+                            bits = bits.rotate_left(1);
+                            bits & 1 == 1
+                        }),
+                        _ => machine.restart(),
+                    };
+                    let kept = machine.replica(&segment).map_or(0, |replica| replica.length);
+                    prop_assert!(kept >= synced, "{kept} of {synced} bytes are left");
+                    (is_syncing, segment.epoch.0) = (false, segment.epoch.0 + 1);
+                    machine.send(&segment, 0, OPEN);
+                }
+            }
+            synced = synced.max(machine.synced(&segment));
+        }
+    }
+}
