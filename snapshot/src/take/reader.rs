@@ -150,8 +150,8 @@ impl Survey {
     }
 
     fn note(&mut self, position: LogPosition, entry: &Entry<'_>) {
-        let (table, key, version, at) = match entry {
-            Entry::Object(one) => (one.table, one.key, one.version, Some(position)),
+        let (table, key, version, object) = match entry {
+            Entry::Object(one) => (one.table, one.key, one.version, Some(one)),
             Entry::Tombstone(_) if mutants::READER_IGNORES_TOMBSTONES.is_planted() => return,
             Entry::Tombstone(one) => (one.table, one.key, one.version, None),
             Entry::SafeVersion(version) => {
@@ -171,19 +171,15 @@ impl Survey {
         if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
             return;
         }
-        let (value_len, has_deadline) = match entry {
-            // A value has at most 1 MiB.
-            Entry::Object(one) => (one.value.len() as u32, one.expiry.is_some()),
-            _ => (0, false),
-        };
         let found = NewestEntry {
             version,
-            at,
-            value_len,
-            has_deadline,
+            at: object.map(|_| position),
+            // A value has at most 1 MiB.
+            value_len: object.map_or(0, |one| one.value.len() as u32),
+            has_deadline: object.is_some_and(|one| one.expiry.is_some()),
         };
         let known = self.keys.entry((hash, table, key.into())).or_insert(found);
-        if version > known.version || (version == known.version && at.is_none()) {
+        if version > known.version || (version == known.version && object.is_none()) {
             *known = found;
         }
     }
