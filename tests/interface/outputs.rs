@@ -72,7 +72,8 @@ struct Reader {
 impl Reader {
     fn new() -> Self {
         Self {
-            directory: tempfile::tempdir().unwrap(),
+            // On a disk, because tmpfs has no figures.
+            directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
             coordinators: "unix:none".to_owned(),
             names: Names::new(),
         }
