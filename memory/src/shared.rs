@@ -9,7 +9,8 @@
 //!
 //! The lock is advisory. A program that writes or truncates the file without the lock breaks
 //! invariant 1 from outside, as a write to `/proc/PID/mem` would. Only the owner can access the
-//! file's folder. Touching truncated bytes ends the process (see `sigbus`).
+//! file's folder. Touching truncated bytes ends the process. If the file system refuses a write,
+//! the mapping is detached from the file (see `sigbus`).
 
 #![allow(unsafe_code)]
 
@@ -23,12 +24,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
 use crate::pages::{self, HUGE_PAGE};
-use crate::sigbus;
+use crate::sigbus::{self, Detachable};
 
 /// The file mode: only the owner may read and write.
 const PRIVATE: u32 = 0o600;
@@ -72,6 +73,8 @@ pub struct RegionTaken {
 
 #[derive(Debug)]
 struct FileMapping {
+    /// Before `map`, so that the handler never replaces a later mapping.
+    detachable: Option<Detachable>,
     /// Before `file`, so that it is unmapped before the lock goes.
     map: MmapRaw,
     /// Where the file lies in `map`.
@@ -80,6 +83,19 @@ struct FileMapping {
     is_on_disk: bool,
     /// Start to end of the regions that exist.
     taken: Mutex<BTreeMap<usize, usize>>,
+}
+
+impl FileMapping {
+    fn check_attached(&self) -> io::Result<()> {
+        match self
+            .detachable
+            .as_ref()
+            .is_some_and(Detachable::is_detached)
+        {
+            true => Err(io::Error::other("the file system has refused a write")),
+            false => Ok(()),
+        }
+    }
 }
 
 /// A locked, mapped file of fixed length. Clones share it; it closes when they and all its regions
@@ -129,8 +145,12 @@ impl SharedFile {
             rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)
                 .map_err(io::Error::from)?;
         }
+        let start = map.as_mut_ptr().wrapping_add(within.start);
+        // SAFETY: `map_aligned` mapped the file there, and `detachable` is dropped before `map`.
+        let detachable = is_on_disk.then(|| unsafe { Detachable::new(&file, start, len) });
         Ok(Self {
             inner: Arc::new(FileMapping {
+                detachable: detachable.flatten(),
                 map,
                 within,
                 file,
@@ -163,7 +183,8 @@ impl SharedFile {
     /// # Errors
     /// An IO error. The contents of the disk are then unknown, also after a later success.
     pub fn sync(&self) -> io::Result<()> {
-        self.inner.file.sync_data()
+        self.inner.file.sync_data()?;
+        self.inner.check_attached()
     }
 
     /// Reads `range` into RAM and maps it, so that a reader does not wait for the disk.
@@ -191,10 +212,10 @@ impl SharedFile {
         let Some(len) = std::num::NonZeroU64::new(pages.len() as u64) else {
             return;
         };
-        let (start, advice) = (inner.within.start + pages.start, UncheckedAdvice::DontNeed);
-        // SAFETY: the range lies in a shared mapping of a file. There this advice only unmaps the
-        // pages: the file keeps their bytes, unsynced ones too, and the next access maps them again.
-        let _refused = unsafe { inner.map.unchecked_advise_range(advice, start, pages.len()) };
+        let start = inner.within.start + pages.start;
+        let at = inner.map.as_mut_ptr().wrapping_add(start);
+        // SAFETY: the range lies in the file's mapping, and this advice changes no byte.
+        let _refused = unsafe { libc::madvise(at.cast(), pages.len(), libc::MADV_PAGEOUT) };
         // The kernel drops no page that is mapped or dirty.
         let advice = rustix::fs::Advice::DontNeed;
         let _refused = rustix::fs::fadvise(&inner.file, pages.start as u64, Some(len), advice);
@@ -393,7 +414,8 @@ impl Region {
     /// # Errors
     /// An IO error. The contents of the disk are then unknown.
     pub fn sync(&self) -> io::Result<()> {
-        self.file.map.flush_range(self.in_map(), self.len)
+        self.file.map.flush_range(self.in_map(), self.len)?;
+        self.file.check_attached()
     }
 
     fn word(&self, offset: usize) -> &AtomicU64 {

@@ -1,49 +1,146 @@
-//! Prints a message when the process dies of SIGBUS. The system sends this signal when the process
-//! touches a mapped file that was truncated, or whose disk fails.
+//! Handles SIGBUS. The system sends this signal when the process touches a mapped file that was
+//! truncated, or whose file system refuses writes after an error of its disk.
+//!
+//! A file on a disk is then *detached*: a private mapping of the same file takes the place of the
+//! shared one. The bytes stay, and later writes stay in this process. If the access fails again, or
+//! the file is in tmpfs, the process ends with a message.
 //!
 //! # Invariants
-//! 1. The handler does only what signal-safety(7) allows, and does not read the mapped file.
-//! 2. The signal still ends the process, so no code continues with lost data.
+//! 1. The handler makes only system calls and atomic accesses, and does not read the mapped file.
+//! 2. No code continues with lost bytes.
 
 #![allow(unsafe_code)]
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::sync::Once;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 const MESSAGE: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
 
 /// Seconds after which SIGALRM ends a process whose standard error does not take the message.
 const MESSAGE_PATIENCE: u32 = 2;
 
+/// The files of one process that can be detached. A server has one.
+const MAX_DETACHABLE: usize = 8;
+
+/// A mapping that can be detached. All three are addresses or lengths, and 0 while unused.
+#[derive(Debug)]
+struct Entry {
+    start: AtomicUsize,
+    len: AtomicUsize,
+    /// The private mapping; 0 once it has taken the place of the shared one.
+    spare: AtomicUsize,
+}
+
+static ENTRIES: [Entry; MAX_DETACHABLE] = [const {
+    Entry {
+        start: AtomicUsize::new(0),
+        len: AtomicUsize::new(0),
+        spare: AtomicUsize::new(0),
+    }
+}; MAX_DETACHABLE];
+
+/// Lets the handler detach one mapping, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Detachable(&'static Entry);
+
+impl Detachable {
+    /// Prepares the private mapping, because a failed file system refuses new ones. `None` if there
+    /// is no room for it.
+    ///
+    /// # Safety
+    /// `file` is mapped from its first byte at `start`, for `len` bytes, until this is dropped.
+    pub(crate) unsafe fn new(file: &File, start: *mut u8, len: usize) -> Option<Self> {
+        let claim = |entry: &&Entry| {
+            let claimed = (entry.start).compare_exchange(0, start.addr(), SeqCst, SeqCst);
+            claimed.is_ok()
+        };
+        let detachable = Self(ENTRIES.iter().find(claim)?);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_NORESERVE;
+        let (anywhere, fd) = (std::ptr::null_mut(), file.as_raw_fd());
+        // SAFETY: a new mapping at an address that the system chooses.
+        let spare = unsafe { libc::mmap(anywhere, len, access, flags, fd, 0) };
+        if spare == libc::MAP_FAILED {
+            return None;
+        }
+        detachable.0.spare.store(spare.expose_provenance(), SeqCst);
+        detachable.0.len.store(len, SeqCst);
+        Some(detachable)
+    }
+
+    /// Whether writes no longer reach the file.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.0.spare.load(SeqCst) == 0
+    }
+}
+
+impl Drop for Detachable {
+    fn drop(&mut self) {
+        let (len, spare) = (self.0.len.swap(0, SeqCst), self.0.spare.swap(0, SeqCst));
+        if spare != 0 {
+            // SAFETY: `new` made this mapping, and nothing refers to it.
+            unsafe { libc::munmap(spare as *mut c_void, len) };
+        }
+        self.0.start.store(0, SeqCst);
+    }
+}
+
 /// Installs the signal handler, once.
 pub(crate) fn install_handler() {
     static PREPARED: Once = Once::new();
     // On other systems the standard library needs this signal to report stack overflows.
     if cfg!(target_os = "linux") {
-        PREPARED.call_once(handle);
+        PREPARED.call_once(install);
     }
 }
 
-fn handle() {
-    let handler: extern "C" fn(c_int) = say;
-    // SAFETY: all zero is a valid `sigaction`: no flags, and no signals blocked. `say` may run at
+fn install() {
+    let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = handle;
+    // SAFETY: all zero is a valid `sigaction`: no flags, and no signals blocked. `handle` may run at
     // any time and on any thread (invariant 1), on the signal stack that the standard library gives
-    // each thread. It is reset before it runs (`SA_RESETHAND`), so that the signal it raises ends
-    // the process when it returns.
+    // each thread.
     let refused = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as libc::sighandler_t;
-        action.sa_flags = libc::SA_RESETHAND | libc::SA_ONSTACK;
+        action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
         libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut())
     };
     debug_assert_eq!(refused, 0);
 }
 
-extern "C" fn say(signal: c_int) {
-    // SAFETY: all three are async-signal-safe, and the text is a part of the program.
+extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+    // SAFETY: with `SA_SIGINFO` the system passes a valid `info`. It has an address for this code.
+    let address = unsafe { ((*info).si_code == libc::BUS_ADRERR).then(|| (*info).si_addr()) };
+    if address.is_some_and(|address| detach(address.addr())) {
+        return;
+    }
+    // SAFETY: all four are async-signal-safe, and the text is a part of the program. The raised
+    // signal ends the process when the handler returns.
     unsafe {
         libc::alarm(MESSAGE_PATIENCE);
         libc::write(libc::STDERR_FILENO, MESSAGE.as_ptr().cast(), MESSAGE.len());
+        libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
     }
+}
+
+/// Detaches the mapping that holds `address`. Returns false if there is none that is attached.
+fn detach(address: usize) -> bool {
+    ENTRIES.iter().any(|entry| {
+        let (start, len) = (entry.start.load(SeqCst), entry.len.load(SeqCst));
+        if !(start..start + len).contains(&address) {
+            return false;
+        }
+        let spare = entry.spare.swap(0, SeqCst) as *mut c_void;
+        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+        // SAFETY: both ranges map the same bytes of one file (`Detachable::new`), so no byte that is
+        // borrowed changes. The system swaps them in one step. The owner of the shared mapping
+        // unmaps the private one in its place.
+        !spare.is_null()
+            && unsafe { libc::mremap(spare, len, len, flags, start as *mut c_void) }
+                != libc::MAP_FAILED
+    })
 }
