@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders of crates with a pure core, as far as there are such crates.
-const CORES: [&str; 8] = [
+const CORES: [&str; 9] = [
     "wire",
     "paxos",
     "master",
@@ -17,6 +17,7 @@ const CORES: [&str; 8] = [
     "client",
     "control",
     "server",
+    "snapshot",
 ];
 /// The folder of `rpc` in which the same holds.
 const PURE_FOLDER: &str = "rpc/src/protocol/";
