@@ -28,6 +28,6 @@ fn a_disk_fails() {
 
 #[test]
 #[ignore = "needs root and loop devices"]
-fn a_disk_is_frozen() {
-    assert_survived("frozen", "slow");
+fn a_frozen_disk_costs_only_its_server() {
+    assert_survived("frozen", "crashed");
 }

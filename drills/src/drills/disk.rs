@@ -1,12 +1,13 @@
 //! `drill disk`: one server's disk goes bad under load. The cluster must lose that disk and nothing
-//! else, and `status` must say so.
+//! else, and `status` must say so. A frozen file system stops its server, which is then recovered.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, ValueEnum};
 use paxos::rng::SplitMix;
 use ramkeep_cli_support::{Failure, units};
-use ramkeep_cluster::command;
+use ramkeep_cluster::{command, watch};
+use ramkeep_wire::coordinator::ServerState;
 
 use crate::harness::background::until;
 use crate::harness::counts::ms;
@@ -34,7 +35,7 @@ enum BadDisk {
     Slow,
     /// The device fails every write
     Failing,
-    /// The file system is frozen, so every write waits
+    /// The file system is frozen, so every write waits. That may cost the server too
     Frozen,
 }
 
@@ -44,7 +45,7 @@ enum BadDisk {
 #[command(after_help = "\
 Needs root, util-linux and mkfs.ext4. Each process gets a loop device of its own, and nothing of that is \
 left behind. JSON: each (the rounds, with kind, seed, slowest_write_ms, and status: its warning about the \
-disk), disks_unnoticed (status had no such warning), servers_crashed.")]
+disk), disks_unnoticed (status had no such warning), servers_crashed (without a frozen one).")]
 pub struct DiskDrillArgs {
     /// What happens to the disk
     #[arg(
@@ -103,7 +104,8 @@ impl DiskDrillArgs {
         round
             .timeline
             .print(format_args!("the disk of server {id} is bad"));
-        let warning = until_warned(&site, id).await?;
+        let may_crash = kind == BadDisk::Frozen;
+        let warning = until_warned(&site, id, may_crash).await?;
         let noticed = start.elapsed();
         tokio::time::sleep(self.time).await;
         goes_on(&load).await?;
@@ -120,9 +122,12 @@ impl DiskDrillArgs {
         // Every master must still take a write of each of its keys.
         let excuse = Excuse::none();
         ledger.check(&site.access, &excuse, &mut report).await?;
+        let mut crashed = crashes.finish().await?;
+        report.add(facts! { victim_crashed: crashed.contains(&id) });
+        crashed.retain(|server| !(may_crash && *server == id));
         report.check(facts! {
             disks_unnoticed: u64::from(warning.is_none()),
-            servers_crashed: crashes.finish().await?.len(),
+            servers_crashed: crashed.len(),
         });
         Ok(report)
     }
@@ -134,8 +139,13 @@ async fn goes_on(load: &LedgerLoad) -> Result<(), Failure> {
     until("progress of the workload", LOOK_EVERY, is_done).await
 }
 
-/// The line in which `status` warns of a server's disk, as soon as there is one.
-async fn until_warned(site: &Site, server: u64) -> Result<Option<String>, Failure> {
+/// The line in which `status` warns of a server's disk, as soon as there is one. The crash of a
+/// server that `may_crash` counts as a warning.
+async fn until_warned(
+    site: &Site,
+    server: u64,
+    may_crash: bool,
+) -> Result<Option<String>, Failure> {
     let (start, name) = (Instant::now(), format!("server {server}"));
     while start.elapsed() < NOTICE_PATIENCE {
         let mut status = command(None)?;
@@ -148,6 +158,10 @@ async fn until_warned(site: &Site, server: u64) -> Result<Option<String>, Failur
         };
         if let Some(line) = printed.lines().find(is_about) {
             return Ok(Some(line.to_owned()));
+        }
+        let state = watch::state(&site.cluster.leader().await?.status, server);
+        if may_crash && state == Some(ServerState::Crashed) {
+            return Ok(Some(format!("{name} has crashed")));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

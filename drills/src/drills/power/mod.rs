@@ -79,7 +79,8 @@ pub struct PowerArgs {
     /// How long the battery lasts
     #[arg(long, default_value = "2s", value_name = "TIME", value_parser = units::duration)]
     battery: Duration,
-    /// What each server's disk writes in a second, in the rounds on battery
+    /// What each server's disk writes in a second, in the rounds on battery. Below 8MiB, the bytes
+    /// in flight can exceed the budget of a short battery
     #[arg(long, default_value = "8MiB", value_name = "SIZE")]
     disk_rate: Size,
     /// The processes start at random moments within this time after the reboot; at most 15s
