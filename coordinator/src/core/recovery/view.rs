@@ -50,7 +50,17 @@ impl RecoveryView<'_> {
         let servers = self.state.servers();
         let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
         gone.backups = self.crashed_backups(master);
-        let crashed_in = |server: &ServerId| servers.by_id(*server)?.crashed_in;
+        // Each directory counts once, for the last server that opened it. A server that crashed
+        // before it learned its id left the former owner's there, which the next one names again.
+        let heirs = servers
+            .iter()
+            .filter_map(|(id, one)| Some((one.replaces?, id)));
+        let heirs: BTreeMap<ServerId, ServerId> = heirs.collect();
+        let crashed_in = |id: &ServerId| {
+            let server = servers.by_id(*id).filter(|_| !heirs.contains_key(id))?;
+            let is_last = |former| heirs.get(&former) == Some(id);
+            (server.crashed_in).filter(|_| server.replaces.is_none_or(is_last))
+        };
         gone.crashed_in = gone.backups.iter().filter_map(crashed_in).collect();
         gone.has_rebooted = servers.iter().any(|(_, server)| {
             let former = server.replaces.and_then(|former| servers.by_id(former));

@@ -152,7 +152,7 @@ pub(super) struct Gone {
     pub(super) held: BTreeMap<SegmentId, ServerId>,
     /// Crashed backups whose frames have not come back.
     pub(super) backups: Vec<ServerId>,
-    /// The server list that first showed each of them as crashed.
+    /// For each of their directories, the server list that first showed its last owner as crashed.
     pub(super) crashed_in: Vec<ListVersion>,
     /// A backup that may hold the log has come back with its frames after a reboot.
     pub(super) has_rebooted: bool,
