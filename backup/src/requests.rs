@@ -159,6 +159,13 @@ impl<S: FrameStore> Backup<S> {
         BackupAnswer { response, bytes }
     }
 
+    /// The bytes of a complete replica, for a checker. Unlike a fetch, this loads nothing.
+    #[must_use]
+    pub fn peek(&self, master: ServerId, segment: SegmentId) -> Option<&[u8]> {
+        let (frame, replica) = self.complete((master, segment))?;
+        Some(&self.frames.contents(frame)[..replica.length as usize])
+    }
+
     /// The complete replica with this name: the new one if there is one, else the inherited one.
     fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
         let fresh = self

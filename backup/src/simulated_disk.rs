@@ -39,11 +39,13 @@ impl SimulatedDisk {
         }
     }
 
-    pub(crate) fn begin_sync<'a>(&mut self, bytes: impl Fn(Area) -> &'a [u8]) {
+    /// Returns the number of bytes that the sync writes.
+    pub(crate) fn begin_sync<'a>(&mut self, bytes: impl Fn(Area) -> &'a [u8]) -> usize {
         for (area, sector) in std::mem::take(&mut self.dirty) {
             let now = bytes(area)[range_of(sector)].to_vec();
             self.syncing.insert((area, sector), now);
         }
+        self.syncing.len() * SECTOR
     }
 
     pub(crate) fn finish_sync(&mut self) {

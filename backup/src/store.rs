@@ -92,12 +92,14 @@ impl MemoryStore {
         self.disk = Some(SimulatedDisk::default());
     }
 
-    /// A sync of the whole store begins.
-    pub fn begin_sync(&mut self) {
-        if let Some(mut disk) = self.disk.take() {
-            disk.begin_sync(|area| self.bytes(area));
-            self.disk = Some(disk);
-        }
+    /// A sync of the whole store begins. Returns the number of bytes that it writes.
+    pub fn begin_sync(&mut self) -> usize {
+        let Some(mut disk) = self.disk.take() else {
+            return 0;
+        };
+        let bytes = disk.begin_sync(|area| self.bytes(area));
+        self.disk = Some(disk);
+        bytes
     }
 
     /// What was stored before the last [`Self::begin_sync`] is on the disk.
