@@ -110,4 +110,6 @@ planted::mutants! {
     PREFIX_BELOW_FLOOR = "prefix-below-floor",
     /// Leader: offers the loss of a power failure while all backups of a head may be away.
     PREFIX_WITHOUT_BACKUPS = "prefix-without-backups",
+    /// Leader: declares crashes while the whole cluster stops.
+    IGNORE_CRASH_HOLD = "ignore-crash-hold",
 }

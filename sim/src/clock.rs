@@ -31,6 +31,12 @@ const WALL_JUMPS_EVERY: u64 = 30_000;
 /// The wall time at which every run begins.
 const WALL_ORIGIN: u64 = 1_700_000_000_000_000;
 
+/// The earliest true time at which a wall clock may show so many microseconds since 1970.
+#[must_use]
+pub fn earliest_at(wall_us: u64) -> Micros {
+    Micros(wall_us.saturating_sub(WALL_ORIGIN + WALL_SKEW.as_micros() as u64))
+}
+
 impl Clock {
     /// A clock as a machine might have it.
     #[must_use]

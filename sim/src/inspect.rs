@@ -163,16 +163,8 @@ fn replicas<S: FrameStore>(
         };
         after = Some(last.segment);
         for info in page {
-            let request = BackupRequest::Fetch {
-                master,
-                segment: info.segment,
-                offset: 0,
-                length: info.length,
-            };
-            let answer = backup.handle_request(now, from, request);
-            if let BackupResponse::Bytes { replica, .. } = answer.response {
-                found.push((replica, answer.bytes.to_vec()));
-            }
+            let bytes = backup.peek(master, info.segment);
+            found.extend(bytes.map(|bytes| (info, bytes.to_vec())));
         }
     }
 }

@@ -12,7 +12,7 @@ use clap::Parser;
 use planted::Mutant;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Dying, Fault};
-use sim::run::{Options, RunReport, run};
+use sim::run::{Options, PowerCounts, RunReport, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
@@ -47,6 +47,9 @@ struct Arguments {
     /// In each seed operators take snapshots.
     #[arg(long)]
     snapshots: bool,
+    /// In each seed frames are on disks, and the power fails.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
+    power: bool,
     /// Play this scenario of docs/safety.md (see --list), or `all`.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     scenario: Option<String>,
@@ -184,6 +187,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         liar: arguments.liar,
         mixed: arguments.mixed,
         snapshots: arguments.snapshots,
+        power: arguments.power,
         lines: lines(arguments),
     }
 }
@@ -204,6 +208,7 @@ struct Totals {
     raised: u64,
     /// Snapshots that were checked, and that failed.
     snapshots: (usize, usize),
+    power: PowerCounts,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
     struck: BTreeMap<(CrashPoint, Dying), u32>,
@@ -229,6 +234,7 @@ impl Totals {
         self.raised += u64::from(report.raised == Some(true));
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
+        self.power.add(&report.power);
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
         }
@@ -290,6 +296,14 @@ impl Totals {
         let (checked, failed) = self.snapshots;
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         println!("faults: {:?}", self.faults);
+        let power = &self.power;
+        if !power.stops.is_empty() {
+            println!(
+                "power failures: {:?}; {} at a chosen moment; {} machines never came back; \
+                 {} logs lost acknowledged writes",
+                power.stops, power.aimed, power.scrapped, power.tails
+            );
+        }
         for point in CrashPoint::ALL {
             let struck = Dying::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));
             let [leader, master, backup] = struck;

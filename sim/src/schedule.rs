@@ -67,4 +67,6 @@ pub enum DriverStep {
     Liar,
     /// Takes a step of an upgrade.
     Upgrade,
+    /// Takes a step of the plan of power failures.
+    Power,
 }

@@ -15,6 +15,7 @@ fn play(seed: u64, point: CrashPoint) -> RunReport {
         liar: false,
         mixed: false,
         snapshots: false,
+        power: false,
         lines: Lines::No,
     })
 }

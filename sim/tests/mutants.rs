@@ -324,6 +324,7 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
         liar: false,
         mixed: false,
         snapshots: false,
+        power: false,
         lines: Lines::No,
     })
 }
@@ -363,7 +364,9 @@ fn every_planted_fault_is_caught() {
     let is_elsewhere =
         |mutant: &&Mutant| ELSEWHERE.iter().any(|(elsewhere, _)| elsewhere == *mutant);
     let all = sim::mutants();
-    let here = all.iter().filter(|mutant| !is_elsewhere(mutant));
+    // Their own test is quicker than a search through all scenarios.
+    let is_of_power = |mutant: &&Mutant| OF_POWER.iter().any(|(one, _)| one == *mutant);
+    let here = (all.iter()).filter(|mutant| !is_elsewhere(mutant) && !is_of_power(mutant));
     // A fault is planted in one thread.
     let left = Mutex::new(here);
     let take = || left.lock().ok()?.next();
@@ -522,6 +525,95 @@ const OF_SNAPSHOTS: &[(Mutant, &str)] = &[
         "snapshot_a_later_one_fetches_only_new_segments",
     ),
 ];
+
+/// Faults that need a power failure, each with its scenario.
+const OF_POWER: &[(Mutant, &str)] = &[
+    (
+        backup::CHECKPOINT_BEFORE_CONTENTS,
+        "safety_44_a_cut_in_mid_sync_leaves_what_was_synced",
+    ),
+    (
+        backup::TRUST_UNSYNCED_SLOT,
+        "safety_44_a_cut_in_mid_sync_leaves_what_was_synced",
+    ),
+    (
+        backup::ALL_CHECKPOINTS_FINAL,
+        "safety_45_a_sudden_failure_is_never_silent",
+    ),
+    (
+        backup::ACK_AFTER_SEAL,
+        "safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody",
+    ),
+    (
+        backup::ACK_BEFORE_SYNC,
+        "safety_45_with_sync_every_0_nothing_is_lost_or_asked",
+    ),
+    (
+        coordinator::IGNORE_CRASH_HOLD,
+        "safety_45_a_general_stop_declares_no_crash",
+    ),
+    (
+        backup::SUPERSEDE_UNSYNCED,
+        "safety_46_an_inherited_replica_outlives_its_unsynced_copy",
+    ),
+    (
+        master::ORPHANS_UNSYNCED,
+        "safety_46_an_abandoned_replica_outlives_its_unsynced_copy",
+    ),
+    (
+        master::FREE_UNSYNCED,
+        "safety_46_a_cleaned_segment_outlives_an_unsynced_digest",
+    ),
+    (
+        master::KEEP_FORGETS_LEAVING,
+        "safety_46_a_cleaned_segment_outlives_an_unsynced_digest",
+    ),
+    (
+        master::SURVIVOR_UNSYNCED,
+        "safety_46_no_digest_names_an_unsynced_survivor",
+    ),
+    (
+        master::UNSYNCED_HEAD_LEAVES,
+        "safety_46_an_unsynced_head_stays_in_the_log",
+    ),
+    (
+        master::RECOVERED_UNSYNCED,
+        "safety_46_a_crashed_log_outlives_an_unsynced_replay",
+    ),
+    (
+        master::IGNORE_LATE_DISKS,
+        "safety_47_writes_wait_while_all_disks_are_late",
+    ),
+    (
+        backup::IGNORE_BATTERY,
+        "safety_47_a_slow_disk_seals_within_its_battery",
+    ),
+    (
+        master::FLOOR_ABOVE_SYNCED,
+        "safety_48_the_floor_stays_with_the_synced_head",
+    ),
+    (
+        coordinator::PREFIX_BELOW_FLOOR,
+        "safety_48_an_older_loss_is_no_power_loss",
+    ),
+    (
+        coordinator::PREFIX_WITHOUT_BACKUPS,
+        "safety_48_no_prefix_while_all_backups_of_a_head_may_be_away",
+    ),
+    (
+        master::REUSE_LOST_VERSION,
+        "safety_49_a_lost_version_is_not_given_out_again",
+    ),
+    (
+        master::VERSIONS_BEFORE_SYNC,
+        "safety_49_versions_jump_only_when_the_jump_is_synced",
+    ),
+];
+
+#[test]
+fn faults_of_power_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_POWER);
+}
 
 #[test]
 fn faults_of_snapshots_are_caught_by_their_own_scenario() {

@@ -18,6 +18,7 @@ fn options(seed: u64, lines: Lines) -> Options {
         liar: false,
         mixed: false,
         snapshots: false,
+        power: false,
         lines,
     }
 }
@@ -92,6 +93,20 @@ fn snapshots_under_faults_show_one_instant() {
         report.snapshots.0
     });
     assert!(reports.sum::<usize>() >= 4);
+}
+
+#[test]
+fn power_failures_cost_only_the_tails_of_logs() {
+    let reports = (0..SEEDS).map(|seed| {
+        let power = true;
+        let report = run(Options {
+            power,
+            ..options(seed, Lines::No)
+        });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        report.power.tails
+    });
+    assert!(reports.sum::<u32>() > 0);
 }
 
 /// Writers on a full master wait for a search for overdue objects. They time out if it pauses.

@@ -78,7 +78,9 @@ impl Coordinator {
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::HoldCrashes => {
-                self.leader.holds_crashes_until = self.now + CRASH_HOLD;
+                if !mutants::IGNORE_CRASH_HOLD.is_planted() {
+                    self.leader.holds_crashes_until = self.now + CRASH_HOLD;
+                }
                 self.reply(token, Answer::Noted);
             }
             // Answered already.

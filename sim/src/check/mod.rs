@@ -4,10 +4,12 @@ pub mod durable;
 mod gaps;
 pub mod group;
 pub mod instant;
+pub mod ledger;
 pub mod linear;
 pub mod log_end;
 mod model;
 mod sums;
+pub mod tails;
 pub mod wgl;
 pub mod zones;
 

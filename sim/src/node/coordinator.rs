@@ -28,6 +28,8 @@ pub struct CoordinatorConfig {
     pub partition_bytes: u64,
     /// Bytes of commands after which a snapshot is taken.
     pub snapshot_after: usize,
+    /// `--accept-power-loss`.
+    pub accepts_power_losses: bool,
 }
 
 /// A coordinator process.
@@ -62,7 +64,8 @@ impl CoordinatorNode {
         let core = Coordinator::new(now, setup, disk.stored())
             .expect("a coordinator reads its disk")
             .with_partitions_of(config.partition_bytes)
-            .with_snapshots_after(config.snapshot_after);
+            .with_snapshots_after(config.snapshot_after)
+            .accepting_power_losses(config.accepts_power_losses);
         Self {
             frontend: Frontend::new(core),
             connections: Connections::new(identity, &[Kind::CoordinatorRequest, Kind::Group]),

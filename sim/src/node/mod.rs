@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod client;
 pub mod coordinator;
+mod frame_disk;
 mod liar;
 pub mod server;
 mod snapshots;
@@ -16,6 +17,7 @@ use crate::strangers::StrangerNode;
 pub use admin::AdminNode;
 pub use client::ClientNode;
 pub use coordinator::CoordinatorNode;
+pub use frame_disk::{DiskTrouble, FrameDisk};
 pub use liar::{Liar, Lie};
 pub use server::ServerNode;
 pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};

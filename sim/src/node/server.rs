@@ -25,7 +25,8 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
-use super::{Liar, Lie};
+use super::frame_disk::DiskWork;
+use super::{FrameDisk, Liar, Lie};
 use crate::connections::{CarrierQueue, ConnectionEvent, Connections, OutboundCarrier};
 use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
@@ -76,6 +77,11 @@ pub struct ServerNode {
     connections: Connections,
     /// The connections of clients, each with its wake.
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
+    /// The connections of the backup.
+    copies: BTreeMap<ConnectionId, BackupConnection>,
+    /// Set if the frames are on a disk.
+    disk: Option<DiskWork>,
+    is_sealing: bool,
     replays: ReplayThreads,
     cleaning: Cleaning,
     /// When the search for overdue objects goes on.
@@ -132,6 +138,9 @@ impl ServerNode {
             core,
             connections: Connections::new(identity, &serves),
             clients: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            disk: None,
+            is_sealing: false,
             replays,
             cleaning,
             expires_at: now,
@@ -141,6 +150,46 @@ impl ServerNode {
             liar: None,
             watch: ServerWatch::default(),
         }
+    }
+
+    /// Tells a new process that its frames are on this disk.
+    pub fn use_disk(&mut self, disk: FrameDisk) {
+        if let Some(backup) = self.core.backup() {
+            backup.lock().set_disk_options(disk.options);
+            self.disk = Some(DiskWork::new(disk));
+        }
+    }
+
+    /// The disk behaves differently from now on.
+    pub fn change_disk(&mut self, context: &mut Context<'_>, disk: FrameDisk) {
+        if let Some(work) = &mut self.disk {
+            work.disk = disk;
+        }
+        self.work_disk(context);
+    }
+
+    /// The process is told to stop: its backup begins to seal.
+    pub fn seal(&mut self, context: &mut Context<'_>) {
+        self.is_sealing = true;
+        if let Some(mut backup) = self.backup() {
+            backup.seal();
+        }
+        self.work_disk(context);
+    }
+
+    /// Whether it was told to stop.
+    #[must_use]
+    pub fn is_sealing(&self) -> bool {
+        self.is_sealing
+    }
+
+    /// Whether its seal is over: all is synced, or the disk has failed.
+    #[must_use]
+    pub fn has_sealed(&self) -> bool {
+        let is_over = |mut backup: MutexGuard<'_, Backup<MemoryStore>>| {
+            backup.is_synced() || backup.disk_report(Micros(0)).error.is_some()
+        };
+        self.is_sealing && self.backup().is_none_or(is_over)
     }
 
     /// Its identity; 0 until it is enlisted.
@@ -192,10 +241,15 @@ impl ServerNode {
             self.cleaning.next,
             self.sends_at,
         ];
-        all.into_iter().flatten().min().filter(|_| !self.stopped)
+        let next = all.into_iter().flatten().min().filter(|_| !self.stopped);
+        let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
+        next.into_iter().chain(disk).min()
     }
 
     pub(crate) fn timer(&mut self, context: &mut Context<'_>) {
+        if self.stopped && self.disk.is_some() {
+            return self.work_disk(context);
+        }
         let events = self.connections.handle_tick(context);
         events
             .into_iter()
@@ -236,6 +290,7 @@ impl ServerNode {
 
     fn gone(&mut self, inbound: ConnectionId) {
         self.clients.remove(&inbound);
+        self.copies.remove(&inbound);
         self.watch.gone(inbound);
     }
 
@@ -290,7 +345,8 @@ impl ServerNode {
             return Ok(());
         }
         let backup = self.core.backup().expect("nothing else is served");
-        let connection = &mut BackupConnection::new(inbound.0);
+        let connection = self.copies.entry(inbound);
+        let connection = connection.or_insert_with(|| BackupConnection::new(inbound.0));
         backup.lock().answer(now, connection, envelope, out, None)?;
         if let Some(liar) = &mut self.liar {
             *out = liar.answer(envelope, std::mem::take(out));
@@ -357,6 +413,23 @@ impl ServerNode {
             self.connections.perform(context, action);
         }
         self.release(context);
+        self.work_disk(context);
+    }
+
+    /// Lets the disk work, and sends the acknowledgements that waited for a sync.
+    fn work_disk(&mut self, context: &mut Context<'_>) {
+        let (Some(disk), Some(backup)) = (&mut self.disk, self.core.backup()) else {
+            return;
+        };
+        let mut backup = backup.lock();
+        if !disk.act(context, &mut backup) || self.stopped {
+            return;
+        }
+        for (inbound, connection) in self.copies.iter_mut().filter(|(_, one)| one.holds()) {
+            let mut out = Vec::new();
+            connection.release(&backup, &mut out);
+            self.connections.send_inbound(context, *inbound, &out);
+        }
     }
 
     fn send_writes(&mut self, now: Micros) {
@@ -459,6 +532,11 @@ impl ServerNode {
     /// From now on the cleaner frees all that it can.
     pub fn clean_all(&mut self, now: Micros) {
         (self.cleaning.free, self.cleaning.next) = (Some(1_000), Some(now));
+    }
+
+    /// From now on the cleaner works only when memory runs short.
+    pub fn clean_little(&mut self) {
+        self.cleaning.free = None;
     }
 
     /// A few steps of the cleaner.

@@ -67,6 +67,11 @@ impl RunClients {
         }
     }
 
+    /// Leaves out what the checkers cannot judge after a loss: deadlines, and restored versions.
+    pub(super) fn expect_losses(&mut self) {
+        (self.mix.expiring_per_mille, self.mix.operations) = (0, ProtocolVersion::V12);
+    }
+
     /// Starts all clients. Returns their machines, permanent clients first.
     pub(super) fn start_all(&mut self, world: &mut World) -> Vec<usize> {
         let steps = self.rng.below(50..500);

@@ -40,7 +40,7 @@ impl Run {
                         since,
                     };
                     self.dead.insert(server, dead);
-                    if !self.quiet {
+                    if !self.quiet && self.power.is_none() {
                         self.faults.crash_decided(&mut self.world, server);
                     }
                 }
@@ -56,7 +56,8 @@ impl Run {
 
     /// Recovers each master's log from the backups, as if that master had died.
     pub(super) fn check_durability(&mut self) {
-        if self.beyond {
+        // The ledger judges runs with disks.
+        if self.beyond || self.power.is_some() {
             return;
         }
         faults::note_recovered(&mut self.world);

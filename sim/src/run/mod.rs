@@ -4,12 +4,15 @@ mod clients;
 mod durability;
 mod group;
 mod operator;
+mod power;
 mod quiet;
 mod room;
 mod setup;
 mod snapshots;
 
 use self::clients::RunClients;
+pub use self::power::PowerCounts;
+use self::power::PowerPlan;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
 use self::snapshots::RunSnapshots;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +51,8 @@ pub struct Options {
     pub mixed: bool,
     /// Operators take snapshots, whatever the seed says.
     pub snapshots: bool,
+    /// Frames are on disks and the power fails, instead of the seed's other faults.
+    pub power: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -93,6 +98,8 @@ pub struct RunReport {
     pub raised: Option<bool>,
     /// The snapshots that were completed and checked, and those that failed.
     pub snapshots: (usize, usize),
+    /// What happened to the power.
+    pub power: PowerCounts,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -119,6 +126,7 @@ struct Run {
     world: World,
     faults: Faults,
     upgrade: Option<Upgrade>,
+    power: Option<PowerPlan>,
     replicas: usize,
     /// The frames of each backup.
     frames: u32,
@@ -225,6 +233,7 @@ impl Run {
                 self.stop_snapshots();
                 self.world.schedule(now + POLL, DriverStep::Health);
             }
+            DriverStep::Power => self.step_power(),
             DriverStep::Health => return self.check_health(now),
             _ => {}
         }
@@ -239,9 +248,11 @@ impl Run {
 
     /// Counts the crash points just reached, and may kill a process at each.
     fn notice_points(&mut self) {
-        for reached in std::mem::take(&mut self.world.reached) {
+        let points = std::mem::take(&mut self.world.reached);
+        self.aim_power(&points);
+        for reached in points {
             *self.report.reached.entry(reached.point).or_default() += 1;
-            if !self.quiet {
+            if !self.quiet && self.power.is_none() {
                 self.faults.reached(&mut self.world, reached);
             }
         }
@@ -283,6 +294,9 @@ impl Run {
                 let key = String::from_utf8_lossy(&life.key);
                 self.report.findings.push(format!("{key} {why}"));
             }
+        }
+        if self.power.is_some() {
+            return self.judge_power();
         }
         for ((table, key), why) in check_history(&self.world.history) {
             let key = String::from_utf8_lossy(&key).into_owned();

@@ -11,6 +11,7 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::clients::RunClients;
+use super::power::{PowerKind, PowerPlan};
 use super::snapshots::RunSnapshots;
 use super::{Options, Run, RunReport};
 use crate::crash_points::{CrashPoint, Decisions};
@@ -62,6 +63,7 @@ const UPGRADE_TAKES: Duration = Duration::from_secs(6);
 impl Run {
     pub(super) fn new(mut options: Options) -> Self {
         options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
+        options.mixed &= !options.power;
         let mut rng = Rng::new(options.seed).fork(77);
         let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
         // Draws from a fork do not shift the seed's other draws.
@@ -69,26 +71,27 @@ impl Run {
             true => 0,
             false => replicas,
         };
-        let group_only = rng.percent(10);
-        let settings = settings(&mut rng, replicas as u8);
+        let group_only = rng.percent(10) && !options.power;
+        let mut settings = settings(&mut rng, replicas as u8);
+        let mut power = (options.power).then(|| PowerPlan::draw(options.seed, &mut settings));
+        let (replicas, kind) = (settings.replicas.into(), power.as_ref().map(|one| one.kind));
+        let is_gentle = group_only || kind == Some(PowerKind::BadDisk);
         // Crowded runs recover several masters at a time, in several partitions.
         let crowded = !group_only && rng.percent(25);
-        let mut world = new_world(&mut rng, options, settings, group_only, crowded);
+        let mut world = new_world(&mut rng, options, settings, is_gentle, crowded);
+        power.iter_mut().for_each(|plan| plan.equip(&mut world));
+        add_coordinators(&mut rng, &mut world, options.mixed);
         // Where only coordinators may be harmed, no server is replaced.
         let frames = add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only);
-        let mut people = RunClients::new(rng.fork(7), group_only, options.mixed);
+        let mut people = RunClients::new(rng.fork(7), is_gentle, options.mixed);
+        if kind == Some(PowerKind::Sudden) {
+            people.expect_losses();
+        }
         let clients = people.start_all(&mut world);
         let admins = add_admins(&mut rng, &mut world);
         let deep = rng.percent(25);
-        let beyond = !group_only && (rng.percent(10) || replicas == 0);
-        let mut faults = if group_only {
-            Faults::of_the_group_only(rng.fork(5))
-        } else {
-            Faults::new(rng.fork(5), replicas.saturating_sub(1).max(1))
-        };
-        if crowded {
-            faults.kill_in_pairs();
-        }
+        let beyond = !group_only && (rng.percent(10) || replicas == 0) && !options.power;
+        let mut faults = new_faults(&rng, replicas, group_only, crowded);
         if beyond {
             faults.go_beyond();
         } else if deep || faults.kills_masters() {
@@ -99,6 +102,7 @@ impl Run {
             faults,
             upgrade: (options.mixed)
                 .then(|| Upgrade::new(Rng::new(options.seed).fork(86), !group_only)),
+            power,
             replicas,
             frames,
             admins,
@@ -121,7 +125,10 @@ impl Run {
             },
             world,
         };
-        run.schedule_steps(&mut rng, options);
+        match &mut run.power {
+            Some(plan) => plan.begin(&mut run.world),
+            None => run.schedule_steps(&mut rng, options),
+        }
         run.plan_snapshots(options);
         run
     }
@@ -170,21 +177,32 @@ impl Run {
     }
 }
 
-/// A world with its coordinators.
+fn new_faults(rng: &Rng, replicas: usize, group_only: bool, crowded: bool) -> Faults {
+    let mut faults = match group_only {
+        true => Faults::of_the_group_only(rng.fork(5)),
+        false => Faults::new(rng.fork(5), replicas.saturating_sub(1).max(1)),
+    };
+    if crowded {
+        faults.kill_in_pairs();
+    }
+    faults
+}
+
+/// A world without machines. If it is gentle, no operation of a client may fail.
 fn new_world(
     rng: &mut Rng,
     options: Options,
     mut settings: Settings,
-    group_only: bool,
+    is_gentle: bool,
     crowded: bool,
 ) -> World {
     let mut late_per_mille = *rng.choose(&[0, 10, 50]);
-    if group_only {
-        // Nothing but the coordinators may give a master reason to change its backups.
+    if is_gentle {
+        // Nothing but the faults may give a master reason to change its backups.
         settings.lease_us = 200_000;
         late_per_mille = 0;
     }
-    let mut world = World::new(WorldConfig {
+    World::new(WorldConfig {
         seed: options.seed,
         settings,
         delays: Delays {
@@ -200,13 +218,15 @@ fn new_world(
         snapshot_after: *rng.choose(&[1 << 10, 16 << 10, SNAPSHOT_AFTER]),
         reconnect: Duration::from_millis(*rng.choose(&[1, 10, 50])),
         lines: options.lines,
-    });
+    })
+}
+
+fn add_coordinators(rng: &mut Rng, world: &mut World, mixed: bool) {
     let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
-    if options.mixed {
+    if mixed {
         world.releases.usual = ProtocolVersion::OLDEST;
     }
     world.add_coordinators(group);
-    world
 }
 
 /// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each
@@ -226,6 +246,8 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> 
     // of it, so that logs can't grow as far as there is memory.
     let copies = masters * segments * replicas;
     let frames = match Rng::new(seed).fork(82).below(0..8) {
+        // After a power failure all logs are recovered at once, which takes as many frames again.
+        _ if !world.frame_disks.is_empty() => FRAMES,
         0 => (copies.div_ceil((backups - 1).max(1)) + 2 * masters) as u32,
         1 | 2 => (copies.div_ceil(2 * backups) + 4 * masters) as u32,
         _ => FRAMES,

@@ -8,6 +8,7 @@ mod group;
 mod identities;
 mod leases;
 mod lies;
+mod power;
 mod recovery;
 mod refusals;
 mod replication;
@@ -119,6 +120,25 @@ pub const ALL: &[Scenario] = scenarios![
     refusals::refusal_a_quota_holds_through_a_recovery,
     refusals::refusal_full_backups_take_no_new_objects_until_some_are_removed,
     refusals::refusal_a_write_may_have_run_before_its_table_was_dropped,
+    power::safety_44_a_cut_in_mid_sync_leaves_what_was_synced,
+    power::safety_45_a_sudden_failure_is_never_silent,
+    power::safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody,
+    power::safety_45_with_sync_every_0_nothing_is_lost_or_asked,
+    power::safety_45_a_general_stop_declares_no_crash,
+    power::safety_46_an_inherited_replica_outlives_its_unsynced_copy,
+    power::safety_46_an_abandoned_replica_outlives_its_unsynced_copy,
+    power::safety_46_a_cleaned_segment_outlives_an_unsynced_digest,
+    power::safety_46_no_digest_names_an_unsynced_survivor,
+    power::safety_46_an_unsynced_head_stays_in_the_log,
+    power::safety_46_a_crashed_log_outlives_an_unsynced_replay,
+    power::safety_47_writes_wait_while_all_disks_are_late,
+    power::safety_47_a_slow_disk_seals_within_its_battery,
+    power::safety_48_the_floor_stays_with_the_synced_head,
+    power::safety_48_an_older_loss_is_no_power_loss,
+    power::safety_48_no_prefix_while_all_backups_of_a_head_may_be_away,
+    power::safety_48_a_server_that_never_learned_its_id_is_not_awaited,
+    power::safety_49_a_lost_version_is_not_given_out_again,
+    power::safety_49_versions_jump_only_when_the_jump_is_synced,
     snapshots::safety_50_all_masters_are_cut_at_one_instant,
     snapshots::safety_50_a_pause_ends_by_itself_and_voids_its_try,
     snapshots::safety_51_a_change_of_the_map_voids_the_try,

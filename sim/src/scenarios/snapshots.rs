@@ -32,18 +32,7 @@ impl ScenarioStage {
     /// A cluster in which two masters share the clients' table. Returns their machines, too.
     fn with_two_masters(lines: Lines) -> Result<(Self, [usize; 2]), String> {
         let mut stage = Self::with_small_partitions(3, lines)?;
-        let masters = [stage.add_master()?, stage.add_master()?];
-        stage.overwrite(KEYS, KEYS)?;
-        // The leader sizes the partitions by the last heartbeat.
-        stage.pass(200);
-        stage.kill_master();
-        let objects = |stage: &Self, one| stage.world.master(one).map_or(0, |m| m.stats().objects);
-        stage.until("two masters share the table", |stage| {
-            stage.is_served() && masters.iter().all(|one| objects(stage, *one) > 0)
-        })?;
-        // The coordinators forget the dead master.
-        stage.pass(300);
-        stage.overwrite(KEYS, KEYS)?;
+        let masters = stage.share_table(KEYS)?;
         Ok((stage, masters))
     }
 

@@ -137,6 +137,11 @@ impl Workload {
         self.mix.steps = self.generated;
     }
 
+    /// So many more steps of the mix are made.
+    pub fn go_on(&mut self, steps: usize) {
+        self.mix.steps = self.generated + steps;
+    }
+
     /// Whether there is nothing more to do.
     #[must_use]
     pub fn is_over(&self) -> bool {

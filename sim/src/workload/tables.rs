@@ -114,6 +114,11 @@ impl TableBooks {
         self.answer.as_ref()
     }
 
+    /// Takes the answer to the scripted request.
+    pub fn take_answer(&mut self) -> Option<Answer> {
+        self.answer.take()
+    }
+
     /// Delays the next request until `until`, by the admin's clock.
     pub fn hold(&mut self, until: Micros) {
         self.not_before = until;

@@ -65,7 +65,7 @@ impl World {
         self.listeners.retain(|_, listening| *listening != process);
         let notice = match death {
             Death::Kill => (50, 2_000),
-            Death::PowerLoss => (1_000_000, 3_000_000),
+            Death::PowerLoss | Death::PowerCut => (1_000_000, 3_000_000),
         };
         self.network.process_gone(&mut self.events, process, notice);
         let address = self.machines[machine].address.clone();
@@ -129,8 +129,9 @@ impl World {
         }
     }
 
-    /// Removes a coordinator process that has stopped by itself.
+    /// Removes a coordinator process that has stopped by itself, or a server that has sealed.
     pub(super) fn end(&mut self, process: ProcessId) {
+        self.end_sealed(process);
         let running = self.processes.get(&process).map(|running| &running.node);
         if let Some(SimNode::Coordinator(node)) = running
             && node.has_ended()

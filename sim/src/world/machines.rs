@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use paxos::limits::Timing;
-use ramkeep_backup::{Frames, Geometry, MemoryStore};
+use ramkeep_backup::{FrameStore, Frames, Geometry, MemoryStore};
 use ramkeep_coordinator::Config;
 use ramkeep_server::core::{SCRUB_EVERY, ServerConfig};
 use ramkeep_wire::coordinator::Roles;
@@ -42,6 +42,7 @@ impl World {
                 core,
                 partition_bytes: self.config.partition_bytes,
                 snapshot_after: self.config.snapshot_after,
+                accepts_power_losses: self.accepts_power_losses,
             };
             let takes = self.config.sync[place % self.config.sync.len()];
             let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
@@ -76,6 +77,15 @@ impl World {
             scrub_every: SCRUB_EVERY,
         };
         self.add(MachineRole::Server(config), address, disk, boot)
+    }
+
+    /// Adds a server's machine like `original`, with empty frames, and starts it.
+    pub fn add_twin(&mut self, original: usize) -> Option<usize> {
+        let frames = self.copy_frames(original)?.geometry().frames();
+        let MachineRole::Server(config) = &self.machines[original].role else {
+            return None;
+        };
+        Some(self.add_server(config.roles, frames, config.memory))
     }
 
     /// Adds a client's machine and starts it.
@@ -149,6 +159,9 @@ impl World {
         if let Some(frames) = self.room {
             store.limit_room(frames);
         }
+        if !self.frame_disks.is_empty() {
+            store.put_on_disk();
+        }
         store
     }
 
@@ -173,7 +186,9 @@ impl World {
     ) -> usize {
         let machine = self.machines.len();
         let clock = Clock::random(&mut self.rng);
+        let frame_disk = self.frame_disks.iter().cycle().nth(machine).copied();
         self.machines.push(Machine {
+            frame_disk: frame_disk.filter(|_| matches!(disk, Disk::Frames(_))),
             role,
             address,
             disk,
@@ -217,6 +232,9 @@ impl World {
                 self.releases.of_servers.insert(config.nonce, place.release);
                 let mut node =
                     ServerNode::new(place.address.clone(), config, frames, now, place.release);
+                if let Some(disk) = place.frame_disk {
+                    node.use_disk(disk);
+                }
                 if let Some((_, rng)) = self.liar.as_ref().filter(|(of, _)| *of == machine) {
                     node.lie(rng.clone(), None);
                 }

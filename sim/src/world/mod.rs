@@ -11,6 +11,7 @@ mod busy_timer;
 mod death;
 pub mod directories;
 mod machines;
+mod power;
 mod releases;
 mod snapshots;
 mod strangers;
@@ -24,6 +25,7 @@ use ramkeep_wire::coordinator::{MasterStats, Settings};
 use ramkeep_wire::{BootId, Micros, ProtocolVersion, ServerId};
 
 use crate::check::group::GroupWatch;
+use crate::check::ledger::Ledger;
 use crate::clock::Clock;
 use crate::context::Context;
 use crate::crash_points::Reached;
@@ -31,8 +33,8 @@ use crate::disk::CoordinatorDisk;
 use crate::events::Events;
 use crate::history::History;
 use crate::network::{Delays, NetEvent, Network, ProcessId};
-use crate::node::SimNode;
 use crate::node::coordinator::CoordinatorConfig;
+use crate::node::{FrameDisk, SimNode};
 use crate::rng::Rng;
 use crate::schedule::{DriverStep, Event};
 use crate::trace::{Lines, Trace};
@@ -74,6 +76,8 @@ pub struct Machine {
     pub address: String,
     /// What its disk has.
     pub disk: Disk,
+    /// The disk under its frames; `None` if they are in tmpfs.
+    pub frame_disk: Option<FrameDisk>,
     /// The process running there.
     pub process: Option<ProcessId>,
     /// The index in [`World::losses`], if the machine has lost its frames and not restarted yet.
@@ -107,6 +111,8 @@ pub enum Death {
     Kill,
     /// The machine loses power and its frames. Peers notice only after seconds.
     PowerLoss,
+    /// The same, but the frames are on a disk: see [`World::cut_power`].
+    PowerCut,
 }
 
 /// A loss of a machine's frames.
@@ -182,6 +188,12 @@ pub struct World {
     pub wrongs: Vec<String>,
     /// Which releases run.
     pub releases: Releases,
+    /// The disks of backups that are added. The list repeats; if it is empty, frames are in tmpfs.
+    pub frame_disks: Vec<FrameDisk>,
+    /// Whether coordinators that are added accept power losses by themselves.
+    pub accepts_power_losses: bool,
+    /// Kept where power failures may cut logs short.
+    pub ledger: Option<Ledger>,
     /// The books of clients that have ended.
     departed: Vec<ClientBooks>,
     /// The most frames that fit in a server's file system, if it is limited.
@@ -217,6 +229,9 @@ impl World {
             reached: Vec::new(),
             wrongs: Vec::new(),
             releases: Releases::default(),
+            frame_disks: Vec::new(),
+            accepts_power_losses: false,
+            ledger: None,
             departed: Vec::new(),
             room: None,
             coordinators: Vec::new(),
@@ -356,11 +371,15 @@ impl World {
             _ => {}
         }
         self.judge_servers();
+        self.note_in_ledger(process);
         self.end(process);
     }
 
     fn give_net(&mut self, process: ProcessId, event: &NetEvent) {
         self.judge_delivery(process, event);
+        if let (Some(ledger), NetEvent::Deliver { bytes, .. }) = (&mut self.ledger, event) {
+            ledger.note_delivery(self.events.now(), bytes);
+        }
         let dies = self
             .processes
             .get(&process)

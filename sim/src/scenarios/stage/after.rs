@@ -27,6 +27,24 @@ impl ScenarioStage {
         Ok(machine)
     }
 
+    /// Lets two new masters share so many keys of the clients' table. Needs small partitions. Returns
+    /// their machines.
+    pub fn share_table(&mut self, keys: usize) -> Result<[usize; 2], String> {
+        let masters = [self.add_master()?, self.add_master()?];
+        self.overwrite(keys, keys)?;
+        // The leader sizes the partitions by the last heartbeat.
+        self.pass(200);
+        self.kill_master();
+        let objects = |stage: &Self, one| stage.world.master(one).map_or(0, |m| m.stats().objects);
+        self.until("two masters share the table", |stage| {
+            stage.is_served() && masters.iter().all(|one| objects(stage, *one) > 0)
+        })?;
+        // The coordinators forget the dead master.
+        self.pass(300);
+        self.overwrite(keys, keys)?;
+        Ok(masters)
+    }
+
     /// The server on a machine.
     #[must_use]
     pub fn server_of(&self, machine: usize) -> ServerId {
@@ -53,7 +71,7 @@ impl ScenarioStage {
         self.tablets(|tablet| tablet.state == TabletState::Normal)
     }
 
-    fn tablets(&self, all: impl Fn(&ramkeep_wire::coordinator::Tablet) -> bool) -> bool {
+    pub(super) fn tablets(&self, all: impl Fn(&ramkeep_wire::coordinator::Tablet) -> bool) -> bool {
         let Ok(state) = self.state() else {
             return false;
         };

@@ -1,6 +1,7 @@
 //! The cluster of a scenario: one master, some backups and scripted clients.
 
 mod after;
+mod disks;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,9 +11,11 @@ use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, TableId};
 
+pub(super) use self::disks::disk;
 use super::Played;
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
+use crate::check::tails::check_tails;
 use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::inspect::{self, HeldSegments};
 use crate::network::{Delays, Direction, ProcessId};
@@ -448,6 +451,10 @@ impl ScenarioStage {
         self.until("everybody is answered", ScenarioStage::idle)?;
         self.no_violations()?;
         self.group_is_sound()?;
+        if let Some(ledger) = &self.world.ledger {
+            let mut findings = check_tails(ledger, &self.world.history).findings;
+            return findings.pop().map_or(Ok(()), Err);
+        }
         let violations = check_history(&self.world.history);
         match violations.first() {
             None => Ok(()),

@@ -1,0 +1,219 @@
+//! Judges a history from which power failures may have cut the tails of logs (SAFETY 48, 49).
+//!
+//! # Invariants
+//! 1. A recovery replays exactly what the crashed master's log had before its end.
+//! 2. A durable change lies behind that end only if the loss of a tail was accepted.
+//! 3. A new version is above all that were ever durable, also the lost ones.
+//! 4. Without the operations that saw a lost change, each key is linearizable. For that check the
+//!    remaining versions are numbered anew, because versions jump after a loss.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ramkeep_wire::{LogPosition, Micros, ServerId, Version};
+
+use super::durable::named_state;
+use super::ledger::{Handover, Ledger, LoggedChange};
+use super::linear::check_key;
+use super::zones::KeyState;
+use crate::history::{History, Invocation, Observed, RecordedOp};
+use crate::inspect;
+
+/// Versions from here on come only after a loss.
+const JUMPED: Version = Version(1 << 40);
+
+/// The acknowledged changes that one log has lost.
+#[derive(Clone, Copy, Debug)]
+pub struct LostTail {
+    /// When the first of them became durable.
+    pub first_durable: Micros,
+    /// When the last of them reached a backup.
+    pub last_arrived: Micros,
+    /// Whether the loss was accepted while a backup was away, which may have had more.
+    pub lacked_backups: bool,
+}
+
+/// The verdict on a history.
+#[derive(Debug, Default)]
+pub struct TailVerdict {
+    /// The violations.
+    pub findings: Vec<String>,
+    /// What each master's log has lost.
+    pub tails: BTreeMap<ServerId, LostTail>,
+}
+
+/// Follows each key through the logs of its owners, and checks what clients were told of it.
+#[must_use]
+pub fn check_tails(ledger: &Ledger, history: &History) -> TailVerdict {
+    let (changes, mut verdict) = (ledger.changes(), TailVerdict::default());
+    for (place, operations) in history.keys() {
+        let moves = |one: &&Handover| {
+            inspect::tablet_of(&ledger.hasher, std::slice::from_ref(&one.tablet), place).is_some()
+        };
+        let handovers: Vec<&Handover> = ledger.handovers.iter().filter(moves).collect();
+        let changes = changes.get(place).map_or(&[][..], Vec::as_slice);
+        let mut key = KeyPath::default();
+        let followed = key.follow(changes, &handovers, &mut verdict.tails);
+        if let Err(why) = followed.and_then(|()| key.check(operations)) {
+            let key = String::from_utf8_lossy(&place.1);
+            verdict.findings.push(format!("{key}: {why}"));
+        }
+    }
+    verdict
+}
+
+/// The way of one key through the logs.
+#[derive(Debug, Default)]
+struct KeyPath<'a> {
+    /// The states that were not lost, with their values.
+    kept: BTreeMap<KeyState, &'a [u8]>,
+    lost: BTreeSet<KeyState>,
+    /// The stamps between which clients may have seen a lost state.
+    doubtful: Vec<(u64, u64)>,
+}
+
+impl<'a> KeyPath<'a> {
+    fn follow(
+        &mut self,
+        changes: &[LoggedChange<'a>],
+        handovers: &[&Handover],
+        tails: &mut BTreeMap<ServerId, LostTail>,
+    ) -> Result<(), String> {
+        let of = |master, from: LogPosition| {
+            (changes.iter()).filter(move |one| one.master == master && one.at >= from)
+        };
+        let mut from = LogPosition::ZERO;
+        for handover in handovers {
+            for change in of(handover.from, from) {
+                match change.at < handover.end {
+                    true => self.keep(change)?,
+                    false => self.lose(change, handover, tails)?,
+                }
+            }
+            let (owner, takeover) = (handover.tablet.owner, handover.tablet.takeover);
+            let replay = of(owner, takeover).filter(|one| one.at < handover.replayed);
+            let replayed = replay.map(|one| (one.state, one.value)).max();
+            let last = self
+                .kept
+                .last_key_value()
+                .map(|(one, value)| (*one, *value));
+            let exists = |(state, _): &(KeyState, _)| state.version().is_some();
+            if replayed.filter(exists) != last.filter(exists) {
+                let [replayed, last] = [replayed, last].map(|one| one.map(|(state, _)| state));
+                return Err(format!(
+                    "the log of {:?} has {last:?} before {:?}, but {owner:?} replayed {replayed:?}",
+                    handover.from, handover.end
+                ));
+            }
+            from = handover.replayed;
+        }
+        let owner = handovers.last().map(|last| last.tablet.owner);
+        let owner = owner.or(changes.first().map(|first| first.master));
+        of(owner.unwrap_or_default(), from).try_for_each(|change| self.keep(change))
+    }
+
+    fn is_copy(&self, change: &LoggedChange<'_>) -> bool {
+        self.kept.get(&change.state) == Some(&change.value)
+    }
+
+    /// Invariant 3.
+    fn check_version(&self, change: &LoggedChange<'_>) -> Result<(), String> {
+        let highest = self.kept.keys().next_back().max(self.lost.last());
+        match (change.state.version(), highest) {
+            (Some(version), Some(highest)) if change.state <= *highest => Err(format!(
+                "{:?} gave out version {version} after {highest:?}",
+                change.master
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn keep(&mut self, change: &LoggedChange<'a>) -> Result<(), String> {
+        if !self.is_copy(change) {
+            self.check_version(change)?;
+            self.kept.insert(change.state, change.value);
+        }
+        Ok(())
+    }
+
+    fn lose(
+        &mut self,
+        change: &LoggedChange<'a>,
+        handover: &Handover,
+        tails: &mut BTreeMap<ServerId, LostTail>,
+    ) -> Result<(), String> {
+        let Some(durable) = change.durable.filter(|_| !self.is_copy(change)) else {
+            return Ok(());
+        };
+        let Some(loss) = &handover.loss else {
+            return Err(format!(
+                "{:?} was durable at {:?} in the log of {:?}, which ends at {:?} without a loss",
+                change.state, change.at, change.master, handover.end
+            ));
+        };
+        self.check_version(change)?;
+        self.lost.insert(change.state);
+        self.doubtful.push((durable.stamp, handover.stamp));
+        let tail = tails.entry(change.master).or_insert(LostTail {
+            first_durable: durable.time,
+            last_arrived: change.arrived,
+            lacked_backups: false,
+        });
+        tail.first_durable = tail.first_durable.min(durable.time);
+        tail.last_arrived = tail.last_arrived.max(change.arrived);
+        tail.lacked_backups |= !loss.dead.is_empty();
+        Ok(())
+    }
+
+    /// Invariant 4.
+    fn check(&self, operations: &[RecordedOp]) -> Result<(), String> {
+        let versions: Vec<Version> = self.kept.keys().filter_map(|one| one.version()).collect();
+        if self.lost.is_empty() && versions.last().is_none_or(|last| *last < JUMPED) {
+            return check_key(operations).map_err(|why| why.to_string());
+        }
+        let mut left = Vec::new();
+        for mut operation in operations.iter().filter_map(|one| self.without_loss(one)) {
+            renumber(&mut operation, &versions)?;
+            left.push(operation);
+        }
+        check_key(&left).map_err(|why| format!("without its lost changes, {why}"))
+    }
+
+    /// What remains of an operation if the lost changes never happened.
+    fn without_loss(&self, operation: &RecordedOp) -> Option<RecordedOp> {
+        let overlaps =
+            |(from, to): &(u64, u64)| operation.returned > *from && operation.invoked < *to;
+        let is_doubtful = self.doubtful.iter().any(overlaps);
+        let is_lost = |version| self.lost.contains(&KeyState::present(version));
+        match named_state(operation) {
+            None if is_doubtful && !operation.is_open() => None,
+            Some(state) if state.version().or(state.removal_of()).is_some_and(is_lost) => None,
+            // The object came back, so this may also be its second removal.
+            Some(state) if is_doubtful && self.lost.contains(&state) => Some(RecordedOp {
+                returned: u64::MAX,
+                outcome: Observed::Unknown,
+                ..operation.clone()
+            }),
+            _ => Some(operation.clone()),
+        }
+    }
+}
+
+/// Replaces each version by its rank among `versions`.
+fn renumber(operation: &mut RecordedOp, versions: &[Version]) -> Result<(), String> {
+    let rank = |version: &Version| Some(Version(versions.binary_search(version).ok()? as u64 + 1));
+    if let Invocation::Write { rules, .. } | Invocation::Remove { rules } = &mut operation.action {
+        rules.unless_version = (rules.unless_version).map(|one| rank(&one).unwrap_or(JUMPED));
+    }
+    if let Observed::Found { version, .. }
+    | Observed::Written { version }
+    | Observed::Removed {
+        version: Some(version),
+    }
+    | Observed::Rejected {
+        version: Some(version),
+    } = &mut operation.outcome
+    {
+        *version = rank(version).ok_or_else(|| format!("no log has version {version}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! The disk under a backup's frames, and the two threads of the shell that wait for it.
+//!
+//! # Invariants
+//! 1. One sync and one load run at a time. Each takes the disk's latency, and time for its bytes.
+//! 2. Nothing ends while the disk stalls.
+
+use std::time::Duration;
+
+use ramkeep_backup::{Backup, DiskOptions, FrameId, MemoryStore};
+use ramkeep_wire::Micros;
+
+use crate::context::Context;
+
+/// How often the loader looks for a replica to evict, while too many are in RAM.
+const EVICT_EVERY: Duration = Duration::from_millis(100);
+
+/// The disk of a machine, and how its server is told to use it.
+#[derive(Clone, Copy, Debug)]
+pub struct FrameDisk {
+    /// The server's flags.
+    pub options: DiskOptions,
+    /// The range of times that a sync or load takes without bytes, microseconds.
+    pub latency: (u64, u64),
+    /// Bytes a second.
+    pub rate: u64,
+    /// What is wrong with it.
+    pub trouble: Option<DiskTrouble>,
+}
+
+/// A fault of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskTrouble {
+    /// All takes so many times longer.
+    Slow(u32),
+    /// Nothing ends.
+    Stalls,
+    /// No sync ends, but loads do.
+    StallsSyncs,
+    /// Syncs fail, and write nothing for certain.
+    Fails,
+}
+
+/// The work that a process has given its disk.
+#[derive(Debug)]
+pub(super) struct DiskWork {
+    pub(super) disk: FrameDisk,
+    /// When the running sync ends.
+    syncing: Option<Micros>,
+    loading: Option<(Micros, FrameId)>,
+    next: Option<Micros>,
+}
+
+impl DiskWork {
+    pub(super) fn new(disk: FrameDisk) -> Self {
+        Self {
+            disk,
+            syncing: None,
+            loading: None,
+            next: None,
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Micros> {
+        self.next
+    }
+
+    /// Ends and begins syncs and loads. Returns whether a sync has ended.
+    pub(super) fn act(
+        &mut self,
+        context: &mut Context<'_>,
+        core: &mut Backup<MemoryStore>,
+    ) -> bool {
+        let (now, loads) = (context.now, self.disk.trouble != Some(DiskTrouble::Stalls));
+        let syncs = loads && self.disk.trouble != Some(DiskTrouble::StallsSyncs);
+        let has_synced = self.syncing.take_if(|end| syncs && *end <= now).is_some();
+        if has_synced && self.disk.trouble == Some(DiskTrouble::Fails) {
+            core.finish_sync(now, Err("Input/output error".to_owned()));
+        } else if has_synced {
+            core.store_mut().finish_sync();
+            core.finish_sync(now, Ok(()));
+        }
+        if core.sync_due().is_some_and(|due| due <= now) {
+            core.begin_sync(now, context.wall());
+            let bytes = core.store_mut().begin_sync();
+            self.syncing = Some(now + self.takes(context, bytes as u64));
+        }
+        if let Some((_, frame)) = self.loading.take_if(|(end, _)| loads && *end <= now) {
+            core.handle_loaded(now, frame, true);
+        }
+        while core.poll_evict(now).is_some() {}
+        if self.loading.is_none()
+            && let Some(frame) = core.poll_load()
+        {
+            let takes = self.takes(context, core.segment_size().into());
+            self.loading = Some((now + takes, frame));
+        }
+        let sync_ends = self.syncing.filter(|_| syncs);
+        let load_ends = self.loading.filter(|_| loads).map(|(end, _)| end);
+        let evicts = core.evicts_soon().then_some(now + EVICT_EVERY);
+        let all = [sync_ends, load_ends, core.sync_due(), evicts];
+        self.next = all.into_iter().flatten().min();
+        has_synced
+    }
+
+    fn takes(&self, context: &mut Context<'_>, bytes: u64) -> Duration {
+        let (least, most) = self.disk.latency;
+        let writing = Duration::from_micros(bytes * 1_000_000 / self.disk.rate);
+        let usual = context.rng.micros(least..most) + writing;
+        match self.disk.trouble {
+            Some(DiskTrouble::Slow(times)) => usual * times,
+            _ => usual,
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Runs with frames on disks, and power failures of any subset of machines.
+//!
+//! A run has some episodes. Each gives the clients work, may cause a plain fault, and then stops
+//! machines: after a while, or at a crash point. The next may begin before the cluster is whole.
+
+mod strikes;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_backup::DiskOptions;
+use ramkeep_wire::coordinator::Settings;
+use ramkeep_wire::{Micros, ServerId};
+
+use self::strikes::{Aim, PowerStep, Stop};
+pub use self::verdict::PowerCounts;
+use super::Run;
+use crate::check::ledger::Ledger;
+use crate::node::FrameDisk;
+use crate::rng::Rng;
+use crate::schedule::DriverStep;
+use crate::workload::tables::AdminConfig;
+use crate::world::World;
+
+/// The latencies of disks, microseconds. With `--sync-every 0` only the first two fit in a lease.
+const LATENCIES: [(u64, u64); 4] = [(100, 500), (500, 3_000), (2_000, 8_000), (10_000, 30_000)];
+/// Their rates, bytes a second. With `--sync-every 0` only the first two count.
+const RATES: [u64; 4] = [200 << 20, 20 << 20, 8 << 20, 1 << 20];
+
+/// What a seed does to the power, and so what it is promised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PowerKind {
+    /// Power goes without warning. Tails of logs may be lost.
+    Sudden,
+    /// Every server seals in time, or syncs each write. Nothing may be lost or asked.
+    Lossless,
+    /// The power stays, and one disk is bad. No operation may fail.
+    BadDisk,
+}
+
+/// The plan and the progress of a run with disks.
+#[derive(Debug)]
+pub(super) struct PowerPlan {
+    rng: Rng,
+    pub(super) kind: PowerKind,
+    options: DiskOptions,
+    /// The coordinators accept power losses by themselves.
+    is_unattended: bool,
+    /// The operator accepts them also while machines are still off.
+    is_hasty: bool,
+    /// Machines that never come back from the first failure.
+    scrapped: usize,
+    /// The one machine whose disk may fail, or be slow for long.
+    bad: Option<usize>,
+    episodes: u32,
+    /// What the next failure waits for.
+    aim: Option<Aim>,
+    /// The steps to come, by time and number.
+    agenda: BTreeMap<(Micros, u64), PowerStep>,
+    steps: u64,
+    operator: usize,
+    is_asking: bool,
+    /// The time until which the leader said that a log has all writes.
+    kept_until: BTreeMap<ServerId, u64>,
+    counts: PowerCounts,
+}
+
+impl PowerPlan {
+    pub(super) fn draw(seed: u64, settings: &mut Settings) -> Self {
+        let mut rng = Rng::new(seed).fork(89);
+        let segment = u64::from(settings.segment_size);
+        let options = DiskOptions {
+            sync_every: Duration::from_millis(*rng.choose(&[0, 40, 40, 200, 1_000, 1_000])),
+            battery: Duration::from_millis(*rng.choose(&[600, 2_000, 120_000])),
+            replica_memory: *rng.choose(&[None, Some(2 * segment), Some(8 * segment)]),
+        };
+        let kind = match rng.below(0..100) {
+            0..8 => PowerKind::BadDisk,
+            8..30 => PowerKind::Lossless,
+            _ if options.sync_every.is_zero() => PowerKind::Lossless,
+            _ => PowerKind::Sudden,
+        };
+        let least = if kind == PowerKind::BadDisk { 2 } else { 1 };
+        settings.replicas = settings.replicas.max(least);
+        if kind == PowerKind::BadDisk || options.sync_every.is_zero() {
+            settings.lease_us = 200_000;
+        }
+        let scrapped = match rng.percent(15) && kind != PowerKind::BadDisk {
+            true => rng.below(0..settings.replicas.into()) as usize,
+            false => 0,
+        };
+        Self {
+            kind,
+            options,
+            // The leader would wait a minute for scrapped machines.
+            is_unattended: rng.percent(40) && scrapped == 0,
+            is_hasty: rng.percent(30),
+            scrapped,
+            bad: None,
+            episodes: rng.below(2..5) as u32,
+            aim: None,
+            agenda: BTreeMap::new(),
+            steps: 0,
+            operator: 0,
+            is_asking: false,
+            kept_until: BTreeMap::new(),
+            counts: PowerCounts::default(),
+            rng,
+        }
+    }
+
+    /// Prepares a world that has no machines yet.
+    pub(super) fn equip(&mut self, world: &mut World) {
+        let kinds = if self.options.sync_every.is_zero() {
+            2
+        } else {
+            4
+        };
+        let draw = |_| FrameDisk {
+            options: self.options,
+            latency: *self.rng.choose(&LATENCIES[..kinds]),
+            rate: *self.rng.choose(&RATES[..kinds]),
+            trouble: None,
+        };
+        world.frame_disks = (0..7).map(draw).collect();
+        world.accepts_power_losses = self.is_unattended;
+        world.ledger = Some(Ledger::default());
+    }
+
+    /// Schedules the first steps, in a world that has its servers.
+    pub(super) fn begin(&mut self, world: &mut World) {
+        self.operator = world.add_admin(AdminConfig {
+            number: u32::MAX,
+            ..AdminConfig::default()
+        });
+        let backups: Vec<usize> = (world.server_machines())
+            .filter(|machine| world.has_frames(*machine))
+            .collect();
+        let has_others = world.config.settings.replicas > 1 && self.scrapped == 0;
+        if self.kind == PowerKind::BadDisk || (has_others && self.rng.percent(30)) {
+            self.bad = self.rng.pick(&backups);
+        }
+        let calm = match self.kind == PowerKind::BadDisk || self.scrapped > 0 {
+            true => 2_500,
+            false => *self.rng.choose(&[500, 1_500]),
+        };
+        let calm = Duration::from_millis(calm);
+        self.plan(world, calm, PowerStep::Episode);
+        self.plan(world, calm, PowerStep::Look);
+        world.schedule(world.events.now() + calm, DriverStep::ReplaceClients);
+    }
+
+    fn plan(&mut self, world: &mut World, after: Duration, step: PowerStep) {
+        let at = world.events.now() + after;
+        self.steps += 1;
+        self.agenda.insert((at, self.steps), step);
+        world.schedule(at, DriverStep::Power);
+    }
+
+    /// The ways in which machines may stop.
+    fn stops(&self) -> &'static [Stop] {
+        use Stop::{InMidSeal, OnBattery, Orderly, Sudden};
+        match self.kind == PowerKind::Sudden || self.options.sync_every.is_zero() {
+            true => &[
+                Sudden, Sudden, Sudden, Sudden, InMidSeal, Orderly, OnBattery,
+            ],
+            false => &[Orderly, OnBattery],
+        }
+    }
+}
+
+impl Run {
+    /// Runs `act` if this is a run with disks.
+    fn with_power(&mut self, act: impl FnOnce(&mut PowerPlan, &mut Self)) {
+        if let Some(mut plan) = self.power.take() {
+            act(&mut plan, self);
+            self.power = Some(plan);
+        }
+    }
+
+    /// Takes the next step of the agenda.
+    pub(super) fn step_power(&mut self) {
+        self.with_power(|plan, run| {
+            let (_, step) = plan.agenda.pop_first().expect("each step has its event");
+            plan.take(step, run);
+        });
+    }
+}

@@ -1,0 +1,98 @@
+//! Machines whose frames are on a disk: seals, power cuts and troubles of the disk.
+
+use ramkeep_backup::FrameStore;
+use ramkeep_wire::BootId;
+
+use super::{Death, Disk, MachineRole, World};
+use crate::network::ProcessId;
+use crate::node::{FrameDisk, ServerNode};
+
+/// The chances in a hundred that an unsynced sector is on the disk after a power cut.
+const WRITTEN_PERCENTS: [u64; 5] = [0, 20, 50, 90, 100];
+
+impl World {
+    /// Changes the disk under a machine's frames, also for a running process.
+    pub fn change_disk(&mut self, machine: usize, change: impl FnOnce(&mut FrameDisk)) {
+        let place = &mut self.machines[machine];
+        let Some(disk) = &mut place.frame_disk else {
+            return;
+        };
+        change(disk);
+        let (disk, address) = (*disk, place.address.clone());
+        self.say(format_args!("-- {address} has {disk:?}"));
+        self.with_server(machine, |node, context| node.change_disk(context, disk));
+    }
+
+    /// The server on a machine gets SIGTERM. When it has sealed, it ends and the machine goes off.
+    pub fn seal(&mut self, machine: usize) {
+        let Some(process) = self.machines[machine].process else {
+            return;
+        };
+        let address = self.machines[machine].address.clone();
+        self.say(format_args!("-- {address} seals"));
+        self.with_server(machine, ServerNode::seal);
+        if self.is_paused(machine) {
+            self.resume(process);
+        }
+        self.end(process);
+    }
+
+    /// Whether the server on a machine has begun to seal.
+    #[must_use]
+    pub fn is_sealing(&self, machine: usize) -> bool {
+        self.server(machine).is_some_and(ServerNode::is_sealing)
+    }
+
+    /// Switches off the machine of a server that has sealed.
+    pub(super) fn end_sealed(&mut self, process: ProcessId) {
+        if let Some(machine) = self.machine_of(process)
+            && self.server(machine).is_some_and(ServerNode::has_sealed)
+        {
+            self.kill(process, Death::Kill);
+            self.cut_power(machine);
+        }
+    }
+
+    /// A machine loses power. Its disk keeps any mix of the unsynced sectors.
+    pub fn cut_power(&mut self, machine: usize) {
+        let written = *self.rng.choose(&WRITTEN_PERCENTS);
+        self.cut_power_keeping(machine, written);
+    }
+
+    /// A machine loses power. Its disk keeps about so many in a hundred of the unsynced sectors.
+    pub fn cut_power_keeping(&mut self, machine: usize, percent: u64) {
+        if let Some(process) = self.machines[machine].process {
+            self.kill(process, Death::PowerCut);
+        }
+        let place = &mut self.machines[machine];
+        if let Disk::Frames(frames) = &mut place.disk {
+            assert!(frames.is_on_disk(), "frames in tmpfs are lost as a whole");
+            frames.lose_power(|| self.rng.percent(percent));
+        }
+        if matches!(place.role, MachineRole::Server(_)) {
+            place.boot = BootId(self.rng.bytes());
+        }
+    }
+
+    /// A machine that is off never comes back.
+    pub fn scrap(&mut self, machine: usize) {
+        let place = &mut self.machines[machine];
+        assert!(place.process.is_none(), "the machine is off");
+        // Client machines are never restarted.
+        (place.role, place.disk) = (MachineRole::Client, Disk::None);
+    }
+
+    /// Brings the ledger up to date after an input of `process`.
+    pub(super) fn note_in_ledger(&mut self, process: ProcessId) {
+        let Some(mut ledger) = self.ledger.take() else {
+            return;
+        };
+        let master = self.machine_of(process).and_then(|at| self.master(at));
+        let durable = master.map(|one| (one.me(), one.store().durability().position()));
+        if let Some((master, position)) = durable {
+            ledger.note_durable(master, position, self.events.now(), &mut self.history);
+        }
+        ledger.note_decisions(&self.group, &mut self.history);
+        self.ledger = Some(ledger);
+    }
+}
