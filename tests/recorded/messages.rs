@@ -52,6 +52,15 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::TableId>("StatusRequest");
     all.add::<order::ServerStatus>("ServerStatus");
     all.add::<ramkeep_wire::report::ProcessReport>("ProcessReport");
+    all.add::<ramkeep_wire::disk::DiskState>("DiskState");
+    all.add::<ramkeep_wire::disk::DiskLimit>("DiskLimit");
+    all.add::<ramkeep_wire::snapshot::SnapshotRequest>("SnapshotRequest");
+    all.add::<ramkeep_wire::snapshot::SnapshotResponse>("SnapshotResponse");
+    all.add::<ramkeep_wire::snapshot::SnapshotStep>("SnapshotStep");
+    all.add::<ramkeep_wire::snapshot::SnapshotRefusal>("SnapshotRefusal");
+    all.add::<ramkeep_wire::stop::StopRequest>("StopRequest");
+    all.add::<ramkeep_wire::stop::StopResponse>("StopResponse");
+    all.add::<ramkeep_wire::stop::Storage>("Storage");
     all.add::<paxos::Envelope>("paxos::Envelope");
     all.add::<paxos::Body>("paxos::Body");
     all.add::<paxos::Entry>("paxos::Entry");
