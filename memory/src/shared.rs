@@ -310,6 +310,8 @@ impl Region {
         let (start, len) = (touched.start as u64, (end - touched.start) as u64);
         let (file, flags) = (&self.file.file, FallocateFlags::KEEP_SIZE);
         match rustix::fs::fallocate(file, flags, start, len) {
+            // Writes to a detached file need no space.
+            Err(_) if self.file.check_attached().is_err() => Ok(()),
             // A ramfs has no size, so it is never full.
             Err(Errno::OPNOTSUPP) if file_system(file)? == RAMFS => Ok(()),
             Err(Errno::OPNOTSUPP) => Err(io::Error::new(

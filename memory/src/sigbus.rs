@@ -2,12 +2,13 @@
 //! truncated, or whose file system refuses writes after an error of its disk.
 //!
 //! A file on a disk is then *detached*: a private mapping of the same file takes the place of the
-//! shared one. The bytes stay, and later writes stay in this process. If the access fails again, or
-//! the file is in tmpfs, the process ends with a message.
+//! shared one. The bytes stay, and later writes stay in this process. A page that cannot be read
+//! then becomes zeros. If the file is truncated or in tmpfs, the process ends with a message.
 //!
 //! # Invariants
 //! 1. The handler makes only system calls and atomic accesses, and does not read the mapped file.
-//! 2. No code continues with lost bytes.
+//! 2. Only bytes that nobody can read are lost, and only in a file whose every sync fails from then
+//!    on. A replica that lacks them fails its certificate.
 
 #![allow(unsafe_code)]
 
@@ -15,7 +16,9 @@ use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::sync::Once;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering::SeqCst};
+
+use crate::pages::page_size;
 
 const MESSAGE: &str = "ramkeep: a file that this process has mapped was cut short, or its disk fails: the process ends\n";
 
@@ -25,11 +28,14 @@ const MESSAGE_PATIENCE: u32 = 2;
 /// The files of one process that can be detached. A server has one.
 const MAX_DETACHABLE: usize = 8;
 
-/// A mapping that can be detached. All three are addresses or lengths, and 0 while unused.
+/// A mapping that can be detached. `start` and `len` are 0 while the entry is unused.
 #[derive(Debug)]
 struct Entry {
     start: AtomicUsize,
     len: AtomicUsize,
+    file: AtomicI32,
+    /// The size of a page. Asking for it is not safe in a handler.
+    page: AtomicUsize,
     /// The private mapping; 0 once it has taken the place of the shared one.
     spare: AtomicUsize,
 }
@@ -38,6 +44,8 @@ static ENTRIES: [Entry; MAX_DETACHABLE] = [const {
     Entry {
         start: AtomicUsize::new(0),
         len: AtomicUsize::new(0),
+        file: AtomicI32::new(-1),
+        page: AtomicUsize::new(0),
         spare: AtomicUsize::new(0),
     }
 }; MAX_DETACHABLE];
@@ -51,7 +59,7 @@ impl Detachable {
     /// is no room for it.
     ///
     /// # Safety
-    /// `file` is mapped from its first byte at `start`, for `len` bytes, until this is dropped.
+    /// `file` is open, and mapped at `start` from its first byte for `len` bytes, until this is dropped.
     pub(crate) unsafe fn new(file: &File, start: *mut u8, len: usize) -> Option<Self> {
         let claim = |entry: &&Entry| {
             let claimed = (entry.start).compare_exchange(0, start.addr(), SeqCst, SeqCst);
@@ -67,6 +75,8 @@ impl Detachable {
             return None;
         }
         detachable.0.spare.store(spare.expose_provenance(), SeqCst);
+        detachable.0.file.store(fd, SeqCst);
+        detachable.0.page.store(page_size(), SeqCst);
         detachable.0.len.store(len, SeqCst);
         Some(detachable)
     }
@@ -114,7 +124,7 @@ fn install() {
 extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     // SAFETY: with `SA_SIGINFO` the system passes a valid `info`. It has an address for this code.
     let address = unsafe { ((*info).si_code == libc::BUS_ADRERR).then(|| (*info).si_addr()) };
-    if address.is_some_and(|address| detach(address.addr())) {
+    if address.is_some_and(|address| ENTRIES.iter().any(|entry| entry.mend(address.addr()))) {
         return;
     }
     // SAFETY: all four are async-signal-safe, and the text is a part of the program. The raised
@@ -127,20 +137,39 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c
     }
 }
 
-/// Detaches the mapping that holds `address`. Returns false if there is none that is attached.
-fn detach(address: usize) -> bool {
-    ENTRIES.iter().any(|entry| {
-        let (start, len) = (entry.start.load(SeqCst), entry.len.load(SeqCst));
-        if !(start..start + len).contains(&address) {
+impl Entry {
+    /// Makes `address` usable, if it is in this mapping and the file is whole.
+    fn mend(&self, address: usize) -> bool {
+        let (start, len) = (self.start.load(SeqCst), self.len.load(SeqCst));
+        if !(start..start + len).contains(&address) || self.is_truncated(len) {
             return false;
         }
-        let spare = entry.spare.swap(0, SeqCst) as *mut c_void;
-        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
-        // SAFETY: both ranges map the same bytes of one file (`Detachable::new`), so no byte that is
-        // borrowed changes. The system swaps them in one step. The owner of the shared mapping
-        // unmaps the private one in its place.
-        !spare.is_null()
-            && unsafe { libc::mremap(spare, len, len, flags, start as *mut c_void) }
-                != libc::MAP_FAILED
-    })
+        let spare = self.spare.swap(0, SeqCst) as *mut c_void;
+        let mapped = if spare.is_null() {
+            let page = self.page.load(SeqCst);
+            let at = (address - address % page) as *mut c_void;
+            let access = libc::PROT_READ | libc::PROT_WRITE;
+            let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
+            // SAFETY: the page lies in the mapping, whose owner unmaps it. It has no bytes that could
+            // be read (invariant 2).
+            unsafe { libc::mmap(at, page, access, flags, -1, 0) }
+        } else {
+            let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+            // SAFETY: both ranges map the same bytes of one file (`Detachable::new`), so no byte
+            // that is borrowed changes. The system swaps them in one step. The owner of the shared
+            // mapping unmaps the private one in its place.
+            unsafe { libc::mremap(spare, len, len, flags, start as *mut c_void) }
+        };
+        mapped != libc::MAP_FAILED
+    }
+
+    /// A file system that is shut down tells no length.
+    fn is_truncated(&self, len: usize) -> bool {
+        // SAFETY: all zero is a valid `stat`. `fstat` is async-signal-safe, and the file is open.
+        let found = unsafe {
+            let mut status: libc::stat = std::mem::zeroed();
+            (libc::fstat(self.file.load(SeqCst), &raw mut status) == 0).then_some(status.st_size)
+        };
+        found.is_some_and(|found| (found as usize) < len)
+    }
 }
