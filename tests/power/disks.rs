@@ -27,6 +27,12 @@ fn a_disk_fails() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and xfs_io"]
+fn a_file_system_shuts_down() {
+    assert_survived("shutdown", "FAILED");
+}
+
+#[test]
 #[ignore = "needs root and loop devices"]
 fn a_frozen_disk_costs_only_its_server() {
     assert_survived("frozen", "crashed");

@@ -35,6 +35,8 @@ enum BadDisk {
     Slow,
     /// The device fails every write
     Failing,
+    /// The file system shuts down, as it does after errors. Needs xfs_io
+    Shutdown,
     /// The file system is frozen, so every write waits. That may cost the server too
     Frozen,
 }
@@ -53,7 +55,7 @@ pub struct DiskDrillArgs {
         value_enum,
         value_delimiter = ',',
         value_name = "KINDS",
-        default_value = "full,slow,failing,frozen"
+        default_value = "full,slow,failing,shutdown,frozen"
     )]
     kind: Vec<BadDisk>,
     /// How long the workload goes on after `status` has named the disk
@@ -98,6 +100,7 @@ impl DiskDrillArgs {
             BadDisk::Full => machine.fill_disk()?,
             BadDisk::Slow => machine.throttle(SLOW_RATE, pid)?,
             BadDisk::Failing => machine.cut_off_disk()?,
+            BadDisk::Shutdown => machine.shut_down_disk()?,
             BadDisk::Frozen => machine.freeze_disk()?,
         }
         let (start, before) = (Instant::now(), load.acknowledged());

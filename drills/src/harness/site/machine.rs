@@ -101,7 +101,7 @@ impl DrillMachine {
     fn boot(&self) -> Result<(), Failure> {
         fs::write(self.inside(Path::new(BOOT_ID)), fs::read(RANDOM_ID)?)?;
         // `mount` makes a loop device that clears itself at the unmount.
-        let options = "loop,noinit_itable,errors=remount-ro";
+        let options = "loop,lazytime,noinit_itable,errors=remount-ro";
         let flags = ["--no-canonicalize", "-t", "ext4", "-o", options];
         self.run("mount", &flags, &[&path_of(&self.image), &self.directory])
     }
@@ -199,6 +199,11 @@ impl DrillMachine {
             Ok(()) | Err(rustix::io::Errno::NOSPC) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// From now on the file system refuses every access, also to mapped pages.
+    pub(crate) fn shut_down_disk(&self) -> Result<(), Failure> {
+        self.run("xfs_io", &["-x", "-c", "shutdown"], &[&self.directory])
     }
 
     /// From now on every write to the file system waits.
