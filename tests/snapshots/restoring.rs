@@ -204,3 +204,34 @@ fn only_operators_create_and_restore() {
         run_as("operator", line).json();
     }
 }
+
+#[test]
+fn a_restored_table_gets_its_name_only_when_it_is_on_the_disks() {
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let data = data.path().to_str().unwrap();
+    let flags = [
+        "--coordinators",
+        "1",
+        "--servers",
+        "3",
+        "--sync-every",
+        "4s",
+        "--data",
+        data,
+    ];
+    let (cluster, place) = (
+        Cluster::start_with(64 << 20, &flags, Stdio::inherit()),
+        Place::new(),
+    );
+    client(&cluster)
+        .create_table("t")
+        .unwrap()
+        .write("key", "value")
+        .unwrap();
+    place.run_on(&cluster, "create").json();
+    place.run_on(&cluster, "restore --replace").json();
+    let status = cluster.json(&["status"]);
+    let processes = status["processes"].as_array().unwrap().iter();
+    let unwritten = Vec::from_iter(processes.filter_map(|one| one["disk"]["unwritten"].as_u64()));
+    assert_eq!(unwritten, [0; 3], "{status}");
+}

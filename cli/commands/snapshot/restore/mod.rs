@@ -2,10 +2,11 @@
 //!
 //! # Invariants
 //! 1. The cluster is not changed before all files that the tables need are read and found whole.
-//! 2. A table has its name only once it is complete, with its rights and its quota.
+//! 2. A table has its name only once it is complete and synced, with its rights and its quota.
 //! 3. A table that exists is never written to. Only `--replace` drops it, after its successor has
 //!    its name.
 
+mod disks;
 mod objects;
 mod rights;
 mod room;
@@ -21,7 +22,9 @@ use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals,
 };
 use ramkeep_client::{Client, Error};
-use ramkeep_snapshot::shell::{Catalog, Contents, Label, Manifest, Place, SavedTable, choose};
+use ramkeep_snapshot::shell::{
+    Catalog, Contents, Error as SnapshotError, Label, Manifest, Place, SavedTable, choose,
+};
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::limits::is_table_name;
 use serde_json::json;
@@ -77,6 +80,11 @@ impl RestoreArgs {
                 return Err(Failure::usage("--as needs exactly one --table"));
             }
             Some(name) if !is_table_name(name) => return Err(Error::InvalidTableName.into()),
+            Some(name) if is_staging(name) => {
+                return Err(Failure::usage(
+                    "--as names a table that a restore would drop as unfinished",
+                ));
+            }
             _ => {}
         }
         let (start, place) = (Instant::now(), self.place.open()?);
@@ -104,6 +112,7 @@ impl RestoreArgs {
             let written = objects::write(&target, &contents, &tables).await?;
             objects::reserve_versions(&target, &tables, contents.safe_version()).await?;
             rights::restore_for_tables(&target, &tables).await?;
+            disks::until_synced(&target).await?;
             Ok((tables, written))
         };
         let (tables, written) = match unless_stopped(&mut signals, fill).await {
@@ -223,7 +232,11 @@ async fn read<'a>(
     let tables = wanted.iter().map(|table| table.saved.id).collect();
     let progress = |done, total| activity.show(done, total);
     let contents = Contents::read(place, manifest, &tables, &progress).await;
-    contents.map_err(|error| failure(error).because("the cluster is unchanged"))
+    let advice = "the cluster is unchanged. Give --snapshot one that `ramkeep snapshot verify` does not name";
+    contents.map_err(|error| match error {
+        SnapshotError::Damaged { .. } => failure(error).because(advice),
+        _ => failure(error).because("the cluster is unchanged"),
+    })
 }
 
 fn report(

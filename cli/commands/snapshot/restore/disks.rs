@@ -1,0 +1,48 @@
+//! Waits until the restored objects would outlive a power failure. The coordinators sync a rename
+//! and a drop at once, so a table that got its name earlier could come back empty.
+
+use std::time::{Duration, Instant};
+
+use ramkeep_cli_support::Failure;
+use ramkeep_monitor::Process;
+use ramkeep_wire::disk::{DiskReport, DiskState};
+
+use super::super::Activity;
+use super::Target;
+use crate::commands::survey::survey;
+
+const ASK_EVERY: Duration = Duration::from_millis(50);
+/// How long one look waits for a server.
+const ASK_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Returns when the backups have synced all that was acknowledged before this call. A server that
+/// does not answer is waited for until it is declared crashed.
+pub(super) async fn until_synced(target: &Target<'_>) -> Result<(), Failure> {
+    let _activity = Activity::new("waiting for the backups to sync their disks");
+    let (began, identity) = (Instant::now(), target.connect.credentials.identity()?);
+    loop {
+        let status = target.coordinators.status().await?;
+        let age = began.elapsed();
+        let processes = survey(&status, &identity, ASK_PATIENCE).await;
+        if are_synced(&processes, age, status.settings.replicas.into()) {
+            return Ok(());
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// Whether all writes older than `age` are synced. Slow disks are not waited for while each segment
+/// has a copy on another.
+fn are_synced(processes: &[Process], age: Duration, replicas: usize) -> bool {
+    let servers = || processes.iter().filter(|one| one.role == "server");
+    let is_behind = |disk: &&DiskReport| {
+        disk.state != DiskState::Failed && Duration::from_micros(disk.lag_us) > age
+    };
+    let behind: Vec<_> = servers()
+        .filter_map(Process::disk)
+        .filter(is_behind)
+        .collect();
+    servers().all(|one| one.report.is_some())
+        && behind.len() < replicas.max(1)
+        && behind.iter().all(|disk| disk.state == DiskState::Slow)
+}
