@@ -76,6 +76,11 @@ fn a_damaged_file_is_not_restored_or_shared() {
     place.run("verify --snapshot new").json();
     assert_eq!(place.run("verify --snapshot old").code(), 5);
 
+    let newest = place.last_large_segment();
+    let flipped = damaged(&fs::read(&newest).unwrap())[1].clone();
+    fs::write(newest, flipped.unwrap()).unwrap();
+    assert_eq!(place.run("prune --keep 1").json()["kept"], 2);
+
     fs::write(place.last_large_segment(), "short").unwrap();
     assert_eq!(place.listed().0, ["complete", "damaged"]);
     assert_eq!(place.run("prune --keep 1").json()["kept"], 2);

@@ -53,7 +53,8 @@ pub(super) async fn run(place: &PlaceArgs, output: Printer) -> Result<(), Failur
         }));
     }
     if !unfinished.is_empty() {
-        text += "\nwhat is unfinished is no snapshot; `ramkeep snapshot prune` removes it";
+        text +=
+            "\nwhat is unfinished is no snapshot; `ramkeep snapshot prune` removes it after a day";
     }
     let bytes = catalog.bytes();
     let json = json!({ "snapshots": snapshots, "unfinished": unfinished, "bytes": bytes });

@@ -17,7 +17,8 @@ use super::{Activity, PlaceArgs, count, failure};
 pub(crate) struct PruneArgs {
     #[command(flatten)]
     place: PlaceArgs,
-    /// Keep the newest N snapshots of each cluster; one that lacks a file does not count
+    /// Keep the newest N snapshots of each cluster; one that lacks a file does not count, and
+    /// at least one that is whole stays
     #[arg(long, value_name = "N", group = "which", env = "RAMKEEP_PRUNE_KEEP")]
     keep: Option<NonZeroUsize>,
     /// Remove only the snapshot with this id or name
@@ -48,6 +49,12 @@ impl PruneArgs {
         for run in &pruned.unfinished {
             let text = format!("{}; its files stay until --unfinished-for", describe(run));
             output.warn("unfinished", &text);
+        }
+        for lost in &pruned.lost_manifests {
+            output.warn(
+                "lost_manifest",
+                &format!("{}; they are removed", lost.error),
+            );
         }
         let removed = pruned.removed.iter();
         let mut text = String::from_iter(removed.map(|label| format!("removed {label}\n")));

@@ -5,6 +5,7 @@
 //! 2. A `create` that runs meanwhile loses no file. If it is so old that it counts as interrupted,
 //!    its marker goes first, and it fails.
 //! 3. No file is removed while a manifest cannot be read, for that may name any file.
+//! 4. A cluster's older snapshots are removed only after a newer one was read and found whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -15,6 +16,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::catalog::{Catalog, Unfinished, find};
 use super::layout::{Label, RunId, Work, segment_folder};
+use super::verify::{Finding, lost_manifests, verify};
 use super::{Error, FILES_AT_ONCE, Place};
 
 /// Which snapshots to remove.
@@ -37,6 +39,8 @@ pub struct Pruned {
     pub bytes: u64,
     /// The runs that may still be running, whose files stay.
     pub unfinished: Vec<Unfinished>,
+    /// The signs of lost manifests, which went with their files.
+    pub lost_manifests: Vec<Finding>,
 }
 
 /// Removes the selected snapshots, and the runs that have been unfinished for `abandoned_after`.
@@ -52,6 +56,10 @@ pub async fn prune(
     let removed = match selection {
         Selection::AllBut(kept) => older(place, &before, kept).await?,
         Selection::One(wanted) => vec![find(place, Some(wanted)).await?],
+    };
+    let lost_manifests = match check_readable(&before) {
+        Ok(()) => lost_manifests(place, &before).await?,
+        Err(_) => Vec::new(),
     };
     let marker = Work::Prune.marker(&RunId::after(None)?);
     // It only explains the unused files to `verify`. A full place must be pruned without it.
@@ -82,6 +90,7 @@ pub async fn prune(
         kept: after.snapshots.len(),
         bytes: after.unused().map(|(file, _)| file.bytes).sum(),
         unfinished: creates.cloned().collect(),
+        lost_manifests,
     })
 }
 
@@ -91,15 +100,23 @@ async fn older(place: &Place, catalog: &Catalog, kept: NonZeroUsize) -> Result<V
         return Err(super::catalog::none(place, None));
     }
     let incomplete = catalog.incomplete(place).await?;
+    let removes = catalog.snapshots.len() > kept.get();
     let (mut newer, mut older) = (BTreeMap::<_, usize>::new(), Vec::new());
     for (label, manifest) in catalog.readable().rev() {
         match newer.entry(&manifest.cluster).or_default() {
             count if *count == kept.get() => older.push(label.clone()),
-            count => *count += usize::from(!incomplete.contains(label)),
+            _ if incomplete.contains(label) => {}
+            count if *count == 0 && removes && !is_whole(place, label).await? => {}
+            count => *count += 1,
         }
     }
     older.reverse();
     Ok(older)
+}
+
+async fn is_whole(place: &Place, label: &Label) -> Result<bool, Error> {
+    let verified = verify(place, Some(&label.id.to_string()), &|_, _| ()).await?;
+    Ok(verified.findings.is_empty())
 }
 
 fn check_readable(catalog: &Catalog) -> Result<(), Error> {

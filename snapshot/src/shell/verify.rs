@@ -102,7 +102,10 @@ impl Verified {
 }
 
 /// Segments that nothing needs show that a manifest is lost, unless a prune explains them.
-async fn lost_manifests(place: &Place, catalog: &Catalog) -> Result<Vec<Finding>, Error> {
+pub(super) async fn lost_manifests(
+    place: &Place,
+    catalog: &Catalog,
+) -> Result<Vec<Finding>, Error> {
     let (mut writers, mut findings) = (BTreeSet::new(), Vec::new());
     if catalog.unfinished.iter().any(|run| run.work == Work::Prune) {
         return Ok(findings);

@@ -53,7 +53,9 @@ impl Place {
         let name = location.to_string_lossy().into_owned();
         let url = name.split_once("://");
         let backend = match url.filter(|(scheme, _)| !scheme.contains('/')) {
-            None if !name.is_empty() => Backend::Directory(Directory::new(location.as_ref())),
+            None if !name.is_empty() && !name.starts_with("s3:") => {
+                Backend::Directory(Directory::new(location.as_ref()))
+            }
             #[cfg(feature = "s3")]
             Some(("s3", rest)) => Backend::S3(s3::Bucket::open(rest, std::env::vars_os())?),
             #[cfg(not(feature = "s3"))]
