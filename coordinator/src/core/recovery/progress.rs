@@ -103,6 +103,8 @@ pub(super) struct RecoveryProgress {
     pub(super) gone: Gone,
     pub(super) phase: SearchPhase,
     pub(super) found: Option<FoundEnd>,
+    /// The newest backup that took part in finding it.
+    pub(super) newest_searched: Option<ServerId>,
     /// Commands proposed and not decided.
     pub(super) proposed: usize,
     pub(super) obstacle: Option<Obstacle>,

@@ -46,6 +46,12 @@ impl RecoveryProgress {
         let record = view.state.recoveries().by_master(master);
         let replays = record.is_some_and(|record| !record.partitions.is_empty());
         self.look_at = replays.then_some(view.now + LOOK_AGAIN);
+        // After a reboot the end is found before the last backups are back. One of them may have
+        // more, if an old copy of a directory stood in for another.
+        let newest = view.backups.keys().next_back().copied();
+        if record.is_none() && self.gone.has_rebooted && newest > self.newest_searched {
+            self.found = None;
+        }
         // After a failed replay, search again: a replica may have been lost since.
         let searches = record.map_or(self.found.is_none(), |_| self.cannot() && !self.checked);
         if (self.down == 0 && !searches) || self.again > view.now || self.proposed > 0 {
@@ -151,6 +157,7 @@ impl RecoveryProgress {
                 self.missing = None;
                 self.stops = 0;
                 self.found = Some(found);
+                self.newest_searched = backups.keys().next_back().copied();
             }
         }
         None

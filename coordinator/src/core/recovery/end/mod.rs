@@ -444,12 +444,10 @@ impl Finder {
         gone: &Gone,
         no_end: Option<String>,
     ) -> FinderStep {
-        let closed = shown
-            .iter()
-            .filter(|held| held.replica.closed && !self.is_aside(held));
+        let is_closed = |held: &&HeldReplica| held.replica.closed && !self.is_aside(held);
         // Sort the replicas into trusted ones and ones that must be read first.
         let (mut sound, mut unread) = (BTreeSet::new(), BTreeMap::new());
-        for held in closed {
+        for held in shown.iter().filter(is_closed) {
             let name = as_named(&held.replica);
             match self.is_sound(dead, held) {
                 Some(true) => drop(sound.insert(name)),
