@@ -43,7 +43,9 @@ pub(crate) struct ShutdownArgs {
 
 /// Stops the servers, then the coordinators, and reports each.
 pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Failure> {
-    let status = CoordinatorClient::of(&args.connect)?.status().await?;
+    let status = CoordinatorClient::of(&args.connect)?.status().await;
+    let advice = "nothing was stopped. SIGPWR stops a process that still runs, and needs no leader";
+    let status = status.map_err(|failure| failure.because(advice))?;
     let identity = args.connect.credentials.identity()?;
     identity.join(status.cluster);
     let patience = args.connect.deadline.min(CHECK_PATIENCE);

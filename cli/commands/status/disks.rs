@@ -22,8 +22,8 @@ pub(super) fn text(processes: &[Process], full: &[ServerId]) -> String {
     let mut lines = Vec::from_iter(in_memory_note(&in_memory));
     lines.extend(full.iter().map(|server| {
         format!(
-            "warning: the file system under the --data of server {server} is full, so it takes \
-             fewer replicas: make room there"
+            "warning: the file system under the --data of server {server} is full or too small, \
+             so it takes fewer replicas: make room there"
         )
     }));
     lines.extend(disks.iter().filter_map(|(id, disk)| problem(*id, disk)));
@@ -90,7 +90,7 @@ fn problem(id: u64, disk: &DiskReport) -> Option<String> {
     Some(match (disk.state, disk.limited_by) {
         (DiskState::Failed, _) => format!(
             "warning: the disk of server {id} has FAILED ({}), and masters move their replicas \
-             away: stop that server, repair or replace the disk, and start it again",
+             away: stop that server, and start it with an empty directory on a good disk",
             one_line(disk.error.as_deref().unwrap_or("a sync failed"))
         ),
         (DiskState::Slow, _) => format!(

@@ -1,7 +1,10 @@
 //! Recoveries and losses as text, for `status` and `recovery`.
 
-use ramkeep_cli_support::Columns;
+use std::collections::BTreeSet;
+
+use ramkeep_cli_support::{Columns, one_line};
 use ramkeep_monitor::recoveries::{ACCEPT_POWER_LOSS, accept_command, power_loss_text};
+use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ClusterStatus, Loss, PowerLoss};
 
 /// The recoveries under way.
@@ -47,15 +50,40 @@ fn power_note(cut: &[PowerLoss]) -> Option<String> {
     })
 }
 
+/// Where the backups ran that may have what is missing.
+fn absent_note(status: &ClusterStatus) -> Option<String> {
+    let losses = status
+        .recoveries
+        .iter()
+        .filter_map(|one| one.missing.as_ref());
+    let dead = BTreeSet::from_iter(losses.flat_map(|loss| &loss.dead));
+    let entries = status.servers.iter().map(|one| &one.entry);
+    let absent = entries.filter(|entry| dead.contains(&entry.server));
+    let addresses = BTreeSet::from_iter(absent.filter_map(|entry| entry.addresses.first()));
+    let addresses = Vec::from_iter(
+        addresses
+            .into_iter()
+            .map(|address| one_line(address).to_string()),
+    );
+    let addresses = addresses.join(", ");
+    (!addresses.is_empty()).then(|| {
+        format!("First start the servers that were at {addresses}, with their directories.\n")
+    })
+}
+
 /// The losses that an operator can accept or has accepted. `cut` are those of a power failure.
 pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss]) -> String {
     let others = status.recoveries.iter();
     let others = others.filter(|report| cut.iter().all(|one| one.accept.master != report.master));
     let missing = others.filter_map(|report| {
-        let command = accept_command(report.master, report.missing.as_ref()?);
-        let master = report.master;
+        let (master, loss) = (report.master, report.missing.as_ref()?);
+        let command = accept_command(master, loss);
+        let what = match loss.tail {
+            Some(LogPosition::ZERO) => "All",
+            _ => "The missing part",
+        };
         Some(format!(
-            "The missing part of server {master}'s log returns if its backups do. To give it up \
+            "{what} of server {master}'s log returns if its backups do. To give it up \
              for good: {command}\n"
         ))
     });
@@ -65,6 +93,7 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss]) -> String {
     });
     power_note(cut)
         .into_iter()
+        .chain(absent_note(status))
         .chain(missing)
         .chain(lost)
         .collect()
