@@ -142,13 +142,12 @@ impl PowerPlan {
             self.bad = self.rng.pick(&backups);
         }
         let calm = match self.kind == PowerKind::BadDisk || self.scrapped > 0 {
-            true => 2_500,
-            false => *self.rng.choose(&[500, 1_500]),
+            true => 1_500,
+            false => *self.rng.choose(&[400, 800]),
         };
         let calm = Duration::from_millis(calm);
         self.plan(world, calm, PowerStep::Episode);
         self.plan(world, calm, PowerStep::Look);
-        world.schedule(world.events.now() + calm, DriverStep::ReplaceClients);
     }
 
     fn plan(&mut self, world: &mut World, after: Duration, step: PowerStep) {

@@ -14,7 +14,7 @@ use crate::world::{Death, World};
 use crate::{faults, inspect};
 
 /// How long a failure waits for its aim.
-const AIMS_FOR: Duration = Duration::from_secs(2);
+const AIMS_FOR: Duration = Duration::from_secs(1);
 
 /// How a machine stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +45,8 @@ pub(super) enum PowerStep {
     Episode,
     /// The operator looks at the cluster, and stopped servers are restarted.
     Look,
+    /// The clients get more work.
+    Load,
     PlainFault,
     /// Stops some machines.
     Strike,
@@ -92,6 +94,7 @@ impl PowerPlan {
                 self.look(run);
                 self.plan(&mut run.world, POLL, step);
             }
+            PowerStep::Load => self.load(run),
             PowerStep::PlainFault => drop(self.plain_fault(world)),
             PowerStep::Strike => self.strike(world),
             PowerStep::GiveUpAim(episode) => {
@@ -121,13 +124,22 @@ impl PowerPlan {
 
     /// Whether machines are still to stop or to return, or disks to recover.
     fn is_busy(&self) -> bool {
-        use PowerStep::{GiveUpAim, Look, Off};
+        use PowerStep::{GiveUpAim, Load, Look, Off};
         let mut steps = self.agenda.values();
-        steps.any(|step| !matches!(step, Look | GiveUpAim(_) | Off(_)))
+        steps.any(|step| !matches!(step, Look | Load | GiveUpAim(_) | Off(_)))
     }
 
     fn episode(&mut self, run: &mut Run) {
         let world = &mut run.world;
+        // A server that is enlisted and dies before its new directory names it stays away for ever.
+        let is_new = |machine| {
+            world
+                .backup(machine)
+                .is_some_and(|one| one.cluster().is_none())
+        };
+        if world.server_machines().any(is_new) {
+            return self.plan(world, POLL, PowerStep::Episode);
+        }
         if self.episodes == 0 {
             return match self.is_busy() {
                 true => self.plan(world, POLL, PowerStep::Episode),
@@ -135,18 +147,12 @@ impl PowerPlan {
             };
         }
         self.episodes -= 1;
-        for client in &run.clients[..2] {
-            let steps = self.rng.below(50..300) as usize;
-            let process = world.machines[*client].process;
-            world.with(process.expect("the first clients stay"), |node, context| {
-                if let SimNode::Client(node) = node {
-                    node.books.workload_mut().go_on(steps);
-                    node.poke(context);
-                }
-            });
-        }
         let most = *self.rng.choose(&[30_000, 300_000, 1_200_000]);
         let lasts = self.rng.micros(1_000..most);
+        self.plan(world, Duration::ZERO, PowerStep::Load);
+        // Writes are under way when the power fails.
+        let ahead = self.rng.micros(0..40_000);
+        self.plan(world, lasts.saturating_sub(ahead), PowerStep::Load);
         self.trouble_disks(world, lasts);
         if self.kind == PowerKind::BadDisk {
             return self.plan(world, lasts + Duration::from_secs(1), PowerStep::Episode);
@@ -162,6 +168,22 @@ impl PowerPlan {
         match self.rng.percent(50) {
             true => self.plan(world, lasts, PowerStep::Strike),
             false => self.take_aim(world),
+        }
+    }
+
+    fn load(&mut self, run: &mut Run) {
+        let world = &mut run.world;
+        run.people.fill(world, &run.clients, &run.admins);
+        run.people.replace_short_lived(world);
+        for client in &run.clients[..2] {
+            let steps = self.rng.below(20..150) as usize;
+            let process = world.machines[*client].process;
+            world.with(process.expect("the first clients stay"), |node, context| {
+                if let SimNode::Client(node) = node {
+                    node.books.workload_mut().go_on(steps);
+                    node.poke(context);
+                }
+            });
         }
     }
 
@@ -289,7 +311,7 @@ impl PowerPlan {
             }
         }
         self.scrapped = 0;
-        let most = *self.rng.choose(&[100_000, 1_000_000, 3_000_000]);
+        let most = *self.rng.choose(&[100_000, 1_000_000, 2_000_000]);
         let next = last + self.rng.micros(0..most);
         self.plan(world, next, PowerStep::Episode);
     }
