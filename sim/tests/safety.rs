@@ -108,6 +108,7 @@ scenarios! {
     safety_46_an_inherited_replica_outlives_its_unsynced_copy,
     safety_46_an_abandoned_replica_outlives_its_unsynced_copy,
     safety_46_a_cleaned_segment_outlives_an_unsynced_digest,
+    safety_46_a_restarted_backup_frees_a_segment_that_waited,
     safety_46_no_digest_names_an_unsynced_survivor,
     safety_46_an_unsynced_head_stays_in_the_log,
     safety_46_a_crashed_log_outlives_an_unsynced_replay,

@@ -279,7 +279,11 @@ impl Replication {
                     segments.retain(|id| !self.segments.get(id).is_some_and(|one| one.young));
                 }
                 if !mutants::KEEP_FORGETS_LEAVING.is_planted() {
-                    segments.extend(self.syncing.leaving.iter().map(|leaving| leaving.1));
+                    for (_, id) in &self.syncing.leaving {
+                        segments.push(*id);
+                        // The backup may have inherited a replica, which no later list would free.
+                        self.orphans.add(to, *id);
+                    }
                     segments.sort_unstable();
                 }
                 send(ReplicationOutput::Keep { to, segments });

@@ -128,6 +128,7 @@ pub const ALL: &[Scenario] = scenarios![
     power::safety_46_an_inherited_replica_outlives_its_unsynced_copy,
     power::safety_46_an_abandoned_replica_outlives_its_unsynced_copy,
     power::safety_46_a_cleaned_segment_outlives_an_unsynced_digest,
+    power::safety_46_a_restarted_backup_frees_a_segment_that_waited,
     power::safety_46_no_digest_names_an_unsynced_survivor,
     power::safety_46_an_unsynced_head_stays_in_the_log,
     power::safety_46_a_crashed_log_outlives_an_unsynced_replay,

@@ -181,6 +181,23 @@ pub(super) fn safety_46_a_cleaned_segment_outlives_an_unsynced_digest(lines: Lin
     stage.keeps_overwritten_key()
 }
 
+pub(super) fn safety_46_a_restarted_backup_frees_a_segment_that_waited(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_garbage(2, 2, lines)?;
+    stage.clean_on_stalled_disks()?;
+    let backup = stage.backups[0];
+    stage.kill(backup);
+    stage.world.start(backup);
+    stage.pass(500);
+    let first = |stage: &ScenarioStage| {
+        let backup = stage.world.backup(backup)?;
+        backup.area_of(stage.master_id(), SegmentId(1))
+    };
+    ensure(first(&stage).is_some(), "the replica waits for the digest")?;
+    stage.stall_only(&[]);
+    stage.until("the replica is freed", |stage| first(stage).is_none())?;
+    stage.close()
+}
+
 pub(super) fn safety_46_no_digest_names_an_unsynced_survivor(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 8, lines)?;
     stage.clean_all();
