@@ -170,6 +170,8 @@ planted::mutants! {
     RECOVERED_UNSYNCED = "recovered-unsynced",
     /// Master: goes on writing although no backup syncs in time.
     IGNORE_LATE_DISKS = "ignore-late-disks",
+    /// Master: takes a new backup's disk to be in time for writes that were acknowledged long ago.
+    NEW_BACKUP_IS_IN_TIME = "new-backup-is-in-time",
     /// Master: after a loss, an overwrite takes the next version, which a lost write may have had.
     REUSE_LOST_VERSION = "reuse-lost-version",
     /// Master: gives out the versions that a replay has raised before the replay is synced.

@@ -585,6 +585,10 @@ const OF_POWER: &[(Mutant, &str)] = &[
         "safety_47_writes_wait_while_all_disks_are_late",
     ),
     (
+        master::NEW_BACKUP_IS_IN_TIME,
+        "safety_47_a_new_backup_does_not_make_old_writes_young",
+    ),
+    (
         backup::IGNORE_BATTERY,
         "safety_47_a_slow_disk_seals_within_its_battery",
     ),

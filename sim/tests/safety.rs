@@ -113,6 +113,7 @@ scenarios! {
     safety_46_an_unsynced_head_stays_in_the_log,
     safety_46_a_crashed_log_outlives_an_unsynced_replay,
     safety_47_writes_wait_while_all_disks_are_late,
+    safety_47_a_new_backup_does_not_make_old_writes_young,
     safety_47_a_slow_disk_seals_within_its_battery,
     safety_48_the_floor_stays_with_the_synced_head,
     safety_48_an_older_loss_is_no_power_loss,

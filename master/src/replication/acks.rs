@@ -19,7 +19,7 @@ impl Replication {
         self.take_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);
         if self.backups.set_disk(now, from, disk) {
-            self.syncing.wake();
+            self.syncing.look_at_once();
             if disk == DiskState::Failed {
                 self.leave_failed_disk(now, from);
             }

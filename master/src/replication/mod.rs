@@ -370,7 +370,8 @@ impl Replication {
         }
         let mut moved = false;
         let segment = self.segments.get_mut(&id).expect("looked up above");
-        if !segment.closed_everywhere {
+        let is_held = self.syncing.is_late && !segment.closed_on_all(replicas);
+        if !segment.closed_everywhere && !is_held {
             moved = segment.advance(replicas, log.active_end(id), |length| {
                 log.set_durable(id, length);
             });

@@ -92,6 +92,9 @@ pub struct Replica {
     pub acked: Progress,
     /// What outlives a power failure, as far as the backup can see to that.
     pub synced: SyncedProgress,
+    /// The acknowledged bytes that were on no disk when this backup was chosen. They are older than
+    /// the backup can know.
+    pub overdue: u32,
     /// Whether a question for the disk is among the messages in flight.
     asks: bool,
     /// Send times of the unacknowledged messages, oldest first.
@@ -110,6 +113,7 @@ impl Replica {
             sent: none,
             acked: none,
             synced: SyncedProgress::default(),
+            overdue: 0,
             asks: false,
             in_flight: VecDeque::new(),
             waiting_since: Micros(0),
@@ -227,6 +231,12 @@ impl Replica {
     #[inline]
     pub fn is_unsynced(&self) -> bool {
         self.synced.length < self.acked.certified || self.synced.closed != self.acked.closed
+    }
+
+    /// Whether its disk lacks some of the [`Self::overdue`] bytes.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.synced.length < self.overdue
     }
 
     /// Notes a question for the disk. Returns false instead if one is in flight.

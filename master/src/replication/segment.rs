@@ -31,6 +31,8 @@ pub(super) struct Replicated {
     /// Closed on disks once, after all heads before it.
     pub(super) was_synced: bool,
     pub(super) durable: u32,
+    /// The greatest length that an abandoned replica had synced.
+    synced_before: u32,
     /// The greatest length sent to any replica.
     pub(super) told: u32,
     /// All backups that were ever chosen for the segment, each named by the first owner of its
@@ -83,10 +85,20 @@ impl Replicated {
         if shrunk && !self.closed_everywhere {
             self.new_attempt();
         }
-        self.replicas.push(Replica::new(backup));
+        let mut replica = Replica::new(backup);
+        if self.has_unsynced_writes() && !mutants::NEW_BACKUP_IS_IN_TIME.is_planted() {
+            replica.overdue = self.durable;
+        }
+        self.replicas.push(replica);
         if !self.was_in(frames) {
             self.ever_in.push(frames);
         }
+    }
+
+    /// Whether some durable bytes are not known to be on any disk.
+    pub(super) fn has_unsynced_writes(&self) -> bool {
+        let synced = self.replicas.iter().map(|one| one.synced.length);
+        synced.fold(self.synced_before, u32::max) < self.durable
     }
 
     /// Whether a backup with these frames was ever chosen for the segment.
@@ -114,6 +126,7 @@ impl Replicated {
     pub(super) fn lose(&mut self, server: ServerId) -> Option<Replica> {
         let at = self.replicas.iter().position(|r| r.backup == server)?;
         let lost = self.replicas.remove(at);
+        self.synced_before = self.synced_before.max(lost.synced.length);
         if !self.closed_everywhere {
             self.new_attempt();
         }

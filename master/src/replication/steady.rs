@@ -43,7 +43,7 @@ impl Replication {
             may_copy: false,
             renew_us,
             backups: &self.backups,
-            is_late: self.syncing.is_late,
+            is_late: false,
         };
         self.pumped = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);
@@ -59,6 +59,7 @@ impl Replication {
             || self.damaged.is_due()
             || self.orphans.due
             || self.syncing.is_due(now)
+            || self.syncing.is_late
             || self.short_since.is_some()
             || self.change_back_off_us > 0
             || now >= self.pumped + OWN_PAUSE

@@ -9,8 +9,9 @@
 //!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
 //!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
 //!    once it is synced, because the digests until then name it.
-//! 4. A backup whose disk is at its budget is sent no more bytes. No head is sent further while one
-//!    is late on all its backups (SAFETY 47). Lease renewals go on.
+//! 4. A backup whose disk is at its budget is sent no more bytes. While a head is late on all its
+//!    backups, no head is sent further or becomes more durable (SAFETY 47). A backup that replaces
+//!    another is late until it has synced what no disk had then. Lease renewals go on.
 //!
 //! A backup without a disk never says that a replica is unsynced. With such backups alone, all that
 //! is durable is synced, and nothing here waits.
@@ -66,6 +67,11 @@ impl Syncing {
         self.waits = true;
     }
 
+    /// The next pump looks at the disks, before anything becomes durable.
+    pub(super) fn look_at_once(&mut self) {
+        (self.waits, self.next_look) = (true, Micros(0));
+    }
+
     /// Whether the replicas that a segment has left behind must stay (invariant 3).
     pub(super) fn keeps(&self, id: SegmentId) -> bool {
         let is_replaced = !self.closed.contains(&id) || mutants::ORPHANS_UNSYNCED.is_planted();
@@ -108,11 +114,14 @@ impl Replicated {
 
     /// Whether no backup will sync this head in time.
     fn is_late(&self, backups: &Backups) -> bool {
-        let states = || self.replicas.iter().map(|one| backups.disk(one.backup));
-        let is_safe = |one: &Replica| one.synced.closed;
-        states().all(|state| state >= DiskState::Late)
-            && states().any(|state| state < DiskState::Failed)
-            && !self.replicas.iter().any(is_safe)
+        if self.replicas.is_empty() {
+            return self.has_unsynced_writes();
+        }
+        let state = |one: &Replica| backups.disk(one.backup);
+        let keeps_up = |one: &Replica| state(one) == DiskState::Good && !one.is_overdue();
+        let is_in_time = |one: &Replica| one.synced.closed || keeps_up(one);
+        !self.replicas.iter().any(is_in_time)
+            && (self.replicas.iter()).any(|one| state(one) < DiskState::Failed)
     }
 }
 
@@ -239,6 +248,7 @@ impl Replication {
         let syncing = &mut self.syncing;
         syncing.next_look = now + ASK_EVERY;
         let mut waits = !syncing.closed.is_empty() || syncing.wanted > syncing.position;
+        waits |= syncing.is_late;
         for id in &syncing.closed | &self.active {
             waits |= self.ask_for_disks(now, id, log, send);
         }
@@ -267,8 +277,8 @@ impl Replication {
                 false => LogPosition::new(id, replica.synced.length) < wanted,
             };
             // Only an answer can tell that a backup which is held back may be sent more.
-            let is_held =
-                state == DiskState::AtBudget || (syncing.is_late && state > DiskState::Good);
+            let is_behind = state > DiskState::Good || replica.is_overdue();
+            let is_held = state == DiskState::AtBudget || (syncing.is_late && is_behind);
             if !(is_held || (is_awaited && replica.is_unsynced())) || state == DiskState::Failed {
                 continue;
             }

@@ -252,6 +252,26 @@ pub(super) fn safety_47_writes_wait_while_all_disks_are_late(lines: Lines) -> Pl
     stage.close()
 }
 
+pub(super) fn safety_47_a_new_backup_does_not_make_old_writes_young(lines: Lines) -> Played {
+    let sync_every = 400;
+    let mut stage = ScenarioStage::on_disks(disk(sync_every), 1, 2, lines)?;
+    stage.stall_all();
+    stage.write("first", "not synced")?;
+    stage.pass(sync_every);
+    stage.begin_write(1, "second", "too late");
+    for backup in stage.backups_of(stage.head()) {
+        stage.kill(backup);
+    }
+    stage.pass(sync_every / 2);
+    ensure(
+        !stage.answered("second"),
+        "the write waits for the new disk",
+    )?;
+    stage.stall_only(&[]);
+    stage.reads("second", "too late")?;
+    stage.close()
+}
+
 pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Played {
     let (mut slow, battery) = (disk(LENIENT), Duration::from_secs(1));
     (slow.rate, slow.options.battery) = (200_000, battery);
