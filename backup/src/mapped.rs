@@ -33,6 +33,8 @@ pub struct Spare {
     pub(crate) index: u32,
     region: Region,
     prepared: bool,
+    /// Whether its last contents are only on the disk.
+    pub(crate) is_evicted: bool,
 }
 
 /// Bytes that are prepared in one step. Other threads may run between steps.
@@ -42,6 +44,11 @@ impl Spare {
     /// Makes the frame's memory resident, and calls `pause` between steps. If the system has no
     /// memory, the frame stays unprepared.
     pub fn prepare(&mut self, pause: impl Fn()) {
+        // The first write to a page would read it. Pages in RAM must stay: discarding them waits
+        // for their write-out, and blocks the workers' page faults meanwhile.
+        if self.is_evicted {
+            self.region.discard(HEADER..self.region.len());
+        }
         self.prepared = prepare(&mut self.region, pause).is_ok();
     }
 
@@ -53,10 +60,8 @@ impl Spare {
 }
 
 fn prepare(region: &mut Region, pause: impl Fn()) -> io::Result<()> {
-    // On a disk, the first write to a page would otherwise read what the last replica left there.
-    match region.is_on_disk() {
-        true => region.discard(HEADER..region.len()),
-        false => region.use_huge_pages(&pause),
+    if !region.is_on_disk() {
+        region.use_huge_pages(&pause);
     }
     region.reserve()?;
     let len = region.len();
@@ -119,6 +124,7 @@ impl MappedStore {
             index,
             region: frame.region.take()?,
             prepared: frame.prepared,
+            is_evicted: false,
         })
     }
 

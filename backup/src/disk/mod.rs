@@ -189,6 +189,10 @@ impl Disk {
         self.residence.is_resident(frame)
     }
 
+    pub(crate) fn is_resident(&self, frame: FrameId) -> bool {
+        self.residence.is_resident(frame)
+    }
+
     /// The number of frames that may be in RAM, if that is limited.
     pub(crate) fn most_resident(&self) -> Option<usize> {
         self.residence.most
