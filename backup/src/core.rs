@@ -344,6 +344,10 @@ impl<S: FrameStore> Backup<S> {
         if self.next_room_check <= now {
             self.next_room_check = now + ROOM_CHECK_EVERY;
             self.frames.allocate_ahead();
+            // A failed file system refuses space too. Only a sync tells the two apart.
+            if let Some(disk) = self.disk.as_mut().filter(|_| self.frames.is_full()) {
+                disk.probe();
+            }
         }
         if self.has_few_frames() {
             ack.flags |= flags::FEW_FRAMES;

@@ -121,6 +121,12 @@ impl Disk {
         }
     }
 
+    /// Syncs soon, also if nothing was written.
+    pub(crate) fn probe(&mut self) {
+        self.batches.touch();
+        self.sync_by(AT_ONCE);
+    }
+
     /// A replica that an earlier process wrote in this boot cannot change. It gets a final
     /// checkpoint, unless it has one that says as much.
     pub(crate) fn inherit(
@@ -138,11 +144,10 @@ impl Disk {
             is_final: true,
         };
         // The earlier process may not have synced that checkpoint, so a batch follows anyway.
-        self.batches.touch();
+        self.probe();
         if !checkpoint.is_some_and(|one| is_same(&one) && is_enough(&one)) {
             self.batches.changed(frame, state);
         }
-        self.sync_by(AT_ONCE);
     }
 
     /// The replica in a frame will not change any more (invariant 1).
