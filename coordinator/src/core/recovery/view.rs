@@ -50,12 +50,17 @@ impl RecoveryView<'_> {
         let servers = self.state.servers();
         let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
         gone.backups = self.crashed_backups(master);
-        // Each directory counts once, for the last server that opened it. A server that crashed
-        // before it learned its id left the former owner's there, which the next one names again.
-        let heirs = servers
-            .iter()
-            .filter_map(|(id, one)| Some((one.replaces?, id)));
-        let heirs: BTreeMap<ServerId, ServerId> = heirs.collect();
+        // Each directory counts once, for its last heir. A server that crashed before it learned its
+        // id left the former owner's there, so two may name that. The one that is back is the heir.
+        let (away, mut heirs) = (servers.away(), BTreeMap::new());
+        for (id, server) in servers.iter() {
+            let heir = server
+                .replaces
+                .map(|former| heirs.entry(former).or_insert(id));
+            if let Some(heir) = heir.filter(|heir| away.contains(*heir)) {
+                *heir = id;
+            }
+        }
         let crashed_in = |id: &ServerId| {
             let server = servers.by_id(*id).filter(|_| !heirs.contains_key(id))?;
             let is_last = |former| heirs.get(&former) == Some(id);
