@@ -437,7 +437,8 @@ fn event() -> impl Strategy<Value = Event> {
 
 fn happen(world: &mut World, event: Event) {
     match event {
-        Event::Append(n) => world.log.head().0 += n,
+        // A log position has no room for the offsets of longer segments.
+        Event::Append(n) => world.log.head().0 = (world.log.head().0 + n).min(15 << 20),
         Event::RollOver => {
             world.log.roll_over();
         }
