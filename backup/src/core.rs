@@ -476,7 +476,8 @@ impl<S: FrameStore> Backup<S> {
                     .as_mut()
                     .filter(|_| bytes > 0 || certify.is_some())
                 {
-                    disk.wrote(now, (replica.frame, replica.identity), bytes, certify);
+                    let state = (certify, message.has(flags::LEASE));
+                    disk.wrote(now, (replica.frame, replica.identity), bytes, state);
                 }
                 ReplicateStatus::Done
             }

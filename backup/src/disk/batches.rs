@@ -22,7 +22,7 @@ use crate::frames::{Certified, FrameId, ReplicaIdentity};
 pub(super) struct FrameState {
     pub(super) identity: ReplicaIdentity,
     pub(super) certified: Certified,
-    /// When the state was received, if this process received it.
+    /// When the state was received, if this process received it and the master waited for that.
     pub(super) received: Option<Micros>,
     pub(super) list: ListVersion,
     /// The backup acknowledges nothing beyond this state before that is synced too.

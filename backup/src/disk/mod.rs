@@ -85,21 +85,22 @@ impl Disk {
         self.error.is_some()
     }
 
-    /// Notes `bytes` new bytes in a frame, and its new state if it has one.
+    /// Notes `bytes` new bytes in a frame, and its new state if it has one. `is_awaited`: the master
+    /// acknowledges nothing beyond that state before this backup has it, unlike with a later copy.
     #[inline]
     pub(crate) fn wrote(
         &mut self,
         now: Micros,
         (frame, identity): (FrameId, ReplicaIdentity),
         bytes: u64,
-        certified: Option<Certified>,
+        (certified, is_awaited): (Option<Certified>, bool),
     ) {
         self.batches.wrote(now, bytes);
         if let Some(certified) = certified {
             let state = FrameState {
                 identity,
                 certified,
-                received: Some(now),
+                received: is_awaited.then_some(now),
                 list: self.list,
                 is_final: self.holds_acks() || mutants::ALL_CHECKPOINTS_FINAL.is_planted(),
             };

@@ -11,6 +11,7 @@
 //! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
 //!    is here, and a backup of each head has fenced the master.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ramkeep_wire::disk::SyncMark;
@@ -71,12 +72,8 @@ impl Finder {
                     0 => CUT_SHORT.to_owned(),
                     _ => format!("{CUT_SHORT}; {}", maybe_with(gone)),
                 };
-                let same = replicas
-                    .iter()
-                    .filter(|one| one.replica.length == held.replica.length);
-                let received = same.filter_map(|one| Some(mark_of(one)?.received));
                 let power_cut = Some(PowerCut {
-                    kept_until: received.filter(|time| *time > WallTime(0)).min(),
+                    kept_until: kept_until(&replicas),
                     awaits_backups: away > 0,
                 });
                 return Some(FinderStep::Stuck(Stuck {
@@ -88,6 +85,15 @@ impl Finder {
         }
         None
     }
+}
+
+/// The earliest time of the longest replicas that have one. A copy that healed a closed head has
+/// none, because later heads were written before it.
+fn kept_until(replicas: &[&HeldReplica]) -> Option<WallTime> {
+    let marks = replicas.iter();
+    let times = marks.filter_map(|one| Some((Reverse(one.replica.length), mark_of(one)?.received)));
+    let known = times.filter(|(_, time)| *time > WallTime(0));
+    known.min().map(|(_, time)| time)
 }
 
 fn mark_of(held: &HeldReplica) -> Option<SyncMark> {
