@@ -126,6 +126,12 @@ fn main() -> ExitCode {
     total.print(seconds, jobs);
     // Seeds with a finding ended early, so they need not have cleaned.
     let uncleaned = total.seeds.saturating_sub(total.cleaned + total.findings);
+    // A power failure may leave all tablets down for lack of memory.
+    let uncleaned = if arguments.power {
+        uncleaned.saturating_sub(total.too_full as u64)
+    } else {
+        uncleaned
+    };
     if uncleaned > 0 {
         println!("FINDING: no segment was cleaned in {uncleaned} seeds");
     }

@@ -43,7 +43,7 @@ pub enum DiskTrouble {
 /// The work that a process has given its disk.
 #[derive(Debug)]
 pub(super) struct DiskWork {
-    pub(super) disk: FrameDisk,
+    disk: FrameDisk,
     /// When the running sync ends.
     syncing: Option<Micros>,
     loading: Option<(Micros, FrameId)>,
@@ -57,6 +57,16 @@ impl DiskWork {
             syncing: None,
             loading: None,
             next: None,
+        }
+    }
+
+    /// A disk that is no longer slow ends its running work in its usual time.
+    pub(super) fn change(&mut self, now: Micros, disk: FrameDisk) {
+        let before = std::mem::replace(&mut self.disk, disk).trouble;
+        if matches!(before, Some(DiskTrouble::Slow(_))) && disk.trouble.is_none() {
+            let soon = now + Duration::from_micros(disk.latency.1);
+            self.syncing = self.syncing.map(|end| end.min(soon));
+            self.loading = self.loading.map(|(end, frame)| (end.min(soon), frame));
         }
     }
 

@@ -163,7 +163,7 @@ impl ServerNode {
     /// The disk behaves differently from now on.
     pub fn change_disk(&mut self, context: &mut Context<'_>, disk: FrameDisk) {
         if let Some(work) = &mut self.disk {
-            work.disk = disk;
+            work.change(context.now, disk);
         }
         self.work_disk(context);
     }
