@@ -130,10 +130,21 @@ fn every(sync_every: Duration) -> DiskOptions {
     }
 }
 
+/// Only messages for the newest heads ask for a lease.
+#[test]
+fn a_copy_that_heals_a_closed_head_has_no_time() {
+    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    machine.send(segment.grow(700), 0, OPEN | flags::CLOSED);
+    machine.sync();
+    let replica = machine.reboot(|| false).replica(&segment).unwrap();
+    let mark = SyncMark::from_boot(replica.boot).unwrap();
+    assert_eq!((replica.closed, mark.received), (true, WallTime(0)));
+}
+
 #[test]
 fn a_sudden_power_failure_leaves_the_checkpoint_and_its_time() {
     let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
-    let ack = machine.send(segment.grow(700), 0, OPEN);
+    let ack = machine.send(segment.grow(700), 0, OPEN | flags::LEASE);
     assert_ne!(ack.flags & flags::UNSYNCED, 0);
     assert_eq!(machine.sync(), 0, "writes share a sync");
     machine.now = NOW + SECOND / 4;
@@ -367,7 +378,7 @@ fn a_frame_that_the_last_release_has_used_again_is_not_hidden_by_its_checkpoint(
 #[test]
 fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
     let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
-    machine.send(segment.grow(100), 0, OPEN);
+    machine.send(segment.grow(100), 0, OPEN | flags::LEASE);
     machine.synced(&segment);
     machine.sync();
     machine.backup.seal();
