@@ -149,7 +149,11 @@ impl Ledger {
                 let (table, key, state, value) = match entry {
                     Entry::Object(o) => (o.table, o.key, KeyState::present(o.version), o.value),
                     Entry::Tombstone(t) => (t.table, t.key, KeyState::removed(t.version), &[][..]),
-                    _ => continue,
+                    Entry::Completion(_)
+                    | Entry::SafeVersion(_)
+                    | Entry::SegmentHeader(_)
+                    | Entry::Digest(_)
+                    | Entry::Active(_) => continue,
                 };
                 let at = LogPosition::new(*id, offset as u32);
                 let arrival = head.arrivals.partition_point(|(end, _)| *end <= offset);

@@ -60,19 +60,23 @@ const MIXED_PERCENT: u64 = 15;
 /// The least time for faults in such a seed: mostly enough to replace every process.
 const UPGRADE_TAKES: Duration = Duration::from_secs(6);
 
+fn draw_replicas(rng: &mut Rng, seed: u64) -> u8 {
+    let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
+    // Draws from a fork do not shift the seed's other draws.
+    match Rng::new(seed).fork(80).percent(4) {
+        true => 0,
+        false => replicas,
+    }
+}
+
 impl Run {
     pub(super) fn new(mut options: Options) -> Self {
         options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
         options.mixed &= !options.power;
         let mut rng = Rng::new(options.seed).fork(77);
-        let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
-        // Draws from a fork do not shift the seed's other draws.
-        let replicas: usize = match Rng::new(options.seed).fork(80).percent(4) {
-            true => 0,
-            false => replicas,
-        };
+        let replicas = draw_replicas(&mut rng, options.seed);
         let group_only = rng.percent(10) && !options.power;
-        let mut settings = settings(&mut rng, replicas as u8);
+        let mut settings = settings(&mut rng, replicas);
         let mut power = (options.power).then(|| PowerPlan::draw(options.seed, &mut settings));
         let (replicas, kind) = (settings.replicas.into(), power.as_ref().map(|one| one.kind));
         let is_gentle = group_only || kind == Some(PowerKind::BadDisk);
