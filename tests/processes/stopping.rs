@@ -286,13 +286,14 @@ fn tmpfs_is_one_note_and_flags_without_effect_are_named() {
     await_that(warning, || place.count(&[warning]) == 1);
     assert_eq!(place.count(&["does not outlive a reboot"]), 1);
     assert_eq!(quiet.count(&["reboot"]), 0);
+    // The server warns before it has joined.
+    await_that("a note on all four servers", || {
+        let status = cluster.run(&["status"]);
+        (status.stdout()).contains("note: the replicas on servers 1, 2, 3, 4 are")
+    });
     let status = cluster.run(&["status"]);
     let text = status.stdout();
     assert_eq!((status.code(), text.matches("tmpfs").count()), (0, 1));
-    assert!(
-        text.contains("note: the replicas on servers 1, 2, 3, 4 are"),
-        "{text}"
-    );
 
     let master = Place::on_disk();
     let _master = master.join(&cluster, "--no-backup --replica-memory 1GiB");
