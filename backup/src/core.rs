@@ -12,6 +12,8 @@
 //! 6. A share of the frames is reserved for recovery. These frames are used only while replicas of
 //!    a fenced master are here (SAFETY 24). The cleaner may use half of them, because it frees more
 //!    than it takes.
+//! 7. A replica without a stamp gets no checkpoint until the server is enlisted. It may be of a
+//!    directory that the cluster refuses, which must stay as it is.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -97,12 +99,8 @@ impl<S: FrameStore> Backup<S> {
     /// Takes over a replica that was found. Of two copies, the better one stays.
     fn inherit(&mut self, mut found: Inherited) {
         let Inherited { frame, slot } = found;
-        if let Some(disk) = self
-            .disk
-            .as_mut()
-            .filter(|_| slot.boot == self.frames.boot())
-        {
-            disk.inherit((frame, &slot), self.frames.checkpoint_of(frame));
+        if self.frames.is_stamped(frame, &slot) {
+            self.checkpoint_inherited(found);
         }
         let name = (slot.master, slot.segment);
         if let Some(mut other) = self.inherited.remove(&name) {
@@ -112,6 +110,14 @@ impl<S: FrameStore> Backup<S> {
             self.supersede(name, other.frame, found.frame);
         }
         self.inherited.insert(name, found);
+    }
+
+    /// Gives a final checkpoint to a replica that an earlier process of this boot wrote.
+    fn checkpoint_inherited(&mut self, Inherited { frame, slot }: Inherited) {
+        let is_of_this_boot = slot.boot == self.frames.boot();
+        if let Some(disk) = self.disk.as_mut().filter(|_| is_of_this_boot) {
+            disk.inherit((frame, &slot), self.frames.checkpoint_of(frame));
+        }
     }
 
     /// The server that used these frames before; enlistment names it, so that it is declared
@@ -159,6 +165,11 @@ impl<S: FrameStore> Backup<S> {
         self.frames.assign(cluster, server, lease_us)?;
         self.masters.set_lease(lease_us);
         self.server = Some(server);
+        for found in self.inherited.values().copied().collect::<Vec<_>>() {
+            if !self.frames.is_stamped(found.frame, &found.slot) {
+                self.checkpoint_inherited(found);
+            }
+        }
         Ok(())
     }
 

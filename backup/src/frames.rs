@@ -425,6 +425,11 @@ impl<S: FrameStore> Frames<S> {
         }
     }
 
+    /// Whether the replica in a frame got checkpoints from its start.
+    pub(crate) fn is_stamped(&self, frame: FrameId, replica: &CertificateSlot) -> bool {
+        checkpoint::is_stamped(self.store.bytes(Area::Frame(frame.0)), replica)
+    }
+
     /// Writes the checkpoint of a state whose bytes are synced. The last one must be synced too.
     pub(crate) fn checkpoint(
         &mut self,

@@ -374,6 +374,23 @@ fn a_frame_that_the_last_release_has_used_again_is_not_hidden_by_its_checkpoint(
     assert!(replica.length == 300 && !machine.proves_end(&replica));
 }
 
+#[test]
+fn replicas_without_a_stamp_get_their_checkpoints_only_in_their_cluster() {
+    let (mut old, mut segment) = (backup(16), Segment::new(MASTER, 1));
+    send(&mut old, segment.grow(300), 0, OPEN);
+    let mut store = old.into_store();
+    store.put_on_disk();
+    let mut waiting = Backup::open(store, BOOT, Micros(0)).unwrap();
+    waiting.seal();
+    assert!(waiting.sync_due().is_none() && waiting.is_synced());
+
+    let mut machine = Machine::start(waiting.into_store(), BOOT, every(SECOND));
+    machine.sync();
+    let mut machine = machine.reboot(|| false);
+    let replica = machine.replica(&segment).unwrap();
+    assert!(replica.length == 300 && machine.proves_end(&replica));
+}
+
 /// These bytes are stored data: they never change.
 #[test]
 fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {

@@ -63,6 +63,10 @@ pub(crate) fn replica_in(
         let boot = own.boot;
         return Some(CertificateSlot { boot, ..state });
     }
-    let is_stamped = page[slot * CERTIFICATE_SLOT + STAMP..].starts_with(&name);
-    own.or((!is_stamped).then_some(state))
+    own.or((!is_stamped(&page[slot * CERTIFICATE_SLOT..], &state)).then_some(state))
+}
+
+/// Whether the certificate slot at the start of `bytes` is followed by the stamp of `replica`.
+pub(crate) fn is_stamped(bytes: &[u8], replica: &CertificateSlot) -> bool {
+    bytes[STAMP..].starts_with(&stamp(replica.master, replica.segment))
 }
