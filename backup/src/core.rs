@@ -392,11 +392,15 @@ impl<S: FrameStore> Backup<S> {
         ReplicateStatus::Done
     }
 
-    /// The batch that must be synced before this acknowledgement may leave, if any.
+    /// The batch that must be synced before this acknowledgement may leave, if any. A failed disk
+    /// syncs no more, so its refusals leave at once.
     #[inline]
     pub(crate) fn awaited_by(&self, master: ServerId, ack: &ReplicateAck) -> Option<u64> {
         let holds = |disk: &&Disk| disk.holds_acks() && !mutants::ACK_BEFORE_SYNC.is_planted();
         let disk = self.disk.as_deref().filter(holds)?;
+        if disk.has_failed() {
+            return None;
+        }
         disk.awaited(self.replicas.get(&(master, ack.segment))?.frame)
     }
 

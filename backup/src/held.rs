@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::envelope::{self, Header};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
 
@@ -69,6 +70,7 @@ impl BackupConnection {
         while let Some((_, header, mut ack)) = self.held.pop_front_if(is_due) {
             if synced.is_none() {
                 (ack.status, ack.lease_us) = (ReplicateStatus::Refused, 0);
+                ack.flags |= DiskState::Failed.to_flags();
             }
             envelope::append(out, header, &ack.to_bytes());
         }
