@@ -10,6 +10,10 @@ use ramkeep_wire::{Micros, SegmentId, ServerId};
 use super::Replication;
 use super::placement::Health;
 
+/// How long a backup is left alone after a refusal for its failed disk. Each try costs a change of
+/// backups, for which readers wait.
+const BROKEN_RETRY: Duration = Duration::from_secs(5);
+
 impl Replication {
     /// Handles an acknowledgement from the current connection to `from`. The status `Fenced` counts
     /// as an ordinary refusal: only the coordinators can fence a master.
@@ -57,8 +61,12 @@ impl Replication {
             segment.witnesses.retain(|witness| *witness != from);
         }
         let until = now + Duration::from_micros(self.config.retry_us);
+        let has_failed = DiskState::from_flags(ack.flags) == DiskState::Failed;
         let health = match ack.status {
             ReplicateStatus::NoFrame => Health::Full { until },
+            ReplicateStatus::Refused if has_failed => Health::Broken {
+                until: now + BROKEN_RETRY,
+            },
             // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };

@@ -238,7 +238,7 @@ impl Replication {
         heard.is_some_and(|heard| now.since(heard) <= fresh)
     }
 
-    /// A backup that has let a message wait too long and can be replaced.
+    /// A backup that can be replaced, and has let a message wait too long or holds a head back.
     fn slow(&self, now: Micros) -> Option<ServerId> {
         self.active.iter().find_map(|id| {
             let segment = self.segments.get(id)?;
@@ -248,7 +248,9 @@ impl Replication {
                 self.config.slow_backup_us
             };
             let mut replicas = segment.replicas.iter();
-            let replica = replicas.find(|replica| replica.has_waited(now, limit))?;
+            let Some(replica) = replicas.find(|replica| replica.has_waited(now, limit)) else {
+                return self.holds_back_alone(now, segment);
+            };
             self.has_spare(now, segment).then_some(replica.backup)
         })
     }
@@ -260,15 +262,17 @@ impl Replication {
     }
 
     /// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
-    /// missing backups were declared crashed, and their grants are about to expire. A backup that
-    /// is only unreachable may hold the last copy of acknowledged data, which a new epoch would
-    /// outdate.
+    /// missing backups were declared crashed or refuse writes for a failed disk, and their grants
+    /// are about to expire. A backup that is only unreachable may hold the last copy of acknowledged
+    /// data, which a new epoch would outdate.
     pub(super) fn must_shrink(&self, now: Micros, segment: &Replicated) -> bool {
         let missing = |backup: &&ServerId| !segment.is_on(**backup);
         let mut missing = segment.witnesses.iter().filter(missing);
         let soon = now + Duration::from_micros(2 * self.config.renew_us);
         missing.all(|backup| {
-            self.backups.health(*backup) == Health::Crashed && self.leases.until(*backup) <= soon
+            let health = self.backups.health(*backup);
+            matches!(health, Health::Crashed | Health::Broken { .. })
+                && self.leases.until(*backup) <= soon
         }) && !self.has_spare(now, segment)
     }
 
@@ -308,7 +312,10 @@ impl Replication {
 
 /// Whether an abandoned backup still owes answers. It may be paused, so it is not chosen until it
 /// answers.
-fn owes_answers(late: &BTreeMap<(ServerId, SegmentId), usize>, server: ServerId) -> bool {
+pub(super) fn owes_answers(
+    late: &BTreeMap<(ServerId, SegmentId), usize>,
+    server: ServerId,
+) -> bool {
     let all = (server, SegmentId(0))..=(server, SegmentId(u64::MAX));
     late.range(all).next().is_some()
 }

@@ -56,8 +56,22 @@ pub enum Health {
         /// When it may be asked again.
         until: Micros,
     },
+    /// It refuses writes because its disk has failed; not chosen until `until`.
+    Broken {
+        /// When it may be asked again.
+        until: Micros,
+    },
     /// Decided dead by the coordinator.
     Crashed,
+}
+
+/// What a backup has said of a disk that does not keep up.
+#[derive(Clone, Copy, Debug)]
+struct LaggingDisk {
+    state: DiskState,
+    /// When it said so first, and last.
+    since: Micros,
+    said: Micros,
 }
 
 /// The backups that replicas may be placed on.
@@ -68,8 +82,7 @@ pub struct Backups {
     nearly_full: BTreeSet<ServerId>,
     /// How many backups are connected, and how many of them are nearly full. Each pump asks.
     counts: OnceCell<(usize, usize)>,
-    /// The backups whose disk does not keep up, and when each said so.
-    disks: BTreeMap<ServerId, (DiskState, Micros)>,
+    disks: BTreeMap<ServerId, LaggingDisk>,
     random: Random,
 }
 
@@ -138,9 +151,13 @@ impl Backups {
         let known = match state {
             DiskState::Good if self.disks.is_empty() => None,
             DiskState::Good => self.disks.remove(&server),
-            _ => self.disks.insert(server, (state, now)),
+            _ => {
+                let same = self.disks.get(&server).filter(|known| known.state == state);
+                let (since, said) = (same.map_or(now, |known| known.since), now);
+                (self.disks).insert(server, LaggingDisk { state, since, said })
+            }
         };
-        known.unwrap_or_default().0 != state
+        known.map_or(DiskState::Good, |known| known.state) != state
     }
 
     /// How a backup's disk is.
@@ -149,20 +166,30 @@ impl Backups {
     pub fn disk(&self, server: ServerId) -> DiskState {
         self.disks
             .get(&server)
-            .map_or(DiskState::Good, |known| known.0)
+            .map_or(DiskState::Good, |known| known.state)
+    }
+
+    /// For how long a backup has said, without a break, that its disk is at its budget.
+    #[must_use]
+    pub fn at_budget_for(&self, server: ServerId) -> Duration {
+        let known = self.disks.get(&server);
+        let known = known.filter(|known| known.state == DiskState::AtBudget);
+        known.map_or(Duration::ZERO, |known| known.said.since(known.since))
     }
 
     /// Whether a disk that works does not keep up.
     #[must_use]
     pub fn has_lagging_disks(&self) -> bool {
-        self.disks.values().any(|known| known.0 < DiskState::Failed)
+        self.disks
+            .values()
+            .any(|known| known.state < DiskState::Failed)
     }
 
     /// Gives lagging disks another chance after a while. A failed disk stays so.
     pub fn forget_old_disk_states(&mut self, now: Micros) {
-        self.disks.retain(|server, (state, said)| match state {
+        self.disks.retain(|server, known| match known.state {
             DiskState::Failed => self.health.get(server) != Some(&Health::Crashed),
-            _ => now.since(*said) < DISK_STATE_LASTS,
+            _ => now.since(known.said) < DISK_STATE_LASTS,
         });
     }
 
@@ -211,7 +238,9 @@ impl Backups {
     ) -> impl Iterator<Item = ServerId> + 'a {
         let usable = move |health: &Health| match health {
             Health::Good => true,
-            Health::Suspect { until } | Health::Full { until } => *until <= now,
+            Health::Suspect { until } | Health::Full { until } | Health::Broken { until } => {
+                *until <= now
+            }
             Health::Away | Health::Crashed => false,
         };
         let usable = self.health.iter().filter(move |(_, health)| usable(health));

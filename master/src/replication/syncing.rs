@@ -23,6 +23,7 @@ use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, LogPosition, Micros, SegmentId, SegmentKind, ServerId};
 
+use super::members::owes_answers;
 use super::placement::Backups;
 use super::replica::Replica;
 use super::segment::Replicated;
@@ -31,6 +32,9 @@ use crate::mutants;
 
 /// How often backups are asked for their disks, while something waits.
 const ASK_EVERY: Duration = Duration::from_millis(4);
+
+/// A head replaces a backup whose disk has been at its budget for this long, if others keep up.
+const LONGEST_AT_BUDGET: Duration = Duration::from_millis(500);
 
 /// What waits for the backups' disks.
 #[derive(Debug, Default)]
@@ -289,6 +293,24 @@ impl Replication {
             }
         }
         waits
+    }
+
+    /// The one backup whose disk holds a head back, if a spare one with a good disk exists. Where
+    /// several hold it back, the load is the cause, and another copy would add to it.
+    pub(super) fn holds_back_alone(&self, now: Micros, head: &Replicated) -> Option<ServerId> {
+        if head.closed_everywhere || !self.backups.has_lagging_disks() {
+            return None;
+        }
+        let backups = head.replicas.iter().map(|one| one.backup);
+        let mut at_budget = backups.filter(|one| self.backups.disk(*one) == DiskState::AtBudget);
+        let only = at_budget.next().filter(|_| at_budget.next().is_none())?;
+        let is_unfit = |backup| {
+            head.is_on(backup)
+                || self.backups.disk(backup) != DiskState::Good
+                || owes_answers(&self.late_acks, backup)
+        };
+        let is_long = self.backups.at_budget_for(only) >= LONGEST_AT_BUDGET;
+        (is_long && self.backups.has_spare(now, is_unfit)).then_some(only)
     }
 
     /// Moves the replicas of a backup whose disk has failed to others, as far as there are any.

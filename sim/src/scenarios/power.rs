@@ -1,12 +1,16 @@
 //! Scenarios of power failures. `close` checks that only accepted tails of logs are lost.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ramkeep_coordinator::state::State;
 use ramkeep_wire::SegmentId;
-use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::coordinator::{Enlist, Request, Roles};
 
 use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
+use crate::history::{Invocation, Observed};
+use crate::node::DiskTrouble;
 use crate::trace::Lines;
 
 /// A `--sync-every` in which no stalled disk of a scenario becomes late, milliseconds.
@@ -301,6 +305,46 @@ pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Pl
     stage.close()
 }
 
+pub(super) fn safety_47_a_head_leaves_the_one_disk_at_its_budget(lines: Lines) -> Played {
+    let mut tight = disk(LENIENT);
+    tight.options.replica_memory = Some(4 << 10);
+    let mut stage = ScenarioStage::on_disks(tight, 2, 3, lines)?;
+    stage.roll()?;
+    stage.until_synced()?;
+    let slow = stage.backups_of(stage.head())[0];
+    stage.stall_only(&[slow]);
+    let began = stage.now();
+    stage.overwrite(1, 5)?;
+    let waited = stage.now().since(began);
+    let has_left = !stage.backups_of(stage.head()).contains(&slow);
+    ensure(has_left, "the head has left the disk")?;
+    ensure(waited < Duration::from_secs(1), "writes wait only briefly")?;
+    stage.until("the other disks have the writes", |stage| {
+        let others = stage.backups.iter().filter(|backup| **backup != slow);
+        (others.filter_map(|m| stage.world.backup(*m))).all(|backup| backup.is_synced())
+    })?;
+    stage.keeps_overwritten_key()
+}
+
+pub(super) fn safety_09_reads_go_on_beside_a_backup_that_cannot_sync(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::on_disks(disk(0), 2, 2, lines)?;
+    stage.write("old", "synced")?;
+    let broken = stage.backups[0];
+    (stage.world).change_disk(broken, |disk| disk.trouble = Some(DiskTrouble::Fails));
+    stage.begin_write(1, "new", "on one disk");
+    // The master tries the backup again several times.
+    for _ in 0..40 {
+        stage.pass(400);
+        stage.begin(0, "old", Invocation::Read);
+        stage.pass(50);
+        let is_found = matches!(stage.last("old").outcome, Observed::Found { .. });
+        ensure(is_found, "a read does not wait for the failed disk")?;
+    }
+    let is_written = matches!(stage.last("new").outcome, Observed::Written { .. });
+    ensure(!is_written, "no write is acknowledged from one disk")?;
+    stage.keeps_old_key()
+}
+
 pub(super) fn safety_48_the_floor_stays_with_the_synced_head(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.stall_all();
@@ -390,5 +434,32 @@ pub(super) fn safety_48_a_server_that_never_learned_its_id_is_not_awaited(lines:
     stage.blackout(NONE);
     stage.power_on_without(&[stage.master]);
     stage.until("the backup is enlisted", |stage| servers(stage) > before)?;
+    stage.keeps_old_key()
+}
+
+/// A server loses power while its request to enlist is under way, and its successor's comes first.
+pub(super) fn safety_48_a_server_that_enlists_too_late_is_not_awaited(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_old_key(1, 1, lines)?;
+    let (backup, master) = (stage.backups[0], stage.master);
+    let former = stage.server_of(backup);
+    stage.blackout(NONE);
+    stage.power_on_without(&[master]);
+    stage.until("a loss is named", |stage| !stage.power_losses().is_empty())?;
+    let late = Enlist {
+        roles: Roles {
+            master: false,
+            backup: true,
+        },
+        replaces: Some(former),
+        ..Enlist::server([7; 16], "gone:1")
+    };
+    let before = stage.state()?.servers().iter().count();
+    stage.ask(Request::Enlist(late))?;
+    stage.until("the late server is declared crashed", |stage| {
+        let crashed = |state: Arc<State>| Some(state.servers().iter().nth(before)?.1.is_crashed());
+        stage.state().ok().and_then(crashed) == Some(true)
+    })?;
+    stage.pass(3_000);
+    ensure(!stage.power_losses().is_empty(), "the loss is still named")?;
     stage.keeps_old_key()
 }
