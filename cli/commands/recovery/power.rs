@@ -58,6 +58,9 @@ pub(super) async fn accept_all(connect: &ConnectArgs, output: Printer) -> Result
     bar.finish_and_clear();
     report(&accepted, &status, output)?;
     match is_settled {
+        true if status.recoveries.iter().any(|one| one.stuck) => {
+            Err(FailureKind::Unavailable.saying("some tablets stay down; `ramkeep recovery list` says what to do"))
+        }
         true => Ok(()),
         false => Err(FailureKind::Timeout.saying(
             "the leader has not found the end of every log yet; see `ramkeep recovery list`, and \
@@ -104,9 +107,6 @@ fn report(accepted: &[PowerLoss], status: &ClusterStatus, output: Printer) -> Re
     for one in &stuck {
         let (master, why) = (one.master, &one.phase);
         text += &format!("\nthe recovery of server {master} is still stuck: {why}");
-    }
-    if !stuck.is_empty() {
-        text += "\n`ramkeep recovery list` says what to do";
     }
     let stuck: Vec<_> = stuck.into_iter().map(recovery).collect();
     let json = json!({ "accepted": power_losses(accepted), "stuck": stuck });
