@@ -6,9 +6,9 @@ use ramkeep_client::Error;
 use ramkeep_control::shell::{Coordinators as Group, Direct};
 use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
-    Answer, ClusterStatus, MappedTable, PowerLoss, Refused, Request, Response,
+    Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
 };
-use ramkeep_wire::{MapVersion, ProtocolVersion};
+use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
 use crate::failure::{Failure, FailureKind};
@@ -79,6 +79,17 @@ impl CoordinatorClient {
         match leader.ask(&request).await.map(|response| response.answer) {
             Ok(Answer::PowerLosses(losses)) => Ok(losses),
             _ => Ok(Vec::new()),
+        }
+    }
+
+    /// The failure domains of the living servers. A cluster of version 12 knows none.
+    pub async fn domains(&self) -> Result<Option<Vec<(ServerId, Domain)>>, Failure> {
+        if self.cluster_version() < Request::Domains.since() {
+            return Ok(None);
+        }
+        match self.ask(&Request::Domains).await?.answer {
+            Answer::Domains(domains) => Ok(Some(domains)),
+            other => Err(Failure::unexpected(&other)),
         }
     }
 

@@ -26,7 +26,7 @@ use ramkeep_rpc::{
 };
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
-use ramkeep_wire::coordinator::Roles;
+use ramkeep_wire::coordinator::{Domain, Roles};
 use ramkeep_wire::stop::{StopTerms, Storage};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
@@ -77,6 +77,10 @@ pub(crate) struct ServerArgs {
     /// The cluster's segment size; used only when the --data directory is empty
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
+    /// Servers that may fail together, such as a rack or a zone. Copies go to different domains
+    /// [default: this machine]
+    #[arg(long, value_name = "NAME", value_parser = domain)]
+    domain: Option<String>,
     #[command(flatten)]
     disk: DiskArgs,
     /// Worker threads
@@ -203,12 +207,17 @@ impl ServerArgs {
     fn options(&self) -> Result<ServerOptions, Failure> {
         let coordinators = self.coordinators()?;
         Ok(ServerOptions {
+            domain: self.domain.clone(),
             roles: self.roles(),
             coordinators: coordinators.iter().map(Address::to_string).collect(),
             memory: self.memory.0,
             prefault: self.prefault,
         })
     }
+}
+
+fn domain(name: &str) -> Result<String, String> {
+    Domain::check_name(name).map(|()| name.to_owned())
 }
 
 /// Runs a server until it is stopped. A server that is declared crashed restarts.

@@ -235,6 +235,13 @@ pub enum Command {
     },
     /// Gives tables other names, all of them or none.
     RenameTables(Vec<(TableId, String)>),
+    /// Names a server's failure domain.
+    SetDomain {
+        /// The server.
+        server: ServerId,
+        /// The domain's name.
+        name: String,
+    },
 }
 
 impl Command {
@@ -245,7 +252,7 @@ impl Command {
             Self::BootstrapAt { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
-            Self::RenameTables(_) => ProtocolVersion::V13,
+            Self::RenameTables(_) | Self::SetDomain { .. } => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }

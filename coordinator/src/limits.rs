@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::MAX_RENAMED;
+use ramkeep_wire::coordinator::{MAX_DOMAIN_NAME, MAX_RENAMED};
 use ramkeep_wire::limits::{
     MAX_ADDRESS, MAX_ASSERTED_DEAD, MAX_GIVEN_UP, MAX_PAYLOAD, MAX_REPLICAS, MAX_SEGMENTS_PER_LOG,
-    MAX_TABLE_NAME, MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_ORDER, MAX_TABLETS_PER_TABLE,
+    MAX_SERVERS, MAX_TABLE_NAME, MAX_TABLES, MAX_TABLETS, MAX_TABLETS_PER_ORDER,
+    MAX_TABLETS_PER_TABLE,
 };
 
 /// Addresses of one server.
@@ -18,6 +19,8 @@ pub const MAX_MAP_BYTES: usize = 256 << 10;
 pub const KEPT_TABLETS: usize = (MAX_TABLETS - MAX_TABLES) / 2;
 /// Crashed servers that hold nothing and are still listed; the oldest beyond are forgotten.
 pub const CRASHED_KEPT: usize = 256;
+/// Forgotten servers that the leader remembers. A server that has missed more gets the whole list.
+pub const FORGOTTEN_KEPT: usize = 256;
 /// Segments of one master with a recorded replication epoch. The floor, as it rises, frees them.
 pub const MAX_EPOCHS_PER_MASTER: usize = 1_024;
 /// Client leases at once.
@@ -152,6 +155,8 @@ const COMMAND_BYTES: usize = 256;
 
 // A page of the tablet map also carries the addresses of owners and the ids of all tables.
 const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + MAX_TABLES * 5 + 1_024 < MAX_PAYLOAD);
+// The whole list has each server's domain too.
+const _: () = assert!(MAX_LIST_BYTES + MAX_SERVERS * (MAX_DOMAIN_NAME + 2) < MAX_PAYLOAD / 2);
 // The largest table fits.
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);

@@ -112,4 +112,8 @@ planted::mutants! {
     PREFIX_WITHOUT_BACKUPS = "prefix-without-backups",
     /// Leader: declares crashes while the whole cluster stops.
     IGNORE_CRASH_HOLD = "ignore-crash-hold",
+    /// Leader: sends changes to a server whose list is older than the changes that it remembers.
+    CHANGES_ACROSS_A_GAP = "changes-across-a-gap",
+    /// Leader: sends the whole server list at each change.
+    ALWAYS_WHOLE_LISTS = "always-whole-lists",
 }

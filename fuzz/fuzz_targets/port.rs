@@ -83,6 +83,7 @@ fn start() -> FuzzedServer {
     let backup =
         BackupService::open(&frames, geometry, clock::now(), Stock::WhenQuiet, DiskOptions::default()).expect("new frames");
     let options = ServerOptions {
+domain: None,
         roles: Roles {
             master: true,
             backup: true,

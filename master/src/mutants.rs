@@ -176,4 +176,8 @@ planted::mutants! {
     REUSE_LOST_VERSION = "reuse-lost-version",
     /// Master: gives out the versions that a replay has raised before the replay is synced.
     VERSIONS_BEFORE_SYNC = "versions-before-sync",
+    /// Master: chooses backups without regard to their failure domains.
+    IGNORE_DOMAINS = "ignore-domains",
+    /// Master: leaves copies in one domain when another domain has come.
+    NEVER_SPREAD = "never-spread",
 }

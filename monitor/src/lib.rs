@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod disks;
+pub mod domains;
 pub mod figures;
 pub mod json;
 mod process;

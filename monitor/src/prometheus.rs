@@ -21,6 +21,7 @@ use ramkeep_wire::{Ballot, ProtocolVersion};
 
 use crate::Process;
 use crate::disks::{self, disk_state, limit_flag};
+use crate::domains::Domains;
 use crate::figures::frames_bound;
 use crate::json::{server_state, shortage_kind, tablet_state};
 use crate::recoveries::ACCEPT_POWER_LOSS;
@@ -70,7 +71,7 @@ const MASTER_BYTES: [Figure<MasterStats>; 14] = [
 const MASTER_COUNTS: [Figure<MasterStats>; 5] = [
     ("objects", "Live objects", |m| m.objects),
     ("segments", "Segments of the log", |m| m.segments.into()),
-    ("segments_under_replicated", "Segments that lack a replica", |m| m.under_replicated.into()),
+    ("segments_under_replicated", "Segments that lack a replica, or one in another failure domain", |m| m.under_replicated.into()),
     ("segments_corrupt", "Segments whose memory is not what was written", |m| m.rotten.into()),
     ("cleaner_waits", "Times that a mutation had to wait for the cleaner", |m| m.cleaning.waits),
 ];
@@ -109,7 +110,7 @@ pub fn status(
     ballot: Ballot,
     certificates: &[(&str, u64)],
     (version, processes): (ProtocolVersion, &[Process]),
-    power_losses: &[PowerLoss],
+    (power_losses, domains): (&[PowerLoss], Option<&Domains>),
 ) -> Result<String, fmt::Error> {
     let mut metrics = Metrics(Registry::with_prefix(PREFIX));
     metrics.coordinators(status, ballot);
@@ -122,6 +123,16 @@ pub fn status(
     metrics.recoveries(status);
     let help = format!("Recoveries that wait for `{ACCEPT_POWER_LOSS}`");
     metrics.single("power_losses", &help, power_losses.len() as u64);
+    if let Some(domains) = domains {
+        let help = "Failure domains with a living server";
+        metrics.single("domains", help, domains.servers.len() as u64);
+        let help = "Whole domains that may be lost at once";
+        metrics.single(
+            "domain_losses_survived",
+            help,
+            domains.losses_survived as u64,
+        );
+    }
     metrics.shortages(status);
     metrics.certificates(certificates);
     metrics.processes(version, processes);

@@ -125,6 +125,7 @@ impl Members {
             .directory(&format!("server-{}", self.started));
         let directory = directory.map_err(failed("its directory"))?;
         let options = ServerOptions {
+            domain: None,
             roles: Roles::BOTH,
             coordinators: vec![self.coordinator()],
             memory: self.memory,

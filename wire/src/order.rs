@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificate::{Certificate, CertificateKey};
 use crate::clients::EndedClients;
-use crate::coordinator::{BackupStats, MasterStats, ServerList};
+use crate::coordinator::{BackupStats, ListChanges, MasterStats, ServerList};
 use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, TableId,
@@ -144,6 +144,8 @@ pub enum OrderCommand {
     /// Serve these replayed tablets from now on; bounded as `TakeTablets`. The server refuses a
     /// tablet whose replay it no longer has, because serving it empty would lose data.
     TakeRecovered(Vec<RecoveredTablet>),
+    /// [`OrderCommand::UpdateServers`] in a cluster of version 13.
+    ChangeServers(ListChanges),
 }
 
 /// An order.

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod disks;
+mod domains;
 mod health;
 pub(crate) mod recoveries;
 mod server;
@@ -9,6 +10,7 @@ mod text;
 
 use clap::Args;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
+use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::{Process, json, prometheus};
 use ramkeep_rpc::Address;
@@ -84,6 +86,8 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         return Err(Failure::unexpected(&response.answer));
     };
     let cut = coordinators.power_losses(status).await?;
+    let domains = (coordinators.domains().await?).map(|each| Domains::of(status, &each));
+    let beside = (&cut[..], domains.as_ref());
     let (identity, listed) = (credentials.identity()?, status.clone());
     let ((certificates, processes), ()) = tokio::join!(
         async {
@@ -103,7 +107,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let (version, ballot) = (coordinators.cluster_version(), response.ballot);
     if args.prometheus {
         let expiries = certificates.unix_times();
-        let text = prometheus::status(status, ballot, &expiries, (version, &processes), &cut);
+        let text = prometheus::status(status, ballot, &expiries, (version, &processes), beside);
         return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
     }
     let lists_tables = args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
@@ -115,9 +119,10 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         let mut json = json::status(status, &tables, ballot);
         json["cluster_version"] = version.0.into();
         json["power_losses"] = power_losses(&cut);
+        json["domains"] = domains.as_ref().map(Domains::json).into();
         (String::new(), json)
     } else {
-        let text = text::status(status, &tables, args.all, ballot, (&processes, &cut));
+        let text = text::status(status, &tables, args.all, ballot, &processes, beside);
         (health::upgrade(version, &processes) + &text, Value::Null)
     };
     print(args, output, shown, &certificates, &processes)

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use ramkeep_cli_support::{Columns, Size};
 use ramkeep_monitor::Process;
+use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
 use ramkeep_wire::coordinator::{
@@ -24,7 +25,8 @@ pub(super) fn status(
     listed: &[MappedTable],
     all: bool,
     ballot: Ballot,
-    (processes, cut): (&[Process], &[PowerLoss]),
+    processes: &[Process],
+    (cut, domains): (&[PowerLoss], Option<&Domains>),
 ) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -40,6 +42,7 @@ pub(super) fn status(
     );
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    text.extend(domains.map(|one| super::domains::text(one, status.settings.replicas, all)));
     text += &disks::text(processes, &with_full_disks(status));
     if !listed.is_empty() {
         let _ = writeln!(text, "Tables\n{}", tables(listed));

@@ -166,6 +166,7 @@ fn is_question(request: &Request) -> bool {
             | Request::Status
             | Request::Counters
             | Request::PowerLosses
+            | Request::Domains
     )
 }
 

@@ -95,6 +95,8 @@ fn act(request: &Request, state: &State) -> Option<String> {
         | Request::Servers { .. }
         | Request::Status
         | Request::PowerLosses
+        | Request::Domains
+        | Request::SetDomain { .. }
         | Request::Counters => return None,
     })
 }

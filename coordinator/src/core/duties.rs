@@ -44,7 +44,7 @@ impl Duty {
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
             OrderCommand::DropTables(_) => Some(Self::Drop),
-            OrderCommand::UpdateServers(_) => Some(Self::Update),
+            OrderCommand::UpdateServers(_) | OrderCommand::ChangeServers(_) => Some(Self::Update),
             OrderCommand::Recover(recovery) => Some(Self::Recover(recovery.id())),
         }
     }

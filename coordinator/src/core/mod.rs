@@ -21,6 +21,7 @@ mod decided;
 mod detector;
 mod duties;
 mod interface;
+mod list_history;
 mod orders;
 mod reconcile;
 mod recovery;
@@ -52,6 +53,7 @@ use claims::DirectoryClaim;
 use damaged::DamageReports;
 use detector::{Grace, Liveness};
 use duties::{Duties, Duty};
+use list_history::ListHistory;
 use recovery::Recoveries;
 use upgrade::ShownVersion;
 use waiting::{Waiting, Wanted};
@@ -115,6 +117,7 @@ struct LeaderState {
     /// When each client lease expires.
     leases: BTreeMap<ClientId, Micros>,
     duties: Duties,
+    lists: ListHistory,
     damaged: DamageReports,
     /// The versions of servers, tables and recoveries at the last reconciliation. `None` forces
     /// another one.

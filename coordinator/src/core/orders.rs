@@ -95,6 +95,9 @@ impl Coordinator {
             (OrderCommand::UpdateServers(list), OrderReply::Done) => {
                 self.list_confirmed(server, list.version);
             }
+            (OrderCommand::ChangeServers(changes), OrderReply::Done) => {
+                self.list_confirmed(server, changes.version);
+            }
             (OrderCommand::Probe, _) | (_, OrderReply::StaleBallot(_)) => {}
             (OrderCommand::Recover(recovery), reply) => {
                 self.recover_answered(server, recovery, reply);

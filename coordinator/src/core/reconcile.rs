@@ -331,10 +331,13 @@ impl Coordinator {
 
     fn give_orders(&mut self) {
         for (server, duty) in self.leader.duties.take_due(self.now) {
-            let order = self
-                .leader
-                .duties
-                .order(&self.state, &self.recoveries, server, duty);
+            let (leader, state) = (&mut self.leader, &self.state);
+            let changes = match (duty, leader.watches.get(&server)) {
+                (Duty::Update, Some(watch)) => leader.lists.changes(state, watch.confirmed),
+                _ => None,
+            };
+            let order = (changes.map(OrderCommand::ChangeServers))
+                .or_else(|| leader.duties.order(state, &self.recoveries, server, duty));
             match order {
                 Some(command) => self.order(server, command),
                 None => self.leader.duties.done(server, duty),

@@ -2,11 +2,14 @@
 
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::{
-    Answer, CRASH_HOLD, ClusterStatus, CoordinatorReport, Enlist, GroupCounters, Heartbeat,
+    Answer, CRASH_HOLD, ClusterStatus, CoordinatorReport, Domain, Enlist, GroupCounters, Heartbeat,
     Refused, Request, ServerReport, ServerState, Symptom,
 };
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
-use ramkeep_wire::{ClientId, Micros, Party, PeerId, ProtocolVersion, Secrets, ServerId};
+use ramkeep_wire::{
+    ClientId, EndedClients, HeldTry, ListVersion, Micros, Party, PeerId, ProtocolVersion, Secrets,
+    ServerId,
+};
 
 use super::waiting::Wanted;
 use super::{Coordinator, Origin, Replacing};
@@ -77,6 +80,7 @@ impl Coordinator {
             Request::Status => self.status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
+            Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::HoldCrashes => {
                 if !mutants::IGNORE_CRASH_HOLD.is_planted() {
                     self.leader.holds_crashes_until = self.now + CRASH_HOLD;
@@ -97,6 +101,7 @@ impl Coordinator {
             }
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
+            | Request::SetDomain { .. }
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
             | Request::ChangeAccess { .. }
@@ -149,6 +154,7 @@ impl Coordinator {
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
             Request::RenameTables(names) => Command::RenameTables(names),
+            Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
                 let command = Command::CreateTable {
@@ -197,8 +203,7 @@ impl Coordinator {
             Some(settings) if settings.replicas == 0 && found.roles.master => settings.lease_us,
             _ => 0,
         };
-        let newer = report.list < self.state.list_version();
-        let list = newer.then(|| self.state.server_list());
+        let known = report.list;
         let ended = report
             .clients
             .map(|from| self.state.clients().ended_from(from));
@@ -227,13 +232,34 @@ impl Coordinator {
             };
             self.propose(&command, Origin::Report(server));
         }
-        let heard = Answer::Heard {
-            list,
-            lease_us,
-            ended: ended.unwrap_or_default(),
-            over,
-        };
+        let heard = self.heard(known, lease_us, ended.unwrap_or_default(), over);
         self.reply(token, heard);
+    }
+
+    /// The answer to the heartbeat of a server that has the list `known`.
+    fn heard(
+        &mut self,
+        known: ListVersion,
+        lease_us: u32,
+        ended: EndedClients,
+        over: Vec<HeldTry>,
+    ) -> Answer {
+        let is_behind = known < self.state.list_version();
+        let changes = is_behind.then(|| self.leader.lists.changes(&self.state, known));
+        match changes.flatten() {
+            Some(changes) => Answer::HeardWithChanges {
+                changes,
+                lease_us,
+                ended,
+                over,
+            },
+            None => Answer::Heard {
+                list: is_behind.then(|| self.state.server_list()),
+                lease_us,
+                ended,
+                over,
+            },
+        }
     }
 
     fn suspect(&mut self, token: u64, server: ServerId, by: ServerId, symptom: Symptom) {
@@ -270,17 +296,29 @@ impl Coordinator {
         else {
             return self.refuse(token, Refused::Crashed);
         };
-        let answer = Answer::Enlisted {
-            server,
-            cluster: constants.cluster,
-            key: found.key,
-            // Only masters hash keys and judge leases.
-            secrets: match found.roles.master {
-                true => constants.secrets,
-                false => Secrets::default(),
+        let (cluster, key, settings) = (constants.cluster, found.key, constants.settings.clone());
+        // Only masters hash keys and judge leases.
+        let secrets = match found.roles.master {
+            true => constants.secrets,
+            false => Secrets::default(),
+        };
+        let answer = match self.leader.lists.changes(&self.state, ListVersion(0)) {
+            Some(changes) => Answer::EnlistedWithDomains {
+                server,
+                cluster,
+                key,
+                secrets,
+                settings,
+                changes,
             },
-            settings: constants.settings.clone(),
-            list: self.state.server_list(),
+            None => Answer::Enlisted {
+                server,
+                cluster,
+                key,
+                secrets,
+                settings,
+                list: self.state.server_list(),
+            },
         };
         self.reply_decided(token, answer);
     }
@@ -386,6 +424,7 @@ fn fits(request: &Request) -> Result<(), Refused> {
         Request::AcceptLoss(accepted) => check_loss(&accepted.loss),
         Request::ChangeAccess { change, .. } => check_change(change),
         Request::RenameTables(names) => check_renames(names),
+        Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::Block { who, .. } => check_name(who.name()),
         Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => Err(
             Refused::Invalid(format!("{} backups for a segment", backups.len())),
@@ -407,6 +446,7 @@ impl Coordinator {
             Request::Heartbeat(report) => report.server,
             Request::RecordEpoch { master, .. } => *master,
             Request::Suspect { by, .. } => *by,
+            Request::SetDomain { server, .. } => *server,
             Request::Enlist(enlist) => return self.may_enlist(proved, enlist),
             _ => return Ok(()),
         };

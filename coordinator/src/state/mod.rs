@@ -10,12 +10,14 @@
 //! 6. A refused command changes nothing, except that its result may be stored.
 
 mod clients;
+mod domains;
 mod losses;
 mod recoveries;
 mod servers;
 mod tables;
 mod version;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use paxos::sessions::{Admission, Sessions};
@@ -72,6 +74,9 @@ pub struct State {
     access: Access,
     #[serde(skip)]
     version: ProtocolVersion,
+    /// The domains that listed servers have named.
+    #[serde(skip)]
+    domains: BTreeMap<ServerId, String>,
 }
 
 impl State {
@@ -162,6 +167,7 @@ impl State {
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
             Command::RenameTables(names) => self.rename_tables(names),
+            Command::SetDomain { server, name } => self.set_domain(*server, name),
         }
     }
 
@@ -405,13 +411,14 @@ impl State {
         self.tables.by_id(table)
     }
 
-    /// The server list as servers see it.
+    /// The whole server list, without domains.
     #[must_use]
     pub fn server_list(&self) -> ServerList {
         ServerList {
             version: self.list_version,
             servers: self.servers.entries().collect(),
             access: self.access.clone(),
+            domains: BTreeMap::new(),
         }
     }
 

@@ -115,7 +115,7 @@ impl Server {
         self.state == ServerState::Crashed
     }
 
-    fn entry(&self, server: ServerId) -> ServerEntry {
+    pub(crate) fn entry(&self, server: ServerId) -> ServerEntry {
         ServerEntry {
             server,
             roles: self.roles,
@@ -262,6 +262,7 @@ impl State {
         self.check_room(request, &forgettable)?;
         for gone in forgettable {
             self.servers.forget(gone);
+            self.domains.remove(&gone);
         }
         if let Some(old) = request.replaces {
             self.crash(old);

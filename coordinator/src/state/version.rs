@@ -4,7 +4,10 @@
 //! 1. The version never falls.
 //! 2. No living server is older than the cluster version (SAFETY 40).
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
-//!    with their version, so a build can tell that it is too old before it reads on.
+//!    with their version, so a build can tell that it is too old before it reads on. The named
+//!    domains follow the state, if there are any.
+
+use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::postcards::{self, Malformed};
@@ -27,7 +30,10 @@ impl State {
         if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
             return postcards::encode(self);
         }
-        postcards::encode(&(self.version, self))
+        match self.domains.is_empty() {
+            true => postcards::encode(&(self.version, self)),
+            false => postcards::encode(&(self.version, self, &self.domains)),
+        }
     }
 
     /// Reads a snapshot's state as a build that speaks nothing after `newest`.
@@ -42,9 +48,15 @@ impl State {
         if version > newest {
             return Err(Malformed(format!("it is of cluster version {version}")));
         }
+        let (state, rest) = postcards::decode_front(rest)?;
+        let domains = match rest {
+            [] => BTreeMap::new(),
+            _ => postcards::decode(rest)?,
+        };
         Ok(Self {
             version,
-            ..postcards::decode(rest)?
+            domains,
+            ..state
         })
     }
 
@@ -57,7 +69,11 @@ impl State {
         if version > self.version && has_changed {
             return Err(Refused::NotUpgraded("the server list has changed".into()));
         }
-        self.version = self.version.max(version);
+        if version > self.version {
+            self.version = version;
+            // The list has domains from version 13 on.
+            self.list_changed();
+        }
         Ok(Applied::Done)
     }
 

@@ -50,7 +50,9 @@ impl Session for Orders {
                     self.probes.fetch_add(1, Ordering::Relaxed);
                     OrderReply::Done
                 }
-                OrderCommand::DropTables(_) | OrderCommand::UpdateServers(_) => OrderReply::Done,
+                OrderCommand::DropTables(_)
+                | OrderCommand::UpdateServers(_)
+                | OrderCommand::ChangeServers(_) => OrderReply::Done,
                 OrderCommand::Recover(_) => OrderReply::NotReady,
             };
             let header = envelope.header.reply(Kind::OrderReply);
@@ -111,7 +113,7 @@ impl Server {
         let address = self.serving.address().to_string();
         let request = Request::Enlist(Enlist::server([nonce; 16], address));
         let answer = caller.ask(&request).await.answer;
-        let Answer::Enlisted {
+        let Answer::EnlistedWithDomains {
             server, cluster, ..
         } = answer
         else {
@@ -119,7 +121,10 @@ impl Server {
         };
         self.identity.join(cluster);
         self.identity.set_party(Party::server(server));
-        assert!(matches!(beat(caller, server).await, Answer::Heard { .. }));
+        assert!(matches!(
+            beat(caller, server).await,
+            Answer::Heard { .. } | Answer::HeardWithChanges { .. }
+        ));
         server
     }
 }

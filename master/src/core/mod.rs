@@ -82,8 +82,8 @@ pub struct Master {
     lease: LeaseEnd,
     recoveries: Mutex<RecoveryMaster>,
     snapshot: Mutex<Option<SnapshotTry>>,
-    /// Version of the latest server list. The shell polls it to find new servers to connect to.
-    list_version: AtomicU64,
+    /// Changes with [`Master::backups`]. The shell polls it.
+    links_version: AtomicU64,
     is_calm: AtomicBool,
 }
 
@@ -180,7 +180,7 @@ impl Master {
             store,
             control: Mutex::new(control),
             lease: LeaseEnd::default(),
-            list_version: AtomicU64::new(0),
+            links_version: AtomicU64::new(0),
             is_calm: AtomicBool::new(false),
         })
     }
@@ -284,7 +284,7 @@ impl Master {
     pub fn link_up(&self, server: ServerId) {
         let mut control = self.control.lock();
         let listed = listed(&control.list, server);
-        if listed.is_some_and(|entry| entry.roles.backup && entry.state != ServerState::Crashed) {
+        if listed.is_some_and(is_living_backup) {
             control.replication.link_up(server);
         }
     }
@@ -328,6 +328,8 @@ impl Master {
                 }
                 *due > now
             });
+        replication.review_links(now);
+        self.publish_links(control);
         self.set_gate(now, control);
         let waited = control.waited.us;
         control.waited.note(now, self.store.writer().waits());
@@ -378,20 +380,29 @@ impl Master {
     /// Version of the latest server list.
     #[must_use]
     pub fn list_version(&self) -> ListVersion {
-        ListVersion(self.list_version.load(Ordering::Acquire))
+        self.control.lock().list.version
     }
 
-    /// The living backups, by id, and their addresses. The shell keeps a connection to each.
+    /// A number that changes whenever [`Master::backups`] does.
+    #[must_use]
+    pub fn links_version(&self) -> u64 {
+        self.links_version.load(Ordering::Acquire)
+    }
+
+    fn publish_links(&self, control: &ControlPlane) {
+        let version = control.replication.links_version();
+        self.links_version.store(version, Ordering::Release);
+    }
+
+    /// The backups that this master uses, by id, and their addresses. The shell keeps a connection
+    /// to each.
     #[must_use]
     pub fn backups(&self) -> Vec<(ServerId, Vec<String>)> {
         let control = self.control.lock();
-        let wanted = |entry: &&ServerEntry| {
-            entry.roles.backup
-                && entry.state != ServerState::Crashed
-                && entry.server != self.config.me
-        };
-        let entries = control.list.servers.iter().filter(wanted);
+        let wanted = control.replication.wanted_links().into_iter();
+        let entries = wanted.filter_map(|server| listed(&control.list, server));
         entries
+            .filter(|entry| is_living_backup(entry))
             .map(|entry| (entry.server, entry.addresses.clone()))
             .collect()
     }
@@ -414,6 +425,10 @@ impl Master {
     pub fn backups_of(&self, segment: SegmentId) -> Vec<ServerId> {
         self.control.lock().replication.backups_of(segment)
     }
+}
+
+fn is_living_backup(entry: &ServerEntry) -> bool {
+    entry.roles.backup && entry.state != ServerState::Crashed
 }
 
 /// A server's entry in a list, which is ordered by id.

@@ -1,12 +1,10 @@
 //! Handles the coordinator's orders and server lists.
 
-use std::sync::atomic::Ordering;
-
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 
-use super::{ControlPlane, Master, listed};
+use super::{ControlPlane, Master, is_living_backup, listed};
 use crate::mutants;
 use crate::store::{Gate, NotTaken};
 
@@ -24,6 +22,8 @@ impl Master {
                 self.take_list(&mut control, list);
                 OrderReply::Done
             }
+            // The server makes a whole list of them, because its backup needs that first.
+            OrderCommand::ChangeServers(_) => OrderReply::NotReady,
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
@@ -119,7 +119,12 @@ impl Master {
         }
         replication.recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
-        self.list_version.store(list.version.0, Ordering::Release);
+        let backups = list.servers.iter().filter(|entry| is_living_backup(entry));
+        let others = backups
+            .map(|entry| entry.server)
+            .filter(|id| *id != self.config.me);
+        replication.follow_backups(others, &list.domains);
+        self.publish_links(control);
     }
 
     /// This master was declared crashed: it grants, changes and records nothing any more.

@@ -20,6 +20,7 @@ impl Replication {
             return;
         }
         self.greeted.insert(server);
+        self.keep_link(server);
         self.look_for_orphans(server);
         self.damaged.connected(server);
     }
@@ -62,6 +63,7 @@ impl Replication {
     pub fn crashed(&mut self, server: ServerId) {
         self.orphans.forget(server);
         self.damaged.forget(server);
+        self.forget_link(server);
         if self.backups.health(server) == Health::Crashed {
             return;
         }
@@ -144,12 +146,13 @@ impl Replication {
     pub fn inherited(&mut self, server: ServerId, old: ServerId) {
         let frames = self.frames(old);
         self.frames_of.insert(server, frames);
+        self.keep_link_if_used(server);
         self.look_for_orphans(server);
     }
 
     /// The first known owner of the frames of `server`. A server that crashed before it learned its
     /// id leaves no trace in this chain.
-    fn frames(&self, server: ServerId) -> ServerId {
+    pub(super) fn frames(&self, server: ServerId) -> ServerId {
         self.frames_of.get(&server).copied().unwrap_or(server)
     }
 
@@ -210,7 +213,7 @@ impl Replication {
     /// copying to its load (SAFETY 10). Requires a recent answer from the coordinator: the change
     /// must be recorded there, and a slow backup is better than none.
     pub(super) fn replace_slow(&mut self, now: Micros) {
-        if now < self.next_change_not_before || !self.coordinator_is_there(now) {
+        if !self.may_change_backups(now) {
             return;
         }
         let quiet = now.since(self.next_change_not_before).as_micros();
@@ -232,10 +235,11 @@ impl Replication {
         }
     }
 
-    fn coordinator_is_there(&self, now: Micros) -> bool {
+    /// Whether a head may replace a backup that still answers.
+    pub(super) fn may_change_backups(&self, now: Micros) -> bool {
         let fresh = Duration::from_micros(self.config.coordinator_fresh_us);
         let heard = self.coordinator_heard;
-        heard.is_some_and(|heard| now.since(heard) <= fresh)
+        now >= self.next_change_not_before && heard.is_some_and(|heard| now.since(heard) <= fresh)
     }
 
     /// A backup that can be replaced, and has let a message wait too long or holds a head back.
@@ -255,7 +259,7 @@ impl Replication {
         })
     }
 
-    fn back_off(&mut self, now: Micros) {
+    pub(super) fn back_off(&mut self, now: Micros) {
         self.change_back_off_us =
             (self.change_back_off_us * 2).clamp(2 * self.config.retry_us, MAX_BACK_OFF_US);
         self.next_change_not_before = now + Duration::from_micros(self.change_back_off_us);
@@ -300,13 +304,15 @@ impl Replication {
             };
             // A backup that has damaged this segment before is the last choice.
             let shunned = |backup| taken(backup) || self.damaged.was_on(backup, id);
-            let chosen = self.backups.choose(now, shunned);
-            let Some(backup) = chosen.or_else(|| self.backups.choose(now, taken)) else {
+            let holders = segment.backups();
+            let chosen = self.backups.choose(now, &holders, shunned);
+            let Some(backup) = chosen.or_else(|| self.backups.choose(now, &holders, taken)) else {
                 break;
             };
             let frames = self.frames_of.get(&backup).copied();
             segment.add(backup, frames.unwrap_or(backup));
         }
+        self.examine_later(id);
     }
 }
 

@@ -16,21 +16,25 @@
 //! 9. The first message on each connection to a backup lists the log's segments. The backup frees
 //!    all other replicas of this log, so a lost message leaks no frames.
 //! 10. Nothing that a power failure would need is freed: `syncing.rs`.
+//! 11. Copies go to different failure domains where they can: `copyset.rs`, `spreading.rs`.
 //!
 //! Driven by progress: [`Replication::pump`] derives the next messages from the difference between
 //! the log and what the backups acknowledged. A pure state machine; the shell sends what comes out.
 
 mod acks;
+mod copyset;
 mod damaged;
 mod healing;
 mod healing_state;
 pub mod lease;
+mod links;
 mod members;
 mod orphans;
 mod output;
 pub mod placement;
 pub mod replica;
 mod segment;
+mod spreading;
 mod steady;
 mod steps;
 mod syncing;
@@ -47,14 +51,17 @@ use ramkeep_wire::{
 
 use crate::mutants;
 
+pub use copyset::COPYSET_SIZE;
 use damaged::DamagedReplicas;
 use healing_state::{HealingPace, Lacking};
 use lease::Leases;
+use links::Links;
 use orphans::Orphans;
 pub use output::ReplicationOutput;
 use placement::Backups;
 pub use replica::{MAX_COPIES, MAX_PACED};
 use segment::Replicated;
+use spreading::Spreading;
 use syncing::Syncing;
 
 /// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
@@ -156,6 +163,10 @@ pub struct Replication {
     orphans: Orphans,
     /// What waits for the backups' disks.
     syncing: Syncing,
+    /// Segments that should be on other backups.
+    spreading: Spreading,
+    /// The connections beyond the copyset.
+    links: Links,
     /// Replicas that scrubbing found damaged.
     damaged: DamagedReplicas,
     /// For each restarted server, the first known owner of its frames.
@@ -184,7 +195,7 @@ impl Replication {
     #[must_use]
     pub fn new(config: ReplicationConfig) -> Self {
         Self {
-            backups: Backups::new(config.seed),
+            backups: Backups::new(config.me, config.replicas, config.seed),
             config,
             segments: BTreeMap::new(),
             active: BTreeSet::new(),
@@ -193,6 +204,8 @@ impl Replication {
             pace: HealingPace::default(),
             orphans: Orphans::default(),
             syncing: Syncing::default(),
+            spreading: Spreading::default(),
+            links: Links::default(),
             damaged: DamagedReplicas::default(),
             frames_of: BTreeMap::new(),
             late_acks: BTreeMap::new(),
@@ -231,6 +244,7 @@ impl Replication {
         self.note_own_pause(now);
         self.replace_slow(now);
         self.damaged.free(&self.segments, &self.backups, send);
+        self.spread(now);
         self.begin_copies(now);
         self.follow_disks(now, log);
         let mut moved = false;
@@ -328,6 +342,7 @@ impl Replication {
         self.active.remove(&id);
         self.lacking.remove(id);
         self.damaged.left_log(id);
+        self.spreading.forget(id);
         self.keep_until_synced(id);
         if let Some(segment) = self.segments.remove(&id) {
             for replica in segment.replicas {
@@ -389,6 +404,7 @@ impl Replication {
                 log.predecessor_closed(id);
             }
             self.closed_on_backups(id, log);
+            self.examine_later(id);
         } else if segment.closed_everywhere && !segment.copying() {
             // No backup is available now: give other segments their turn.
             self.active.remove(&id);
@@ -497,8 +513,9 @@ impl Replication {
             || (self.segments.values().any(is_open) && self.synced_position() > LogPosition::ZERO)
     }
 
-    /// Counts segments that lack a replica, or whose replicas should be closed but are not. New
-    /// survivors do not count, since their sources are still replicated.
+    /// Counts segments that lack a replica, whose replicas should be closed but are not, or that
+    /// could have copies in more failure domains. New survivors do not count, since their sources
+    /// are still replicated.
     #[must_use]
     pub fn under_replicated(&self) -> usize {
         let whole = |s: &Replicated| {
@@ -507,7 +524,10 @@ impl Replication {
         };
         let known = |id| self.segments.get(id).filter(|segment| !segment.young);
         let active = self.active.iter().filter_map(known);
-        self.lacking.iter().filter_map(known).count() + active.filter(|one| !whole(one)).count()
+        let exposed = self.spreading.exposed().filter_map(known);
+        self.lacking.iter().filter_map(known).count()
+            + active.filter(|one| !whole(one)).count()
+            + exposed.filter(|one| whole(one)).count()
     }
 
     /// The segment and epoch below which no open replica of this log counts (SAFETY 13): the

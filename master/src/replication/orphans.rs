@@ -28,6 +28,10 @@ impl Orphans {
         self.left.entry(server).or_default().insert(id);
     }
 
+    pub(super) fn are_on(&self, server: ServerId) -> bool {
+        self.left.contains_key(&server)
+    }
+
     /// Forgets the replicas of a crashed backup.
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);

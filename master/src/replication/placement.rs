@@ -1,8 +1,8 @@
 //! Placement: which backups get a segment's replicas.
 //!
-//! At random among the living servers that run a backup, never the master's own and never one
-//! that holds the segment already (RAMCloud, TOCS'15, 3.2). The random numbers come from a seed
-//! given by the shell, so that a simulated run repeats. Backups whose disks keep up come first.
+//! At random among the members of the master's copyset that do not hold the segment already. A disk
+//! that takes more bytes counts most, then a failure domain with few copies, then a disk that is in
+//! time. The random numbers come from a seed given by the shell, so that a simulated run repeats.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::{Micros, ServerId};
+
+use super::copyset::Copyset;
 
 /// How long a backup's word on a lagging disk counts. A backup that is avoided says nothing new.
 const DISK_STATE_LASTS: Duration = Duration::from_secs(1);
@@ -65,6 +67,16 @@ pub enum Health {
     Crashed,
 }
 
+impl Health {
+    fn is_usable(self, now: Micros) -> bool {
+        match self {
+            Self::Good => true,
+            Self::Suspect { until } | Self::Full { until } | Self::Broken { until } => until <= now,
+            Self::Away | Self::Crashed => false,
+        }
+    }
+}
+
 /// What a backup has said of a disk that does not keep up.
 #[derive(Clone, Copy, Debug)]
 struct LaggingDisk {
@@ -77,6 +89,7 @@ struct LaggingDisk {
 /// The backups that replicas may be placed on.
 #[derive(Debug)]
 pub struct Backups {
+    pub(super) copyset: Copyset,
     health: BTreeMap<ServerId, Health>,
     /// Backups whose last acknowledgement reported few free frames.
     nearly_full: BTreeSet<ServerId>,
@@ -89,8 +102,9 @@ pub struct Backups {
 impl Backups {
     /// Starts without backups.
     #[must_use]
-    pub fn new(seed: u64) -> Self {
+    pub fn new(me: ServerId, replicas: usize, seed: u64) -> Self {
         Self {
+            copyset: Copyset::new(me, replicas),
             health: BTreeMap::new(),
             nearly_full: BTreeSet::new(),
             counts: OnceCell::new(),
@@ -213,14 +227,24 @@ impl Backups {
         self.health.get(&server).copied().unwrap_or(Health::Crashed)
     }
 
-    /// A backup for one more replica of a segment, other than those that have it already.
+    /// A backup for one more replica of a segment, other than those that are `taken`. `holders` have
+    /// the segment already.
     pub fn choose(
         &mut self,
         now: Micros,
+        holders: &[ServerId],
         taken: impl Fn(ServerId) -> bool + Copy,
     ) -> Option<ServerId> {
-        let best = self.spares(now, taken).map(|id| self.disk(id)).min()?;
-        let spares = self.spares(now, taken).filter(|id| self.disk(*id) == best);
+        let rank = |id| {
+            let (disk, holders) = (self.disk(id), holders.iter().copied());
+            (
+                disk.max(DiskState::Late),
+                self.copyset.copies_beside(id, holders),
+                disk,
+            )
+        };
+        let best = self.spares(now, taken).map(rank).min()?;
+        let spares = self.spares(now, taken).filter(|id| rank(*id) == best);
         let spares: Vec<ServerId> = spares.collect();
         Some(spares[self.random.below(spares.len())])
     }
@@ -231,20 +255,33 @@ impl Backups {
         self.spares(now, taken).next().is_some()
     }
 
+    /// Whether a backup can be expected to take a replica without trouble.
+    #[must_use]
+    pub fn is_well(&self, now: Micros, server: ServerId) -> bool {
+        self.health(server).is_usable(now)
+            && self.disk(server) == DiskState::Good
+            && !self.nearly_full.contains(&server)
+    }
+
+    /// Whether half of the copyset has few frames left.
+    #[must_use]
+    pub fn is_copyset_half_full(&self) -> bool {
+        let members = self.copyset.members();
+        let full = members.iter().filter(|id| self.nearly_full.contains(id));
+        2 * full.count() >= members.len()
+    }
+
     fn spares<'a>(
         &'a self,
         now: Micros,
         taken: impl Fn(ServerId) -> bool + 'a,
     ) -> impl Iterator<Item = ServerId> + 'a {
-        let usable = move |health: &Health| match health {
-            Health::Good => true,
-            Health::Suspect { until } | Health::Full { until } | Health::Broken { until } => {
-                *until <= now
-            }
-            Health::Away | Health::Crashed => false,
-        };
-        let usable = self.health.iter().filter(move |(_, health)| usable(health));
-        usable.map(|(id, _)| *id).filter(move |id| !taken(*id))
+        let usable = self
+            .health
+            .iter()
+            .filter(move |(_, health)| health.is_usable(now));
+        let usable = usable.map(|(id, _)| *id);
+        usable.filter(move |id| !taken(*id) && !self.copyset.leaves_out(*id))
     }
 }
 
@@ -254,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_shortage_of_frames_follows_every_change_of_a_backup() {
-        let mut backups = Backups::new(7);
+        let mut backups = Backups::new(ServerId(9), 2, 7);
         assert!((1..=2).all(|id| backups.connected(ServerId(id))));
         backups.set_few_frames(ServerId(1), true);
         assert!(backups.run_short_of_frames(2));
@@ -270,21 +307,21 @@ mod tests {
 
     #[test]
     fn replicas_spread_over_all_that_are_well() {
-        let mut backups = Backups::new(7);
+        let mut backups = Backups::new(ServerId(9), 2, 7);
         assert!((1..=4).all(|id| backups.connected(ServerId(id))));
         backups.set(ServerId(4), Health::Suspect { until: Micros(100) });
         backups.set(ServerId(3), Health::Crashed);
         let mut seen = [0; 5];
         for _ in 0..1000 {
             let chosen = backups
-                .choose(Micros(0), |id| id == ServerId(2))
+                .choose(Micros(0), &[], |id| id == ServerId(2))
                 .map_or(0, |id| id.0 as usize);
             seen[chosen] += 1;
         }
         assert_eq!(seen, [0, 1000, 0, 0, 0]);
         (0..1000).for_each(|_| {
             seen[backups
-                .choose(Micros(100), |id| id == ServerId(2))
+                .choose(Micros(100), &[], |id| id == ServerId(2))
                 .map_or(0, |id| id.0 as usize)] += 1;
         });
         assert!(seen[4] > 300 && seen[1] > 1300, "{seen:?}");

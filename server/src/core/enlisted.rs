@@ -12,11 +12,11 @@ use ramkeep_rpc::outbound::{
     OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
 };
 use ramkeep_wire::coordinator::{
-    Answer, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
+    Answer, Domain, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand};
-use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, ServerId};
+use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
 
 use super::fetching::Fetches;
 use super::interface::{
@@ -59,8 +59,10 @@ pub(super) struct Enlisted<S, C> {
     calm_tick: Duration,
     /// Set while nothing is under way: the next tick can wait until then.
     pub(super) calm_until: Option<Micros>,
-    /// The server list to whose backups all connections are up.
-    connected: Option<ListVersion>,
+    /// The [`Master::links_version`] whose connections are all up.
+    connected: Option<u64>,
+    /// The failure domain that this server names, and when it may next tell the coordinators.
+    domain: Option<(String, Micros)>,
     pumped: Micros,
     links: OutboundTable<ServerId>,
     probes: Probes,
@@ -103,6 +105,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             calm_tick: CALM_TICK.min(lease / TICKS_PER_LEASE),
             calm_until: None,
             connected: None,
+            domain: config.domain.clone().map(|name| (name, now)),
             pumped: now,
             links: OutboundTable::new(OutboundPurpose::Links as u8, links),
             probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
@@ -179,6 +182,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             let renews = !rests && self.master().is_some_and(|one| one.has_backups());
             self.calm_until = (is_calm && !renews).then_some(now + pause);
         }
+        self.name_domain(now, outlet);
         self.report(now, outlet, resident);
         let Some(plane) = self.plane.clone() else {
             return;
@@ -207,9 +211,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         sooner.into_iter().flatten().fold(due, Micros::min)
     }
 
-    /// Keeps a connection to every living backup, and none to others.
+    /// Keeps a connection to every backup that the master uses, and none to others.
     fn connect_backups(&mut self, now: Micros, plane: &DataPlane<C>) {
-        let version = plane.master().list_version();
+        let version = plane.master().links_version();
         if self.connected == Some(version) {
             return;
         }
@@ -229,6 +233,21 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         };
         let is_over = |server, number| !is_current(&server, number);
         plane.links().remove(plane.master(), is_over);
+    }
+
+    /// Asks for this server's domain until the list shows it. A list of version 12 has no domains.
+    fn name_domain(&mut self, now: Micros, outlet: &mut Outlet) {
+        let is_unnamed = matches!(self.list.domains.get(&self.me), Some(Domain::Machine(_)));
+        if let Some((name, due)) = &mut self.domain
+            && is_unnamed
+            && *due <= now
+        {
+            *due = now + ASK_PATIENCE;
+            let (server, name) = (self.me, name.clone());
+            let request = Request::SetDomain { server, name };
+            // If the queue is full, the next try follows.
+            let _ = (outlet.asking).ask(now, RequestPurpose::Domain, request, Some(*due));
+        }
     }
 
     fn report(&mut self, now: Micros, outlet: &mut Outlet, resident: u64) {
@@ -289,7 +308,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             None => tracing::debug!(asked = ?answered.owner, "no coordinator answers"),
         }
         match answered.owner {
-            RequestPurpose::Suspicion | RequestPurpose::Enlistment => return,
+            RequestPurpose::Suspicion | RequestPurpose::Enlistment | RequestPurpose::Domain => {
+                return;
+            }
             RequestPurpose::Report => self.is_reporting = false,
             RequestPurpose::Master => {}
         }

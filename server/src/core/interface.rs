@@ -68,6 +68,8 @@ pub struct ServerConfig {
     pub memory: u64,
     /// The boot of its machine.
     pub boot: BootId,
+    /// Its failure domain, unless that is its machine.
+    pub domain: Option<String>,
     /// Identifies this process if its enlistment is repeated.
     pub nonce: [u8; 16],
     /// Seeds the choice of backups, and of whom to probe.
@@ -131,6 +133,7 @@ pub(super) enum RequestPurpose {
     Report,
     Master,
     Suspicion,
+    Domain,
 }
 
 /// The backup, shared with the workers that answer replication.

@@ -58,7 +58,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             Kind::Order => {
                 let order = postcards::decode(envelope.payload);
-                let order = order.map_err(|error| Refusal::Malformed(error.to_string()))?;
+                let mut order: Order =
+                    order.map_err(|error| Refusal::Malformed(error.to_string()))?;
+                if let OrderCommand::ChangeServers(changes) = &order.command
+                    && let Some(list) = changes.applied_to(&enlisted.list)
+                {
+                    order.command = OrderCommand::UpdateServers(list);
+                }
                 enlisted.check_order(heard, &order)?;
                 let reply = postcards::encode(&enlisted.handle_order(heard, order));
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
@@ -165,7 +171,9 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         OrderCommand::Probe | OrderCommand::DropTables(_) | OrderCommand::UpdateServers(_) => {
             OrderReply::Done
         }
-        OrderCommand::TakeTablets(_) | OrderCommand::TakeRecovered(_) => OrderReply::NotReady,
+        OrderCommand::TakeTablets(_)
+        | OrderCommand::TakeRecovered(_)
+        | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_) => OrderReply::CannotRecover("this server has no master".into()),
     }
 }

@@ -18,6 +18,9 @@ use ramkeep_wire::coordinator::{Request, ServerList, ServerState, Symptom};
 use ramkeep_wire::limits::{PROBE_INTERVAL, PROBE_PATIENCE, PROBE_PAUSE};
 use ramkeep_wire::{ListVersion, Micros, ServerId};
 
+/// A server probes only so many others, those with the next ids. Each takes a connection.
+const MAX_PROBED: usize = 32;
+
 /// An action that the prober asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "a few a second")]
@@ -130,8 +133,13 @@ impl Prober {
         if self.peers.is_empty() {
             return;
         }
-        let at = (self.random.next_u64() % self.peers.len() as u64) as usize;
-        let (server, addresses) = self.peers[at].clone();
+        let all = self.peers.len();
+        let first = match all > MAX_PROBED {
+            true => self.peers.partition_point(|peer| peer.0 < self.me),
+            false => 0,
+        };
+        let at = (self.random.next_u64() % all.min(MAX_PROBED) as u64) as usize;
+        let (server, addresses) = self.peers[(first + at) % all].clone();
         self.last += 1;
         let number = self.last;
         self.asked = Some(OpenProbe {

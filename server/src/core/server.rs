@@ -8,7 +8,7 @@ use ramkeep_control::{Answered, Asking, Sequencing};
 use ramkeep_master::core::Master;
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{Identity, Proved, Wake};
-use ramkeep_wire::coordinator::{ServerEntry, ServerList};
+use ramkeep_wire::coordinator::{Answer, ServerEntry, ServerList};
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
@@ -286,7 +286,12 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 
     /// Handles the coordinators' answers, and ends the server if it was declared crashed.
     pub(super) fn finish_input(&mut self, now: Micros) {
-        while let Some(answered) = self.outlet.asking.poll_answered() {
+        while let Some(mut answered) = self.outlet.asking.poll_answered() {
+            if let Ok(response) = &mut answered.outcome {
+                let answer = std::mem::replace(&mut response.answer, Answer::Noted);
+                let none = ServerList::default();
+                response.answer = answer.with_whole_list(self.list().unwrap_or(&none));
+            }
             self.take_answer(now, &answered);
         }
         self.know_servers();

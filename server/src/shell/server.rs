@@ -38,6 +38,8 @@ pub struct ServerOptions {
     pub coordinators: Vec<String>,
     /// Bytes for log and index.
     pub memory: u64,
+    /// Its failure domain, unless that is its machine.
+    pub domain: Option<String>,
     /// Make all memory resident at start, instead of shortly before its use.
     pub prefault: bool,
 }
@@ -111,6 +113,7 @@ impl ServerShell {
             coordinators: options.coordinators,
             memory: options.memory,
             boot: boot_id().map_err(BeginError::Boot)?,
+            domain: options.domain,
             nonce: random()?,
             seed: u64::from_le_bytes(random()?),
             reconnect: RECONNECT,

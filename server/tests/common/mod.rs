@@ -160,6 +160,7 @@ impl Running {
         let anywhere = "127.0.0.1:0".parse().unwrap();
         let leader = pool.serve(&anywhere, &identity, router).unwrap();
         let options = ServerOptions {
+            domain: None,
             roles: Roles {
                 master: true,
                 backup: false,

@@ -142,6 +142,7 @@ impl Stage {
     /// A process that has not begun. The leader knows of nobody else.
     pub(crate) fn new(roles: Roles, replicas: u8) -> Self {
         let config = ServerConfig {
+            domain: None,
             roles,
             coordinators: vec!["leader".to_owned()],
             memory: 8 << 20,

@@ -60,6 +60,13 @@ impl GroupWatch {
         self.findings.push(what);
     }
 
+    fn listed(&mut self, version: ListVersion) {
+        if version < self.list {
+            self.find(format!("an answer goes back to list {version:?}"));
+        }
+        self.list = self.list.max(version);
+    }
+
     /// Checks a coordinator after it has handled an input.
     pub fn acted(&mut self, now: Micros, clock: Clock, process: ProcessId, core: &Coordinator) {
         let slot = core.node().decided().0;
@@ -139,11 +146,11 @@ impl GroupWatch {
                 true
             }
             Answer::Servers(list) | Answer::Heard { list, .. } => {
-                let version = list.as_ref().map(|list| list.version);
-                if version.is_some_and(|version| version < self.list) {
-                    self.find(format!("an answer goes back to list {version:?}"));
-                }
-                self.list = self.list.max(version.unwrap_or_default());
+                list.iter().for_each(|list| self.listed(list.version));
+                true
+            }
+            Answer::HeardWithChanges { changes, .. } => {
+                self.listed(changes.version);
                 true
             }
             Answer::Status(_) => true,

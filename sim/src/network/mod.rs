@@ -179,6 +179,8 @@ pub struct Network {
     full: BTreeMap<ProcessId, Micros>,
     /// Envelopes sent, for the report.
     pub envelopes: u64,
+    /// The envelopes that each process has sent, and their bytes.
+    pub sent: BTreeMap<ProcessId, (u64, u64)>,
 }
 
 impl Network {
@@ -194,6 +196,7 @@ impl Network {
             slow: BTreeMap::new(),
             full: BTreeMap::new(),
             envelopes: 0,
+            sent: BTreeMap::new(),
         }
     }
 
@@ -275,6 +278,8 @@ impl Network {
         bytes: &[u8],
     ) {
         self.envelopes += 1;
+        let sent = self.sent.entry(from).or_default();
+        *sent = (sent.0 + 1, sent.1 + bytes.len() as u64);
         let Some(known) = self.connections.get(&connection) else {
             return;
         };

@@ -117,15 +117,18 @@ impl ServerWatch {
     /// (SAFETY 5).
     fn has_fenced<S: FrameStore>(&mut self, order: &[u8], backup: Option<&Backup<S>>) {
         let order = postcards::decode::<Order>(order).map(|order| order.command);
-        let (Ok(OrderCommand::UpdateServers(list)), Some(backup)) = (order, backup) else {
-            return;
+        let (version, entries) = match order {
+            Ok(OrderCommand::UpdateServers(list)) => (list.version, list.servers),
+            Ok(OrderCommand::ChangeServers(changes)) => {
+                let entries = changes.servers.into_iter().map(|(entry, _)| entry);
+                (changes.version, entries.collect())
+            }
+            _ => return,
         };
-        let crashed = list
-            .servers
-            .iter()
-            .filter(|e| e.state == ServerState::Crashed);
+        let Some(backup) = backup else { return };
+        let crashed = entries.iter().filter(|e| e.state == ServerState::Crashed);
         for entry in crashed.filter(|entry| !backup.has_fenced(entry.server)) {
-            let (server, version) = (entry.server, list.version);
+            let server = entry.server;
             let wrong = format!("{server:?} is not fenced where {version:?} is known");
             self.wrongs.push(wrong);
         }

@@ -71,6 +71,12 @@ impl World {
             coordinators: self.coordinators.clone(),
             memory,
             boot,
+            domain: self
+                .domains
+                .iter()
+                .cycle()
+                .nth(self.machines.len())
+                .cloned(),
             nonce: [0; 16],
             seed: 0,
             reconnect: self.config.reconnect,

@@ -190,6 +190,9 @@ pub struct World {
     pub releases: Releases,
     /// The disks of backups that are added. The list repeats; if it is empty, frames are in tmpfs.
     pub frame_disks: Vec<FrameDisk>,
+    /// The failure domains of servers that are added. The list repeats; if it is empty, each is its
+    /// machine.
+    pub domains: Vec<String>,
     /// Whether coordinators that are added accept power losses by themselves.
     pub accepts_power_losses: bool,
     /// Kept where power failures may cut logs short.
@@ -230,6 +233,7 @@ impl World {
             wrongs: Vec::new(),
             releases: Releases::default(),
             frame_disks: Vec::new(),
+            domains: Vec::new(),
             accepts_power_losses: false,
             ledger: None,
             departed: Vec::new(),

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterStatus, GroupCounters, MappedTable, PowerLoss, ServerList, Settings, TabletMap,
+    ClusterStatus, Domain, GroupCounters, ListChanges, MappedTable, PowerLoss, ServerList,
+    Settings, TabletMap,
 };
 use crate::access::Rights;
 use crate::certificate::CertificateKey;
@@ -47,7 +48,7 @@ pub enum Answer {
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
-    /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion` and `RenameTables`.
+    /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables` and `SetDomain`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -77,6 +78,35 @@ pub enum Answer {
     ClusterVersion(ProtocolVersion),
     /// To `PowerLosses`.
     PowerLosses(Vec<PowerLoss>),
+    /// [`Answer::Enlisted`] in a cluster of version 13, whose list has domains.
+    EnlistedWithDomains {
+        /// As in `Enlisted`.
+        server: ServerId,
+        /// As in `Enlisted`.
+        cluster: ClusterId,
+        /// As in `Enlisted`.
+        key: CertificateKey,
+        /// As in `Enlisted`.
+        secrets: Secrets,
+        /// As in `Enlisted`.
+        settings: Settings,
+        /// The whole server list.
+        changes: ListChanges,
+    },
+    /// [`Answer::Heard`] in a cluster of version 13, if the server list is newer than the one
+    /// reported.
+    HeardWithChanges {
+        /// What has changed since.
+        changes: ListChanges,
+        /// As in `Heard`.
+        lease_us: u32,
+        /// As in `Heard`.
+        ended: EndedClients,
+        /// As in `Heard`.
+        over: Vec<HeldTry>,
+    },
+    /// To `Domains`: the living servers, by id.
+    Domains(Vec<(ServerId, Domain)>),
 }
 
 impl Answer {
@@ -86,8 +116,46 @@ impl Answer {
         match self {
             Self::ClusterVersion(_)
             | Self::PowerLosses(_)
+            | Self::EnlistedWithDomains { .. }
+            | Self::HeardWithChanges { .. }
+            | Self::Domains(_)
             | Self::Refused(Refused::NotUpgraded(_)) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
+        }
+    }
+
+    /// The same answer with the whole server list in the place of its changes, for a server that
+    /// has the list `known`. Changes that do not apply are left out.
+    #[must_use]
+    pub fn with_whole_list(self, known: &ServerList) -> Self {
+        match self {
+            Self::EnlistedWithDomains {
+                server,
+                cluster,
+                key,
+                secrets,
+                settings,
+                changes,
+            } => Self::Enlisted {
+                server,
+                cluster,
+                key,
+                secrets,
+                settings,
+                list: changes.applied_to(known).unwrap_or_default(),
+            },
+            Self::HeardWithChanges {
+                changes,
+                lease_us,
+                ended,
+                over,
+            } => Self::Heard {
+                list: changes.applied_to(known),
+                lease_us,
+                ended,
+                over,
+            },
+            other => other,
         }
     }
 }

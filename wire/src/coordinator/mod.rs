@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 mod answer;
+mod changes;
+mod domain;
 mod heartbeat;
 mod loss;
 mod map;
@@ -13,6 +15,8 @@ mod servers;
 mod status;
 
 pub use answer::{Answer, GroupFacts, Refused, Response};
+pub use changes::ListChanges;
+pub use domain::{Domain, MAX_DOMAIN_NAME};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};

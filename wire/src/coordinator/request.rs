@@ -149,6 +149,15 @@ pub enum Request {
     /// up. Ids, objects, rights and quotas stay. At most [`MAX_RENAMED`]. With none, it checks that
     /// the sender may take and restore snapshots.
     RenameTables(Vec<(TableId, String)>),
+    /// A server names its failure domain. Until then that is its machine.
+    SetDomain {
+        /// The server.
+        server: ServerId,
+        /// The domain's name.
+        name: String,
+    },
+    /// The failure domains of the servers.
+    Domains,
 }
 
 impl Request {
@@ -159,6 +168,8 @@ impl Request {
             Self::RaiseVersion(_)
             | Self::HoldCrashes
             | Self::PowerLosses
+            | Self::SetDomain { .. }
+            | Self::Domains
             | Self::RenameTables(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
@@ -173,6 +184,7 @@ impl Request {
             Self::Enlist(_)
             | Self::Heartbeat(_)
             | Self::RecordEpoch { .. }
+            | Self::SetDomain { .. }
             | Self::Suspect { .. } => &[Unknown, Server],
             Self::OpenClientLease { .. }
             | Self::RenewClientLease { .. }
@@ -190,6 +202,7 @@ impl Request {
             Self::Map { .. }
             | Self::Servers { .. }
             | Self::Status
+            | Self::Domains
             | Self::PowerLosses
             | Self::Counters => return true,
         };

@@ -1,7 +1,10 @@
 //! How a server enlists, and the list of servers.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::Domain;
 use crate::access::Access;
 use crate::ids::{BootId, ListVersion, ServerId};
 
@@ -99,4 +102,7 @@ pub struct ServerList {
     pub servers: Vec<ServerEntry>,
     /// What clients may do.
     pub access: Access,
+    /// The servers' failure domains. They travel only in [`super::ListChanges`].
+    #[serde(skip)]
+    pub domains: BTreeMap<ServerId, Domain>,
 }

@@ -327,7 +327,15 @@ impl Lab {
     pub(super) fn join(&mut self, nonce: u8) -> ServerId {
         let session = self.session(Party::NONE);
         let asked = self.ask(session, &enlist(nonce, vec![format!("server-{nonce}")]));
-        let Some((_, Answer::Enlisted { server, list, .. })) = self.answer(asked) else {
+        let Some((
+            _,
+            Answer::EnlistedWithDomains {
+                server,
+                changes: list,
+                ..
+            },
+        )) = self.answer(asked)
+        else {
             panic!("not enlisted");
         };
         let report = Heartbeat {

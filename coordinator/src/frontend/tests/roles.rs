@@ -89,7 +89,7 @@ fn no_server_speaks_for_another() {
         (enlist.name, enlist.replaces) = (Some(name.to_owned()), replaces);
         let asked = lab.ask(sessions[session], &Request::Enlist(enlist));
         match lab.answer(asked) {
-            Some((_, Answer::Enlisted { server, .. })) => Some(server),
+            Some((_, Answer::EnlistedWithDomains { server, .. })) => Some(server),
             _ => None,
         }
     };
@@ -102,7 +102,10 @@ fn no_server_speaks_for_another() {
     );
     for (server, is_heard) in [(two, true), (one, false)] {
         let asked = lab.ask(sessions[1], &Request::Heartbeat(Heartbeat::of(server)));
-        let heard = matches!(lab.answer(asked), Some((_, Answer::Heard { .. })));
+        let heard = matches!(
+            lab.answer(asked),
+            Some((_, Answer::HeardWithChanges { .. }))
+        );
         assert_eq!(heard, is_heard, "{server}");
     }
 }

@@ -60,7 +60,7 @@ fn is_probe(command: &OrderCommand) -> bool {
 }
 
 fn is_update(command: &OrderCommand) -> bool {
-    matches!(command, OrderCommand::UpdateServers(_))
+    matches!(command, OrderCommand::ChangeServers(_))
 }
 
 #[test]
@@ -454,7 +454,9 @@ fn a_heartbeat_brings_the_list_to_one_who_lacks_it() {
     else {
         panic!("no list");
     };
-    assert_eq!(list, world.state().server_list());
+    let mut whole = world.state().server_list();
+    whole.domains.extend(world.state().domains());
+    assert_eq!(list, whole);
     assert_eq!(
         world.beat(server),
         Answer::Heard {

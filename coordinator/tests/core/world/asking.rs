@@ -45,7 +45,7 @@ impl World {
     pub fn given_by(&self, peer: u32, token: u64) -> Option<Answer> {
         let (response, until) = self.machines[&peer].answers.get(&token)?;
         assert!(until.is_none_or(|until| until > self.now), "it came late");
-        Some(response.answer.clone())
+        Some(whole(response.answer.clone()))
     }
 
     pub fn given(&self, token: u64) -> Option<Answer> {
@@ -64,7 +64,7 @@ impl World {
             self.run(1);
         }
         let answer = self.machine(peer).answers.remove(&token);
-        answer.expect("answered in time").0.answer
+        whole(answer.expect("answered in time").0.answer)
     }
 
     pub fn status(&mut self) -> ClusterStatus {
@@ -211,4 +211,9 @@ pub fn is_take(command: &OrderCommand) -> bool {
 
 pub fn is_drop(command: &OrderCommand) -> bool {
     matches!(command, OrderCommand::DropTables(_))
+}
+
+/// The answer as a server without a list reads it.
+fn whole(answer: Answer) -> Answer {
+    answer.with_whole_list(&ramkeep_wire::coordinator::ServerList::default())
 }

@@ -146,6 +146,15 @@ impl World {
                 fake.learn(list, now);
                 OrderReply::Done
             }
+            OrderCommand::ChangeServers(changes) => {
+                assert!(changes.since <= fake.list, "changes across a gap");
+                let known = ServerList {
+                    version: changes.since,
+                    ..ServerList::default()
+                };
+                fake.learn(&changes.applied_to(&known).unwrap(), now);
+                OrderReply::Done
+            }
             command => done(command),
         };
         self.reply(ALONE, server, &order.command, reply);

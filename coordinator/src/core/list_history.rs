@@ -1,0 +1,187 @@
+//! When each part of the server list has last changed, so that a server is sent only what it lacks.
+//!
+//! # Invariants
+//! 1. Every list that this leader sends comes from here. So a server has a version that was noted
+//!    here, or one from before the first.
+//! 2. A server whose list is older than what is remembered gets the whole list (SAFETY 55).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use ramkeep_wire::access::Access;
+use ramkeep_wire::coordinator::{Domain, ListChanges, ServerEntry};
+use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
+
+use crate::limits::FORGOTTEN_KEPT;
+use crate::mutants;
+use crate::state::State;
+
+/// The list as this leader has last seen it.
+#[derive(Debug, Default)]
+pub(super) struct ListHistory {
+    /// All changes after this version are known.
+    first: ListVersion,
+    version: ListVersion,
+    /// Each server with the version in which it has last changed.
+    servers: BTreeMap<ServerId, (ListVersion, (ServerEntry, Domain))>,
+    /// The same servers by that version.
+    changed: BTreeMap<ListVersion, Vec<ServerId>>,
+    forgotten: VecDeque<(ListVersion, ServerId)>,
+    access: (ListVersion, Access),
+}
+
+impl ListHistory {
+    /// What a server lacks that has the list `known`. `None` in a cluster of version 12, whose
+    /// servers read only whole lists.
+    pub(super) fn changes(&mut self, state: &State, known: ListVersion) -> Option<ListChanges> {
+        if state.cluster_version() < ProtocolVersion::V13 {
+            return None;
+        }
+        self.follow(state);
+        let is_too_old = known < self.first && !mutants::CHANGES_ACROSS_A_GAP.is_planted();
+        let since = match is_too_old || mutants::ALWAYS_WHOLE_LISTS.is_planted() {
+            true => ListVersion(0),
+            false => known,
+        };
+        let changed = self.changed.range((Excluded(since), Unbounded));
+        let changed = changed.flat_map(|(_, ids)| ids);
+        let mut servers: Vec<_> = changed.map(|id| self.servers[id].1.clone()).collect();
+        servers.sort_by_key(|(entry, _)| entry.server);
+        let forgotten = self.forgotten.iter().filter(|(at, _)| *at > since);
+        Some(ListChanges {
+            since,
+            version: self.version,
+            servers,
+            forgotten: forgotten.map(|(_, id)| *id).collect(),
+            access: (self.access.0 > since).then(|| self.access.1.clone()),
+        })
+    }
+
+    fn follow(&mut self, state: &State) {
+        let version = state.list_version();
+        if std::mem::replace(&mut self.version, version) == version {
+            return;
+        }
+        if self.first == ListVersion(0) {
+            (self.first, self.access.0) = (version, version);
+        }
+        if self.access.1 != *state.access() {
+            self.access = (version, state.access().clone());
+        }
+        for (id, server) in state.servers().iter() {
+            let listed = (server.entry(id), state.domain_of(id, server));
+            if self.servers.get(&id).is_none_or(|known| known.1 != listed) {
+                self.servers.insert(id, (version, listed));
+            }
+        }
+        let gone = (self.servers).extract_if(.., |id, _| state.servers().by_id(*id).is_none());
+        self.forgotten.extend(gone.map(|(id, _)| (version, id)));
+        let beyond = self.forgotten.len().saturating_sub(FORGOTTEN_KEPT);
+        if let Some((at, _)) = self.forgotten.drain(..beyond).next_back() {
+            self.first = at;
+        }
+        self.changed.clear();
+        for (id, (at, _)) in &self.servers {
+            self.changed.entry(*at).or_default().push(*id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::coordinator::{Enlist, ServerList, Settings};
+    use ramkeep_wire::{CertificateKey, ClusterId, Secrets};
+
+    use super::*;
+    use crate::command::{Applied, Command};
+    use crate::limits::CRASHED_KEPT;
+
+    fn cluster() -> State {
+        let mut state = State::default();
+        let bootstrap = Command::BootstrapAt {
+            version: ProtocolVersion::V13,
+            cluster: ClusterId([1; 16]),
+            secrets: Secrets::default(),
+            settings: Settings {
+                replicas: 2,
+                lease_us: 50_000,
+                backup_wait_us: 500_000,
+                heartbeat_us: 50_000,
+                suspect_us: 400_000,
+                segment_size: 1 << 21,
+            },
+        };
+        state.apply(&bootstrap).unwrap();
+        state
+    }
+
+    /// The life of one server, which is forgotten later.
+    fn live_and_die(state: &mut State, number: usize, mut look: impl FnMut(&State)) {
+        let enlist = Command::EnlistAt {
+            version: ProtocolVersion::V13,
+            request: Enlist::server((number as u128).to_le_bytes(), "somewhere:1"),
+            key: CertificateKey([0; 32]),
+        };
+        let Ok(Applied::Server(server)) = state.apply(&enlist) else {
+            panic!("not enlisted");
+        };
+        let name = format!("rack{}", number % 3);
+        for command in [
+            Command::SetDomain { server, name },
+            Command::DeclareCrashed { server },
+            Command::Fenced { server },
+        ] {
+            state.apply(&command).unwrap();
+            look(state);
+        }
+    }
+
+    fn whole(state: &State) -> ServerList {
+        let mut list = state.server_list();
+        let all = state.servers().iter();
+        (list.domains).extend(all.map(|(id, one)| (id, state.domain_of(id, one))));
+        list
+    }
+
+    #[test]
+    fn changes_give_the_whole_list_however_many_a_server_has_missed() {
+        let (mut state, mut history) = (cluster(), ListHistory::default());
+        // Each server looks once in so many changes.
+        let mut servers =
+            [1, 7, 100, 3 * (FORGOTTEN_KEPT + 9)].map(|every| (every, ServerList::default()));
+        let mut step = 0;
+        for number in 0..CRASHED_KEPT + 2 * FORGOTTEN_KEPT + 40 {
+            live_and_die(&mut state, number, |state| {
+                step += 1;
+                for (every, list) in servers.iter_mut().filter(|one| step % one.0 == 0) {
+                    let changes = history.changes(state, list.version).unwrap();
+                    assert!(*every > 1 || changes.servers.len() == 1);
+                    *list = changes.applied_to(list).unwrap();
+                    assert!(
+                        *list == whole(state),
+                        "a server that looks every {every} changes"
+                    );
+                }
+            });
+        }
+        let stored = State::from_bytes(&state.to_bytes(), ProtocolVersion::V13);
+        assert!(stored == Ok(state));
+    }
+
+    #[test]
+    fn changes_apply_to_no_list_before_their_start() {
+        let (mut state, mut history) = (cluster(), ListHistory::default());
+        let mut lists = Vec::new();
+        live_and_die(&mut state, 0, |state| {
+            history.follow(state);
+            lists.push(whole(state));
+        });
+        let changes = history.changes(&state, lists[1].version).unwrap();
+        assert_eq!(changes.applied_to(&lists[0]), None);
+        assert_eq!(changes.applied_to(&lists[1]).as_ref(), Some(&lists[2]));
+    }
+
+    planted::caught! {
+        mutants::CHANGES_ACROSS_A_GAP => changes_give_the_whole_list_however_many_a_server_has_missed,
+    }
+}

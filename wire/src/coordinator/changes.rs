@@ -1,0 +1,61 @@
+//! Changes of the server list, which servers get instead of the whole list from version 13 on.
+//!
+//! # Invariants
+//! 1. Changes apply only to a list that is no older than their start. On any other they would hide
+//!    a crash, or a master whose replicas a backup must keep (SAFETY 55).
+
+use serde::{Deserialize, Serialize};
+
+use super::{Domain, ServerEntry, ServerList};
+use crate::access::Access;
+use crate::ids::{ListVersion, ServerId};
+
+/// All that has changed between two versions of the server list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListChanges {
+    /// The older version. 0: this is the whole list.
+    pub since: ListVersion,
+    /// The newer version.
+    pub version: ListVersion,
+    /// The servers that are new or have changed.
+    pub servers: Vec<(ServerEntry, Domain)>,
+    /// The servers that are no longer listed.
+    pub forgotten: Vec<ServerId>,
+    /// What clients may do, if that has changed.
+    pub access: Option<Access>,
+}
+
+impl ListChanges {
+    /// The list that these changes make of `known`; that list itself if it is no older. `None` if
+    /// they begin after it.
+    #[must_use]
+    pub fn applied_to(&self, known: &ServerList) -> Option<ServerList> {
+        if self.version <= known.version {
+            return Some(known.clone());
+        }
+        let mut list = match self.since {
+            ListVersion(0) => ServerList::default(),
+            since if since <= known.version => known.clone(),
+            _ => return None,
+        };
+        list.version = self.version;
+        let place = |all: &[ServerEntry], server| all.binary_search_by_key(&server, |e| e.server);
+        for (entry, domain) in &self.servers {
+            match place(&list.servers, entry.server) {
+                Ok(at) => list.servers[at] = entry.clone(),
+                Err(at) => list.servers.insert(at, entry.clone()),
+            }
+            list.domains.insert(entry.server, domain.clone());
+        }
+        for server in &self.forgotten {
+            if let Ok(at) = place(&list.servers, *server) {
+                list.servers.remove(at);
+            }
+            list.domains.remove(server);
+        }
+        if let Some(access) = &self.access {
+            list.access = access.clone();
+        }
+        Some(list)
+    }
+}

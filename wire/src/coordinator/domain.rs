@@ -1,0 +1,53 @@
+//! Failure domains: the servers that are likely to fail together.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::BootId;
+
+/// Bytes of a domain's name.
+pub const MAX_DOMAIN_NAME: usize = 64;
+
+/// A server's failure domain.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Domain {
+    /// Its machine. All containers on one kernel have the same boot id.
+    Machine([u8; 16]),
+    /// What `--domain` names, such as a rack or a zone.
+    Named(String),
+}
+
+impl Domain {
+    /// The domain of a server that names none.
+    #[must_use]
+    pub fn of_machine(boot: BootId) -> Self {
+        Self::Machine(boot.0)
+    }
+
+    /// Checks the name of a domain.
+    ///
+    /// # Errors
+    /// What a name may be.
+    pub fn check_name(name: &str) -> Result<(), String> {
+        let is_plain = |one: char| one.is_ascii_alphanumeric() || "-_./".contains(one);
+        match (1..=MAX_DOMAIN_NAME).contains(&name.len()) && name.chars().all(is_plain) {
+            true => Ok(()),
+            false => Err(format!(
+                "a domain has 1 to {MAX_DOMAIN_NAME} letters, digits, `-`, `_`, `.` or `/`"
+            )),
+        }
+    }
+}
+
+/// No name has a colon, so none looks like a machine.
+impl fmt::Display for Domain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Machine([a, b, c, d, ..]) => {
+                write!(f, "machine:{:08x}", u32::from_be_bytes([*a, *b, *c, *d]))
+            }
+            Self::Named(name) => f.write_str(name),
+        }
+    }
+}
