@@ -22,6 +22,10 @@ const SEEDS: u64 = 300;
 /// Faults that whole runs don't show, with where they are caught instead.
 const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        coordinator::CHANGES_ACROSS_A_GAP,
+        "coordinator/src/core/list_history.rs: no run forgets hundreds of servers",
+    ),
+    (
         snapshot::READER_IGNORES_TAKEOVER,
         "snapshot/tests/reader.rs: tablets seldom come back to a master that had them",
     ),
@@ -365,8 +369,17 @@ fn every_planted_fault_is_caught() {
         |mutant: &&Mutant| ELSEWHERE.iter().any(|(elsewhere, _)| elsewhere == *mutant);
     let all = sim::mutants();
     // Their own test is quicker than a search through all scenarios.
-    let is_of_power = |mutant: &&Mutant| OF_POWER.iter().any(|(one, _)| one == *mutant);
-    let here = (all.iter()).filter(|mutant| !is_elsewhere(mutant) && !is_of_power(mutant));
+    let own = [
+        OF_POWER,
+        OF_DOMAINS,
+        OF_SNAPSHOTS,
+        OF_UPGRADES,
+        OF_COORDINATORS,
+        OF_STALLS,
+    ]
+    .concat();
+    let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
+    let here = (all.iter()).filter(|mutant| !is_elsewhere(mutant) && !has_own(mutant));
     // A fault is planted in one thread.
     let left = Mutex::new(here);
     let take = || left.lock().ok()?.next();
@@ -613,6 +626,27 @@ const OF_POWER: &[(Mutant, &str)] = &[
         "safety_49_versions_jump_only_when_the_jump_is_synced",
     ),
 ];
+
+/// Faults of failure domains and large clusters, each with its scenario.
+const OF_DOMAINS: &[(Mutant, &str)] = &[
+    (
+        coordinator::ALWAYS_WHOLE_LISTS,
+        "safety_55_a_change_costs_bytes_in_proportion_to_the_servers",
+    ),
+    (
+        master::IGNORE_DOMAINS,
+        "safety_56_any_two_of_three_domains_may_be_lost",
+    ),
+    (
+        master::NEVER_SPREAD,
+        "safety_56_copies_spread_to_a_domain_that_comes_late",
+    ),
+];
+
+#[test]
+fn faults_of_domains_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_DOMAINS);
+}
 
 #[test]
 fn faults_of_power_are_caught_by_their_own_scenario() {

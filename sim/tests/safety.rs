@@ -136,4 +136,9 @@ scenarios! {
     snapshot_two_at_once_take_turns_or_one_is_refused,
     snapshot_a_drop_changes_nothing_and_a_crash_fails_it,
     snapshot_an_old_cluster_is_asked_nothing,
+    safety_55_a_change_costs_bytes_in_proportion_to_the_servers,
+    safety_56_any_two_of_three_domains_may_be_lost,
+    safety_56_copies_spread_to_a_domain_that_comes_late,
+    copyset_replicas_leave_the_backups_that_drop_out,
+    copyset_grows_when_its_frames_run_short,
 }

@@ -11,6 +11,7 @@ mod cold;
 mod command_line;
 mod crowd;
 mod deployment;
+mod domains;
 mod drills;
 mod errors;
 mod expiry;

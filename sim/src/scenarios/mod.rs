@@ -1,6 +1,7 @@
 //! The stories of `docs/safety.md`, each played out: a small cluster, a script, an assertion.
 
 mod detection;
+mod domains;
 mod drops;
 mod end_of_the_log;
 mod fencing;
@@ -22,6 +23,7 @@ use planted::Mutant;
 
 use crate::trace::Lines;
 
+pub use domains::a_rack_is_lost;
 pub use stage::ScenarioStage;
 
 /// The result of a scenario. An error describes the failed expectation.
@@ -156,6 +158,11 @@ pub const ALL: &[Scenario] = scenarios![
     snapshots::snapshot_two_at_once_take_turns_or_one_is_refused,
     snapshots::snapshot_a_drop_changes_nothing_and_a_crash_fails_it,
     snapshots::snapshot_an_old_cluster_is_asked_nothing,
+    domains::safety_55_a_change_costs_bytes_in_proportion_to_the_servers,
+    domains::safety_56_any_two_of_three_domains_may_be_lost,
+    domains::safety_56_copies_spread_to_a_domain_that_comes_late,
+    domains::copyset_replicas_leave_the_backups_that_drop_out,
+    domains::copyset_grows_when_its_frames_run_short,
 ];
 
 impl Scenario {

@@ -83,6 +83,13 @@ impl ScenarioStage {
         Self::within(world, group, 4, FRAMES)
     }
 
+    /// The same, whose machines are dealt to so many failure domains in turn.
+    pub fn in_domains(domains: usize, backups: usize, lines: Lines) -> Result<Self, String> {
+        let mut world = Self::world(REPLICAS, PARTITION, lines);
+        world.domains = (0..domains).map(|rack| format!("rack{rack}")).collect();
+        Self::within(world, 1, backups, FRAMES)
+    }
+
     fn build(
         replicas: u8,
         group: u32,

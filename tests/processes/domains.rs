@@ -1,0 +1,55 @@
+//! Copies go to different failure domains, and `status` says what that survives.
+
+use ramkeep_client::Client;
+use serde_json::Value;
+
+use crate::harness::{Apart, Cluster, await_that, run};
+
+const KEYS: u32 = 2_000;
+
+fn is_spread(status: &Value, domains: usize) -> bool {
+    let mut servers = status["servers"].as_array().unwrap().iter();
+    let is_whole = |one: &Value| one["state"] == "up" && one["memory"]["under_replicated"] == 0;
+    status["domains"]["each"].as_array().unwrap().len() == domains && servers.all(is_whole)
+}
+
+#[tokio::test]
+async fn a_whole_domain_of_three_is_lost_and_no_object() {
+    // All data is written while this machine is the only domain.
+    let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1"]);
+    let client = Client::connect(&cluster.addresses).await.unwrap();
+    let table = client.create_table("t").await.unwrap();
+    for key in 0..KEYS {
+        table.write(key.to_string(), [7; 4_000]).await.unwrap();
+    }
+    let alone = cluster.run(&["status"]).stdout();
+    assert!(alone.contains("All servers are in one failure domain"), "{alone}");
+
+    let (data, coordinators) = (tempfile::tempdir().unwrap(), cluster.addresses.join(","));
+    let start = |(number, domain): (usize, &str)| {
+        let data = format!("--data={}/{number}", data.path().display());
+        let flags = ["--listen=127.0.0.1:0", "--memory=64MiB", &data, "--domain", domain];
+        Apart::start(&[&["server", "--coordinators", &coordinators][..], &flags].concat())
+    };
+    let _others = Vec::from_iter(["b", "b", "c", "c"].into_iter().enumerate().map(start));
+    let mut calm = 0;
+    await_that("the copies have spread", || {
+        // A master may not have heard of the last domain yet.
+        calm = if is_spread(&cluster.json(&["status"]), 3) { calm + 1 } else { 0 };
+        calm > 10
+    });
+    assert_eq!(cluster.json(&["status"])["domains"]["losses_survived"], 2);
+
+    cluster.of_role("server").iter().for_each(|one| one.kill());
+    for key in 0..KEYS {
+        let object = table.read(key.to_string()).await.unwrap().unwrap();
+        assert_eq!(object.value[..], [7; 4_000]);
+    }
+    let left = cluster.run(&["status"]).stdout();
+    assert!(left.contains("any 1 of the 2 failure domains"), "{left}");
+}
+
+#[test]
+fn the_name_of_a_domain_is_plain() {
+    run(&["server", "--data=d", "--domain=rack 1"]).assert_failed(2, "a domain has 1 to 64 letters");
+}
