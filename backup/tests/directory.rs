@@ -47,6 +47,7 @@ fn session(backup: &BackupService, number: u64) -> Box<dyn Session> {
         cluster: CLUSTER,
         address: "test".to_owned(),
         number,
+        accepted: ramkeep_wire::Micros(0),
     };
     Service::open(backup, &peer, Wake::new())
 }

@@ -16,8 +16,8 @@ use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
 use ramkeep_wire::order::{LogEnd, TabletGrant};
 use ramkeep_wire::{
-    Ballot, ClientId, ClusterId, ListVersion, LogPosition, ProtocolVersion, ReplicationEpoch,
-    Secrets, SegmentId, ServerId, TableId,
+    Ballot, ClientId, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion,
+    ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -242,6 +242,33 @@ pub enum Command {
         /// The domain's name.
         name: String,
     },
+    /// Begins a move. An equal move that is copying is not begun again.
+    BeginMove {
+        /// What moves.
+        ranges: Vec<TabletGrant>,
+        /// Their owner.
+        from: ServerId,
+        /// The target.
+        to: ServerId,
+    },
+    /// Commits or aborts a move that is copying.
+    EndMove {
+        /// The move.
+        id: MoveId,
+        /// The target's takeover and the bytes that it has received, or the reason for an abort.
+        outcome: Result<(LogPosition, u64), String>,
+    },
+    /// The living masters of a move have confirmed its end.
+    CloseMove(MoveId),
+    /// A server drains from now on, or no longer.
+    SetDraining {
+        /// The server.
+        server: ServerId,
+        /// Whether it drains.
+        drains: bool,
+    },
+    /// Whether the leader evens out the masters.
+    SetBalancing(bool),
 }
 
 impl Command {
@@ -252,7 +279,13 @@ impl Command {
             Self::BootstrapAt { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
-            Self::RenameTables(_) | Self::SetDomain { .. } => ProtocolVersion::V13,
+            Self::RenameTables(_)
+            | Self::SetDomain { .. }
+            | Self::BeginMove { .. }
+            | Self::EndMove { .. }
+            | Self::CloseMove(_)
+            | Self::SetDraining { .. }
+            | Self::SetBalancing(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
     }
@@ -269,6 +302,8 @@ pub enum Applied {
     Table(TableId),
     /// The client has this id.
     Client(ClientId),
+    /// The move has this id.
+    Move(MoveId),
 }
 
 /// The result of a command.

@@ -106,6 +106,20 @@ pub const RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const RETRY_MOST: Duration = Duration::from_secs(1);
 /// Between two server lists sent to one server.
 pub const UPDATE_SPACING: Duration = Duration::from_millis(10);
+/// The interval between progress polls of a move's target.
+pub const MOVE_POLL: Duration = Duration::from_millis(4);
+/// How long a move waits until every coordinator has heard of it.
+pub const MOVE_ANNOUNCEMENT: Duration = Duration::from_secs(2);
+/// The pause of draining and balancing after a move has come to nothing.
+pub const MOVE_AGAIN: Duration = Duration::from_secs(3);
+/// Heartbeats between two looks at the balance.
+pub const PLAN_HEARTBEATS: u32 = 2;
+/// Moves that are open at one time.
+pub const MAX_OPEN_MOVES: usize = 8;
+/// Closed moves that are remembered, for operators.
+pub const CLOSED_MOVES_KEPT: usize = 16;
+/// Characters that are kept of a master's reason for an abort.
+pub const MAX_MOVE_REASON: usize = 256;
 /// The interval between progress polls of a recovery master.
 pub const RECOVER_POLL: Duration = Duration::from_millis(100);
 /// This many first polls come four times as often, because a small log is replayed quickly.

@@ -116,4 +116,8 @@ planted::mutants! {
     CHANGES_ACROSS_A_GAP = "changes-across-a-gap",
     /// Leader: sends the whole server list at each change.
     ALWAYS_WHOLE_LISTS = "always-whole-lists",
+    /// Coordinator: a move goes on when one of its masters has crashed.
+    CRASH_ABORTS_NO_MOVE = "crash-aborts-no-move",
+    /// Coordinator: all of the target's log counts for a range that has moved.
+    MOVE_WITHOUT_TAKEOVER = "move-without-takeover",
 }

@@ -7,6 +7,7 @@ pub mod core;
 pub mod index;
 mod lease;
 mod locks;
+mod moves;
 pub mod mutants;
 pub mod recovery;
 pub mod replication;

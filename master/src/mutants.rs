@@ -180,4 +180,28 @@ planted::mutants! {
     IGNORE_DOMAINS = "ignore-domains",
     /// Master: leaves copies in one domain when another domain has come.
     NEVER_SPREAD = "never-spread",
+    /// Source: does not send the removal of an object that it has sent.
+    MOVE_MISSES_REMOVALS = "move-misses-removals",
+    /// Source: goes on serving after its last part.
+    MOVE_WITHOUT_FREEZE = "move-without-freeze",
+    /// Source: serves again when the hand-over takes too long, whatever was decided.
+    THAW_UNDECIDED = "thaw-undecided",
+    /// Source: takes a frozen range for one that it has recovered.
+    RECOVER_FROM_FROZEN = "recover-from-frozen",
+    /// Source: sends no completions.
+    MOVE_FORGETS_CALLS = "move-forgets-calls",
+    /// Source: sends no safe version.
+    MOVE_FORGETS_SAFE_VERSION = "move-forgets-safe-version",
+    /// Source: keeps the share of a quota that belongs to a range that has left.
+    RELEASE_KEEPS_QUOTA = "release-keeps-quota",
+    /// Target: reports a move that its backups lack.
+    MOVED_BEFORE_DURABLE = "moved-before-durable",
+    /// Target: reports a move that is not synced.
+    MOVED_UNSYNCED = "moved-unsynced",
+    /// Master: a late order begins a move that is over.
+    MOVE_BEGINS_AGAIN = "move-begins-again",
+    /// Master: a late order gives it a tablet that has moved away.
+    TAKE_RELEASED = "take-released",
+    /// Master: runs calls from old connections on a range that has come back.
+    REGAIN_KEEPS_CONNECTIONS = "regain-keeps-connections",
 }

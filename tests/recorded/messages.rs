@@ -61,6 +61,10 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::stop::StopRequest>("StopRequest");
     all.add::<ramkeep_wire::stop::StopResponse>("StopResponse");
     all.add::<ramkeep_wire::stop::Storage>("Storage");
+    all.add::<ramkeep_wire::coordinator::Domain>("Domain");
+    all.add::<ramkeep_wire::moves::MoveStage>("MoveStage");
+    all.add::<ramkeep_wire::moves::Pull>("Pull");
+    all.add::<ramkeep_wire::moves::PullReply>("PullReply");
     all.add::<paxos::Envelope>("paxos::Envelope");
     all.add::<paxos::Body>("paxos::Body");
     all.add::<paxos::Entry>("paxos::Entry");

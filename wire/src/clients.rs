@@ -82,6 +82,18 @@ impl KnownEnded {
         client < self.below && !self.living.contains(&client)
     }
 
+    /// All that is known, as pages in their order.
+    #[must_use]
+    pub fn pages(&self) -> Vec<EndedClients> {
+        let (mut pages, mut from) = (Vec::new(), ClientId(0));
+        while from < self.below {
+            let page = EndedClients::page(from, self.living.range(from..).copied(), self.below);
+            from = page.below;
+            pages.push(page);
+        }
+        pages
+    }
+
     /// Adds a page, and returns whether it held news. Ignores a page that is malformed or leaves a
     /// gap.
     pub fn learn(&mut self, page: &EndedClients) -> bool {
@@ -144,6 +156,16 @@ impl EndedRound {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_known_can_be_told_on_in_pages() {
+        let below = ClientId(7 * MAX_CLIENTS_NAMED as u64);
+        let living = (1..below.0).step_by(3).map(ClientId).collect();
+        let (known, mut told) = (KnownEnded { below, living }, KnownEnded::default());
+        let pages = known.pages();
+        assert!(pages.len() == 3 && pages.iter().all(|page| told.learn(page)));
+        assert_eq!((told.below, told.living), (known.below, known.living));
+    }
 
     /// What a coordinator says, which knows who holds a lease.
     struct Told {

@@ -119,6 +119,10 @@ kinds! {
     StopRequest = 48 by OPERATORS,
     /// Its answer.
     StopResponse = 49 by CLUSTER,
+    /// From the target of a move to its source: [`crate::moves::Pull`].
+    Pull = 50 by SERVERS,
+    /// Its answer: [`crate::moves::PullReply`].
+    PullReply = 51 by SERVERS,
 }
 
 impl Kind {
@@ -130,6 +134,8 @@ impl Kind {
             | Self::ReportResponse
             | Self::SnapshotRequest
             | Self::SnapshotResponse
+            | Self::Pull
+            | Self::PullReply
             | Self::StopRequest
             | Self::StopResponse => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
@@ -150,6 +156,7 @@ impl Kind {
             Self::ProbeReply => Some(Self::Probe),
             Self::ReportResponse => Some(Self::ReportRequest),
             Self::SnapshotResponse => Some(Self::SnapshotRequest),
+            Self::PullReply => Some(Self::Pull),
             Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }

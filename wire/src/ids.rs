@@ -54,6 +54,9 @@ id!(
 id!(
     /// Version of the tables and tablets.
     MapVersion(u64), "map-");
+id!(
+    /// A move of tablets, issued by the coordinator and never reused.
+    MoveId(u64), "move-");
 
 impl Version {
     /// The next version. Saturates at the maximum, which only a malicious master can reach.

@@ -25,6 +25,7 @@ pub mod hello;
 pub mod ids;
 pub mod lease;
 pub mod limits;
+pub mod moves;
 pub mod mutants;
 mod named;
 pub mod order;

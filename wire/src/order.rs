@@ -11,6 +11,7 @@ use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
+use crate::moves::Move;
 use crate::tries::TryId;
 
 /// A tablet that a master is given.
@@ -22,6 +23,20 @@ pub struct TabletGrant {
     pub first: KeyHash,
     /// Last hash, inclusive.
     pub last: KeyHash,
+}
+
+impl TabletGrant {
+    /// What lies before and after `other`, which overlaps this range.
+    pub fn without(self, other: &Self) -> impl Iterator<Item = Self> + use<> {
+        let before = (self.first < other.first).then(|| (self.first, KeyHash(other.first.0 - 1)));
+        let after = (other.last < self.last).then(|| (KeyHash(other.last.0 + 1), self.last));
+        let ends = before.into_iter().chain(after);
+        ends.map(move |(first, last)| Self {
+            first,
+            last,
+            ..self
+        })
+    }
 }
 
 /// Where a crashed master's log ends: decided once, before anything of it is replayed (SAFETY 18).
@@ -146,6 +161,15 @@ pub enum OrderCommand {
     TakeRecovered(Vec<RecoveredTablet>),
     /// [`OrderCommand::UpdateServers`] in a cluster of version 13.
     ChangeServers(ListChanges),
+    /// To the source and the target of a move. The leader repeats the order to ask for progress.
+    Move(Move),
+    /// Name ranges that hold about so many bytes. Nothing changes.
+    Offer {
+        /// `u64::MAX` asks for all tablets, also the empty ones.
+        bytes: u64,
+        /// Whether a range may be a part of a tablet.
+        may_split: bool,
+    },
 }
 
 /// An order.
@@ -201,6 +225,19 @@ pub enum OrderReply {
         /// Bytes available.
         room: u64,
     },
+    /// To `Move`: under way, and so many bytes have arrived.
+    Moving(u64),
+    /// To `Move`: the target has everything, on disks too. It will not fail any more.
+    Moved {
+        /// Where its log stood when the move began.
+        takeover: LogPosition,
+        /// Bytes that have arrived.
+        bytes: u64,
+    },
+    /// To `Move`: it should be aborted, for this reason.
+    CannotMove(String),
+    /// To `Offer`.
+    Offered(Vec<TabletGrant>),
 }
 
 /// What a crashed master last reported of its log: not more than a few hundred milliseconds before

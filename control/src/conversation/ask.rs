@@ -167,6 +167,7 @@ fn is_question(request: &Request) -> bool {
             | Request::Counters
             | Request::PowerLosses
             | Request::Domains
+            | Request::Moves
     )
 }
 

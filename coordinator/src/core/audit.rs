@@ -83,7 +83,21 @@ fn act(request: &Request, state: &State) -> Option<String> {
         }
         Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
         Request::HoldCrashes => "declare no crashes while the cluster stops".to_owned(),
+        Request::BeginMove { ranges, from, to } => {
+            format!(
+                "move {} ranges from server {from} to server {to}",
+                ranges.len()
+            )
+        }
+        Request::SetDraining {
+            server,
+            drains: true,
+        } => format!("drain server {server}"),
+        Request::SetDraining { server, .. } => format!("undrain server {server}"),
+        Request::SetBalancing(true) => "turn balancing on".to_owned(),
+        Request::SetBalancing(false) => "turn balancing off".to_owned(),
         Request::Enlist(_)
+        | Request::Moves
         | Request::Heartbeat(_)
         | Request::RecordEpoch { .. }
         | Request::Suspect { .. }

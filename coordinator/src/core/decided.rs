@@ -207,7 +207,8 @@ impl Coordinator {
             // The wait starts again, and then the fence is proposed again.
             Origin::Fence(server) => _ = self.leader.fences.remove(server),
             Origin::Expire(client) => _ = self.leader.leases.insert(*client, self.now),
-            Origin::Own => {}
+            Origin::Move(id) => self.move_decided(*id),
+            Origin::Own | Origin::PlannedMove => {}
         }
     }
 
@@ -215,6 +216,8 @@ impl Coordinator {
     fn decided(&mut self, command: &Command, origin: Origin, outcome: CommandOutcome) {
         match origin {
             Origin::Own | Origin::Expire(_) => {}
+            Origin::Move(id) => self.move_decided(id),
+            Origin::PlannedMove => self.planned_move_decided(&outcome),
             Origin::Fence(server) => _ = self.leader.fences.remove(&server),
             Origin::Confirmed(server, duty, pieces) => {
                 // The state now says which of these pieces are still pending.
@@ -246,6 +249,7 @@ impl Coordinator {
             (Err(why), _) => self.reply_decided(token, Answer::Refused(why)),
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),
             (Ok(Applied::Client(client)), _) => self.answer_lease(token, client),
+            (Ok(Applied::Move(id)), _) => self.reply_decided(token, Answer::MoveBegun(id)),
             (Ok(Applied::Table(table)), _) => self.wait(token, Wanted::Gone(table)),
             (Ok(Applied::Done), Command::AcceptLoss(AcceptedLoss { master, loss })) => {
                 tracing::warn!(%master, ?loss, "an operator has given up a part of a log");

@@ -37,10 +37,10 @@ pub(super) enum Duty {
 }
 
 impl Duty {
-    /// The duty that an order is for; none for a probe.
+    /// The duty that an order is for; none for orders with a schedule of their own.
     pub(super) fn of(command: &OrderCommand) -> Option<Self> {
         match command {
-            OrderCommand::Probe => None,
+            OrderCommand::Probe | OrderCommand::Move(_) | OrderCommand::Offer { .. } => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
             OrderCommand::DropTables(_) => Some(Self::Drop),

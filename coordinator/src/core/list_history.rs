@@ -54,6 +54,7 @@ impl ListHistory {
             servers,
             forgotten: forgotten.map(|(_, id)| *id).collect(),
             access: (self.access.0 > since).then(|| self.access.1.clone()),
+            draining: state.moves().draining().iter().copied().collect(),
         })
     }
 

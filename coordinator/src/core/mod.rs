@@ -15,6 +15,7 @@
 
 mod audit;
 mod backlog;
+mod balance;
 mod claims;
 mod damaged;
 mod decided;
@@ -22,6 +23,7 @@ mod detector;
 mod duties;
 mod interface;
 mod list_history;
+mod moves;
 mod orders;
 mod reconcile;
 mod recovery;
@@ -37,7 +39,7 @@ use paxos::{Setup, Stored};
 use ramkeep_wire::coordinator::SuspicionCounts;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
-    Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ReplicationEpoch, SegmentId,
+    Ballot, ClientId, ListVersion, MapVersion, Micros, MoveId, PeerId, ReplicationEpoch, SegmentId,
     ServerId,
 };
 
@@ -54,6 +56,7 @@ use damaged::DamageReports;
 use detector::{Grace, Liveness};
 use duties::{Duties, Duty};
 use list_history::ListHistory;
+use moves::MoveWork;
 use recovery::Recoveries;
 use upgrade::ShownVersion;
 use waiting::{Waiting, Wanted};
@@ -81,6 +84,10 @@ enum Origin {
     Fence(ServerId),
     /// A client's lease has run out.
     Expire(ClientId),
+    /// A move ends, or is closed.
+    Move(MoveId),
+    /// The leader begins a move.
+    PlannedMove,
 }
 
 /// Things proposed on a server's behalf and not decided yet, so that no heartbeat proposes twice.
@@ -118,6 +125,7 @@ struct LeaderState {
     leases: BTreeMap<ClientId, Micros>,
     duties: Duties,
     lists: ListHistory,
+    moves: MoveWork,
     damaged: DamageReports,
     /// The versions of servers, tables and recoveries at the last reconciliation. `None` forces
     /// another one.

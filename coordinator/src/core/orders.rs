@@ -102,6 +102,10 @@ impl Coordinator {
             (OrderCommand::Recover(recovery), reply) => {
                 self.recover_answered(server, recovery, reply);
             }
+            (OrderCommand::Move(order), reply) => self.move_answered(server, order, reply),
+            (OrderCommand::Offer { .. }, OrderReply::Offered(ranges)) => {
+                self.offered(server, ranges);
+            }
             (_, OrderReply::NotReady) => {}
             (command, reply) => {
                 tracing::warn!(%server, ?command, ?reply, "reply does not fit its order");

@@ -60,6 +60,7 @@ impl Coordinator {
         self.advance_recoveries();
         self.expire_leases();
         self.give_orders();
+        self.advance_moves();
         self.leader.next_look = self.next_look();
     }
 
@@ -81,6 +82,7 @@ impl Coordinator {
             .chain(self.recoveries.due())
             .chain(self.waiting.due())
             .chain(self.claims_due())
+            .chain(self.moves_due())
             .chain(leases)
             .chain(awake)
             .min()
@@ -144,7 +146,7 @@ impl Coordinator {
         let known = self.known_to_all();
         for settled in self.waiting.settle(self.now, &self.state, known) {
             match settled {
-                Settled::Answer(token, answer) => self.reply(token, answer),
+                Settled::Answer(token, answer) => self.reply(token, *answer),
                 Settled::Create(token, name, by) => self.create_table(token, name, by),
             }
         }
@@ -345,7 +347,7 @@ impl Coordinator {
         }
     }
 
-    fn order(&mut self, server: ServerId, command: OrderCommand) {
+    pub(super) fn order(&mut self, server: ServerId, command: OrderCommand) {
         let Ok(found) = self.state.living(server) else {
             return;
         };

@@ -16,7 +16,9 @@ use super::{Coordinator, Origin, Replacing};
 use crate::command::{Command, Principal};
 use crate::limits::CLIENT_LEASE;
 use crate::mutants;
-use crate::state::{check_change, check_enlist, check_loss, check_name, check_renames};
+use crate::state::{
+    check_change, check_enlist, check_loss, check_name, check_ranges, check_renames,
+};
 
 impl Coordinator {
     /// Handles a request. The sender claims to be `from`, has authenticated as `proved`, and speaks
@@ -81,6 +83,7 @@ impl Coordinator {
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
+            Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::HoldCrashes => {
                 if !mutants::IGNORE_CRASH_HOLD.is_planted() {
                     self.leader.holds_crashes_until = self.now + CRASH_HOLD;
@@ -102,6 +105,9 @@ impl Coordinator {
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
             | Request::SetDomain { .. }
+            | Request::BeginMove { .. }
+            | Request::SetDraining { .. }
+            | Request::SetBalancing(_)
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
             | Request::ChangeAccess { .. }
@@ -155,6 +161,9 @@ impl Coordinator {
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
             Request::RenameTables(names) => Command::RenameTables(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
+            Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
+            Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
+            Request::SetBalancing(is_on) => Command::SetBalancing(is_on),
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
                 let command = Command::CreateTable {
@@ -424,6 +433,7 @@ fn fits(request: &Request) -> Result<(), Refused> {
         Request::AcceptLoss(accepted) => check_loss(&accepted.loss),
         Request::ChangeAccess { change, .. } => check_change(change),
         Request::RenameTables(names) => check_renames(names),
+        Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::Block { who, .. } => check_name(who.name()),
         Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => Err(

@@ -25,7 +25,7 @@ pub(super) enum Wanted {
 #[derive(Debug)]
 pub(super) enum Settled {
     /// Answer the request.
-    Answer(u64, Answer),
+    Answer(u64, Box<Answer>),
     /// Try again to make the table.
     Create(u64, String, Principal),
 }
@@ -68,7 +68,7 @@ impl Waiting {
             let found = settle(waiter, state, known).or_else(|| {
                 let why = "the time that owners have to confirm; ask again".into();
                 let late = Answer::Refused(Refused::Limit(why));
-                (now >= waiter.until).then_some(Settled::Answer(waiter.token, late))
+                (now >= waiter.until).then_some(Settled::Answer(waiter.token, Box::new(late)))
             });
             let stays = found.is_none();
             settled.extend(found);
@@ -108,5 +108,5 @@ fn settle(waiter: &Waiter, state: &State, known: ListVersion) -> Option<Settled>
         Wanted::Known(_, Some(scope)) => Answer::Rights(state.access().on(scope)),
         Wanted::Known(_, None) => Answer::Noted,
     };
-    Some(Settled::Answer(token, answer))
+    Some(Settled::Answer(token, Box::new(answer)))
 }

@@ -12,6 +12,7 @@
 mod clients;
 mod domains;
 mod losses;
+mod moves;
 mod recoveries;
 mod servers;
 mod tables;
@@ -36,6 +37,8 @@ use crate::mutants;
 pub use clients::ClientLeases;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
+pub use moves::Moves;
+pub(crate) use moves::check_ranges;
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
@@ -77,6 +80,8 @@ pub struct State {
     /// The domains that listed servers have named.
     #[serde(skip)]
     domains: BTreeMap<ServerId, String>,
+    #[serde(skip)]
+    moves: Moves,
 }
 
 impl State {
@@ -117,11 +122,7 @@ impl State {
             Command::DeclareCrashed { server } => self.declare_crashed(*server),
             Command::Fenced { server } => self.fenced(*server),
             Command::ServerReady { server } => self.server_ready(*server),
-            Command::CreateTable { name, by } => {
-                // Refused for now, and tried again by the leader once the name is free.
-                let kept = !self.tables.is_dropping(name);
-                self.run_once(by, kept, |state| state.create_table(name, by))
-            }
+            Command::CreateTable { name, by } => self.create_table_once(name, by),
             Command::TabletsTaken { owner, taken } => self.tablets_taken(*owner, taken),
             Command::DropTable { name, by } => {
                 self.run_once(by, true, |state| state.drop_table(name, by))
@@ -138,10 +139,7 @@ impl State {
                 segment,
                 epoch,
             } => self.raise_floor(*master, *segment, *epoch),
-            Command::OpenClientLease { nonce, user } => {
-                let opened = self.clients.open(*nonce, user.as_ref());
-                opened.map(Applied::Client)
-            }
+            Command::OpenClientLease { nonce, user } => self.open_client(*nonce, user.as_ref()),
             Command::ExpireClientLease { client } => self.expire_client(*client),
             Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
             Command::AssignRecovery {
@@ -168,7 +166,22 @@ impl State {
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
             Command::RenameTables(names) => self.rename_tables(names),
             Command::SetDomain { server, name } => self.set_domain(*server, name),
+            Command::BeginMove { ranges, from, to } => self.begin_move(ranges, *from, *to),
+            Command::EndMove { id, outcome } => self.end_move(*id, outcome),
+            Command::CloseMove(id) => Ok(self.close_move(*id)),
+            Command::SetDraining { server, drains } => self.set_draining(*server, *drains),
+            Command::SetBalancing(is_on) => Ok(self.set_balancing(*is_on)),
         }
+    }
+
+    fn create_table_once(&mut self, name: &str, by: &Principal) -> CommandOutcome {
+        // Refused for now, and tried again by the leader once the name is free.
+        let kept = !self.tables.is_dropping(name);
+        self.run_once(by, kept, |state| state.create_table(name, by))
+    }
+
+    fn open_client(&mut self, nonce: [u8; 16], user: Option<&String>) -> CommandOutcome {
+        self.clients.open(nonce, user).map(Applied::Client)
     }
 
     fn expire_client(&mut self, client: ClientId) -> CommandOutcome {
@@ -245,6 +258,7 @@ impl State {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);
         self.clients.skip_ids(skipped);
+        self.moves.skip_ids();
         if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
             self.servers.skip_ids();
         }
@@ -411,14 +425,14 @@ impl State {
         self.tables.by_id(table)
     }
 
-    /// The whole server list, without domains.
+    /// The whole server list of version 12.
     #[must_use]
     pub fn server_list(&self) -> ServerList {
         ServerList {
             version: self.list_version,
             servers: self.servers.entries().collect(),
             access: self.access.clone(),
-            domains: BTreeMap::new(),
+            ..ServerList::default()
         }
     }
 

@@ -327,6 +327,7 @@ impl State {
             dead.state = ServerState::Crashed;
             dead.crashed_in = Some(version);
         }
+        self.moves.server_crashed(server);
         if self.tables.owner_crashed(server) {
             self.map_changed();
         }

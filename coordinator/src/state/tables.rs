@@ -379,15 +379,11 @@ impl State {
         }
     }
 
-    /// The owners of a new table: the ready masters, those with the fewest tablets first. When
+    /// The owners of a new table: the masters that may get tablets, those with the fewest tablets first. When
     /// tablets are scarce, only the first of them.
     fn least_loaded_masters(&self) -> Vec<ServerId> {
-        let mut load: BTreeMap<ServerId, usize> = self
-            .servers
-            .iter()
-            .filter(|(_, server)| server.is_ready_master())
-            .map(|(id, _)| (id, 0))
-            .collect();
+        let takers = self.takers().into_iter();
+        let mut load: BTreeMap<ServerId, usize> = takers.map(|id| (id, 0)).collect();
         for some in self.tables.counts() {
             if let Some(count) = load.get_mut(&some.owner) {
                 *count += some.count;
@@ -435,6 +431,7 @@ impl State {
         }
         let waiting: BTreeSet<_> = record.table.tablets.iter().map(|one| one.owner).collect();
         record.dropping = Some(waiting.clone());
+        self.moves.table_dropped(table);
         let dropping = |tablet: &mut Tablet| tablet.state = TabletState::Dropping;
         self.tables.edit([table].into(), dropping);
         for owner in waiting {

@@ -5,15 +5,13 @@
 //! 2. No living server is older than the cluster version (SAFETY 40).
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
-//!    domains follow the state, if there are any.
-
-use std::collections::BTreeMap;
+//!    domains and the moves follow the state, if there are any.
 
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::postcards::{self, Malformed};
 use ramkeep_wire::{ListVersion, ProtocolVersion};
 
-use super::State;
+use super::{Moves, State};
 use crate::command::{Applied, CommandOutcome};
 use crate::mutants;
 
@@ -30,9 +28,9 @@ impl State {
         if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
             return postcards::encode(self);
         }
-        match self.domains.is_empty() {
+        match self.domains.is_empty() && self.moves == Moves::default() {
             true => postcards::encode(&(self.version, self)),
-            false => postcards::encode(&(self.version, self, &self.domains)),
+            false => postcards::encode(&(self.version, self, &self.domains, &self.moves)),
         }
     }
 
@@ -49,13 +47,14 @@ impl State {
             return Err(Malformed(format!("it is of cluster version {version}")));
         }
         let (state, rest) = postcards::decode_front(rest)?;
-        let domains = match rest {
-            [] => BTreeMap::new(),
+        let (domains, moves) = match rest {
+            [] => Default::default(),
             _ => postcards::decode(rest)?,
         };
         Ok(Self {
             version,
             domains,
+            moves,
             ..state
         })
     }

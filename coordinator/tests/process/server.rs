@@ -53,7 +53,9 @@ impl Session for Orders {
                 OrderCommand::DropTables(_)
                 | OrderCommand::UpdateServers(_)
                 | OrderCommand::ChangeServers(_) => OrderReply::Done,
-                OrderCommand::Recover(_) => OrderReply::NotReady,
+                OrderCommand::Recover(_) | OrderCommand::Move(_) | OrderCommand::Offer { .. } => {
+                    OrderReply::NotReady
+                }
             };
             let header = envelope.header.reply(Kind::OrderReply);
             envelope::append(out, header, &postcards::encode(&reply));

@@ -1,7 +1,7 @@
 //! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
-//! 1. Lock order: control, recoveries or snapshot, the store's writer, the head's certifier.
+//! 1. Lock order: control, recoveries or snapshot or mover, the store's writer, the head's certifier.
 //!    Messages to one backup leave in the order in which replication derived them, because they are
 //!    handed over under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
@@ -12,6 +12,7 @@
 
 mod config;
 mod copies;
+mod moves;
 mod orders;
 mod pump;
 mod replicated_log;
@@ -38,6 +39,7 @@ pub use scrub_state::CHUNK;
 
 use crate::lease::LeaseEnd;
 use crate::locks::lock_soon;
+use crate::moves::Mover;
 use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
@@ -82,6 +84,7 @@ pub struct Master {
     lease: LeaseEnd,
     recoveries: Mutex<RecoveryMaster>,
     snapshot: Mutex<Option<SnapshotTry>>,
+    mover: Mutex<Mover>,
     /// Changes with [`Master::backups`]. The shell polls it.
     links_version: AtomicU64,
     is_calm: AtomicBool,
@@ -176,6 +179,7 @@ impl Master {
         Ok(Self {
             recoveries: Mutex::new(RecoveryMaster::new(config.cluster)),
             snapshot: Mutex::default(),
+            mover: Mutex::default(),
             config,
             store,
             control: Mutex::new(control),
@@ -329,12 +333,17 @@ impl Master {
                 *due > now
             });
         replication.review_links(now);
+        let head = self.store.writer().log().head();
+        if replication.head_holds_up_a_drain(head) {
+            self.store.writer().close_head();
+        }
         self.publish_links(control);
         self.set_gate(now, control);
         let waited = control.waited.us;
         control.waited.note(now, self.store.writer().waits());
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
-        let takes_part = self.watch_snapshot(now);
+        self.watch_move(now);
+        let takes_part = self.watch_snapshot(now) || self.moves();
         let appended = self.store.writer().log().appended_position();
         let is_calm = std::mem::replace(&mut control.appended, appended) == appended
             && !sweeps

@@ -31,6 +31,10 @@ impl Master {
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
             OrderCommand::Recover(order) => self.recover(&mut control, order),
+            OrderCommand::Move(order) => self.handle_move(&mut control, &order),
+            OrderCommand::Offer { bytes, may_split } => {
+                OrderReply::Offered(self.store.offer(bytes, may_split))
+            }
             OrderCommand::DropTables(tables) => {
                 // A repeated order finds nothing to drop.
                 let _ = self.store.drop_tables(&tables);
@@ -41,6 +45,14 @@ impl Master {
 
     fn recover(&self, control: &mut ControlPlane, order: RecoveryOrder) -> OrderReply {
         if self.is_fenced() || !control.replication.ready() {
+            return OrderReply::NotReady;
+        }
+        // The target of a move may have served the range and crashed (SAFETY 58).
+        let tablets = self.store.tablets();
+        let mut ranges = order.tablets.iter().map(|lost| lost.range);
+        if ranges.any(|one| tablets.is_frozen(one.table, one.first, one.last))
+            && !mutants::RECOVER_FROM_FROZEN.is_planted()
+        {
             return OrderReply::NotReady;
         }
         // Learn of ended client leases before the replay: their completions may be gone already.
@@ -123,7 +135,7 @@ impl Master {
         let others = backups
             .map(|entry| entry.server)
             .filter(|id| *id != self.config.me);
-        replication.follow_backups(others, &list.domains);
+        replication.follow_backups(others, list);
         self.publish_links(control);
     }
 

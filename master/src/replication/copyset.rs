@@ -7,6 +7,7 @@
 //! # Invariants
 //! 1. A copyset has k domains besides the master's own, or all that there are.
 //! 2. A server whose domain is not known shares it with nobody.
+//! 3. A backup that drains is no member, unless fewer than k others are left.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,8 @@ pub(super) struct Copyset {
     own: Option<usize>,
     /// All living backups, each with the number of its domain.
     living: BTreeMap<ServerId, Option<usize>>,
+    /// The living backups that are to be emptied.
+    draining: Vec<ServerId>,
     /// Ordered by id.
     members: Vec<ServerId>,
     /// Whether some choices of backups are better than others.
@@ -43,6 +46,7 @@ impl Copyset {
             size: COPYSET_SIZE,
             own: None,
             living: BTreeMap::new(),
+            draining: Vec::new(),
             members: Vec::new(),
             has_worse_choices: false,
         }
@@ -53,8 +57,9 @@ impl Copyset {
         &mut self,
         backups: impl Iterator<Item = ServerId>,
         domains: &BTreeMap<ServerId, Domain>,
+        draining: &[ServerId],
     ) -> bool {
-        let before = self.layout();
+        let before = (self.layout(), std::mem::take(&mut self.draining));
         let mut numbers = BTreeMap::new();
         let mut number_of = |server| {
             let next = numbers.len();
@@ -64,8 +69,18 @@ impl Copyset {
         };
         self.own = number_of(self.me);
         self.living = backups.map(|id| (id, number_of(id))).collect();
+        let living = draining.iter().filter(|id| self.living.contains_key(id));
+        self.draining.extend(living);
+        if self.living.len() < self.replicas + self.draining.len() {
+            self.draining.clear();
+        }
         self.choose_members();
-        self.layout() != before
+        self.layout() != before.0 || self.draining != before.1
+    }
+
+    /// Whether a larger copyset would have more members.
+    pub(super) fn can_widen(&self) -> bool {
+        self.living.len() > self.size + self.draining.len()
     }
 
     /// Doubles the copyset.
@@ -78,6 +93,7 @@ impl Copyset {
         let place = |server: ServerId| Random::new(server.0).next_u64();
         let start = place(self.me);
         let mut ring: Vec<ServerId> = self.living.keys().copied().collect();
+        ring.retain(|server| !self.drains(*server));
         ring.sort_by_cached_key(|server| place(*server).wrapping_sub(start));
         // No domain may crowd the others out, and the master's own comes last (invariant 1).
         let (most, mut counts) = (self.size / self.replicas.max(1), BTreeMap::new());
@@ -117,7 +133,12 @@ impl Copyset {
 
     /// Whether some living backups are no members.
     pub(super) fn is_bounded(&self) -> bool {
-        self.living.len() > self.size
+        self.living.len() > self.members.len()
+    }
+
+    /// Whether all replicas must leave `server`, for whatever other backup.
+    pub(super) fn drains(&self, server: ServerId) -> bool {
+        self.draining.contains(&server)
     }
 
     /// Whether `server` is a living backup that gets no new replicas.
@@ -167,7 +188,11 @@ mod tests {
             .map(|number| Domain::Named(number.to_string()));
         let domains: BTreeMap<_, _> = (1..).map(ServerId).zip(named).collect();
         let mut copyset = Copyset::new(ServerId(me), replicas);
-        copyset.follow(domains.keys().copied().filter(|id| id.0 != me), &domains);
+        copyset.follow(
+            domains.keys().copied().filter(|id| id.0 != me),
+            &domains,
+            &[],
+        );
         copyset
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::Domain;
+use ramkeep_wire::coordinator::ServerList;
 use ramkeep_wire::{Micros, ServerId};
 
 use super::Replication;
@@ -28,14 +28,14 @@ pub(super) struct Links {
 }
 
 impl Replication {
-    /// Takes the living backups of a new server list, and the domains that it names.
-    pub fn follow_backups(
-        &mut self,
-        backups: impl Iterator<Item = ServerId>,
-        domains: &BTreeMap<ServerId, Domain>,
-    ) {
+    /// Takes the living backups of a new server list, which names their domains too.
+    pub fn follow_backups(&mut self, backups: impl Iterator<Item = ServerId>, list: &ServerList) {
         self.links.version += 1;
-        if self.backups.copyset.follow(backups, domains) {
+        if self
+            .backups
+            .copyset
+            .follow(backups, &list.domains, &list.draining)
+        {
             self.examine_all();
         }
     }
@@ -75,7 +75,7 @@ impl Replication {
         if !self.backups.copyset.is_bounded() {
             return;
         }
-        if self.backups.is_copyset_half_full() {
+        if self.backups.copyset.can_widen() && self.backups.is_copyset_half_full() {
             self.backups.copyset.widen();
             self.links.version += 1;
             self.examine_all();

@@ -32,6 +32,12 @@ impl Orphans {
         self.left.contains_key(&server)
     }
 
+    /// The backups on which a replica of this segment may be left.
+    pub(super) fn of(&self, id: SegmentId) -> impl Iterator<Item = ServerId> {
+        let left = self.left.iter().filter(move |(_, ids)| ids.contains(&id));
+        left.map(|(server, _)| *server)
+    }
+
     /// Forgets the replicas of a crashed backup.
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);

@@ -7,7 +7,7 @@
 //! 1. A move abandons a replica like that of a slow backup. The replica stays until its replacement
 //!    is synced, so a move never leaves fewer than k copies (SAFETY 56).
 //! 2. One closed segment moves at a time, at the pace of healing and after it.
-//! 3. A head moves only to another domain, because writes wait for that.
+//! 3. A head moves only to another domain or off a draining backup, because writes wait for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,6 +75,15 @@ impl Replication {
         }
     }
 
+    /// Whether a draining backup keeps a replica that is freed only when the newest head has closed.
+    #[must_use]
+    pub fn head_holds_up_a_drain(&self, head: SegmentId) -> bool {
+        let is_settled = |one: &Replicated| one.open_on_all(self.config.replicas);
+        let mut left = self.orphans.of(head);
+        left.any(|server| self.backups.copyset.drains(server))
+            && self.segments.get(&head).is_some_and(is_settled)
+    }
+
     /// Examines some segments, and begins a move if it is time for one.
     pub(super) fn spread(&mut self, now: Micros) {
         if !self.spreading.is_due(now) {
@@ -135,7 +144,7 @@ impl Replication {
                 beside(from),
                 segment.closed_everywhere && copyset.leaves_out(from),
             );
-            if now == 0 && !is_left_out {
+            if now == 0 && !is_left_out && !copyset.drains(from) {
                 continue;
             }
             for to in copyset.members().iter().filter(|to| !segment.is_on(**to)) {
@@ -144,6 +153,7 @@ impl Replication {
                     there if there == now && is_left_out => {
                         moves.push((Misplaced::LeftOut, from, *to));
                     }
+                    _ if copyset.drains(from) => moves.push((Misplaced::LeftOut, from, *to)),
                     _ => {}
                 }
             }

@@ -15,7 +15,8 @@
 //!
 //! A call that changed something has a completion in the log, in the group of its effect. The
 //! result of any other call is only in memory. That is safe after a crash: a client that retries
-//! has not seen the result, and late duplicates are lost with the master's connections.
+//! has not seen the result, and late duplicates are lost with the master's connections. A master
+//! that regains a range closes its connections for the same reason (SAFETY 61).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,7 +30,7 @@ use ramkeep_wire::{
 };
 
 use super::answer::MutationAnswer;
-use super::tablets::Owned;
+use super::tablets::{Owned, first_overlap};
 use crate::mutants;
 
 /// Results that one master saves at most; a client that wants more is told to try again.
@@ -119,8 +120,22 @@ impl SavedResult {
         self.has_counter.then_some(self.counter)
     }
 
-    fn is_of(&self, range: &TabletGrant) -> bool {
-        self.table == range.table && (range.first..=range.last).contains(&self.hash)
+    /// Whether its key is in one of the sorted, disjoint `ranges`.
+    fn is_in(&self, ranges: &[TabletGrant]) -> bool {
+        let (table, first, last) = (self.table, self.hash, self.hash);
+        first_overlap(ranges, &TabletGrant { table, first, last }).is_some()
+    }
+
+    fn completion(&self, client: ClientId, ack: RpcId) -> Completion {
+        Completion {
+            client,
+            rpc: self.rpc,
+            ack,
+            table: self.table,
+            hash: self.hash,
+            version: self.version,
+            counter: self.counter(),
+        }
     }
 }
 
@@ -360,10 +375,7 @@ impl Completions {
                 continue;
             }
             calls.saved.retain(|saved| {
-                // The ranges are disjoint, so only one can have the hash.
-                let start = (saved.table, saved.hash);
-                let at = ranges.partition_point(|range| (range.table, range.last) < start);
-                let is_gone = ranges.get(at).is_some_and(|range| saved.is_of(range));
+                let is_gone = saved.is_in(&ranges);
                 if is_gone {
                     self.kept.remove(saved);
                 }
@@ -373,6 +385,18 @@ impl Completions {
                 calls.saved.shrink_to(KEPT_ROOM);
             }
         }
+    }
+
+    /// The completions in the log for keys in the sorted `ranges`, if clients may still ask for them.
+    pub(super) fn logged_in(&self, ranges: &[TabletGrant]) -> Vec<Completion> {
+        let mut logged = Vec::new();
+        for (&client, &index) in &self.indexes {
+            let calls = &self.calls[index];
+            let all = calls.saved.iter().filter(|saved| saved.slot.is_some());
+            let inside = all.filter(|saved| saved.is_in(ranges));
+            logged.extend(inside.map(|saved| saved.completion(client, calls.ack)));
+        }
+        logged
     }
 
     /// Saves the result of a replayed completion, which is in `slot` and ends at `until` in this
@@ -449,15 +473,7 @@ impl Completions {
             let calls = &mut self.calls[index];
             if let Some(saved) = calls.saved.pop_front() {
                 self.kept.remove(&saved);
-                return Some(Completion {
-                    client,
-                    rpc: saved.rpc,
-                    ack: calls.ack,
-                    table: saved.table,
-                    hash: saved.hash,
-                    version: saved.version,
-                    counter: saved.counter(),
-                });
+                return Some(saved.completion(client, calls.ack));
             }
             self.indexes.pop_first();
             self.last = None;

@@ -102,12 +102,9 @@ impl Writer {
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<(), RefusedOp> {
-        if store
-            .tablets()
-            .tablet_of(owned.table(), owned.hash())
-            .is_none()
-        {
-            return Err(RefusedOp(Status::WrongServer));
+        let (tablets, table, hash) = (store.tablets(), owned.table(), owned.hash());
+        if tablets.owned_at(table, owned.key(), hash).is_none() {
+            return Err(RefusedOp(tablets.refusal(table, hash)));
         }
         if store.write_refusal().is_some() {
             return Err(RefusedOp(Status::RetryLater));

@@ -32,7 +32,7 @@ struct QuotaShare {
 }
 
 impl Quotas {
-    /// Computes the shares again, after quotas have changed or tablets were taken.
+    /// Computes the shares again, after quotas have changed or tablets have come or gone.
     pub(super) fn divide(&mut self, access: &Access, tablets: &Tablets) {
         self.shares.clear();
         for range in tablets.iter().map(|tablet| &tablet.range) {
@@ -43,14 +43,14 @@ impl Quotas {
         }
     }
 
-    /// Whether a table may grow by `bytes`. The objects of `replayed` ranges are counted already,
-    /// so these ranges add to the share before the master owns them.
+    /// Whether a table may grow by `bytes`. The objects of `unowned` ranges, which are replayed
+    /// or swept, are counted. So these ranges add to the share.
     #[inline]
-    pub(super) fn allow<'r>(
+    pub(super) fn allow(
         &self,
         table: TableId,
         bytes: usize,
-        replayed: impl Iterator<Item = &'r TabletGrant>,
+        unowned: impl Iterator<Item = TabletGrant>,
     ) -> bool {
         let Some(share) = self.shares.get(&table) else {
             return true;
@@ -59,7 +59,13 @@ impl Quotas {
         let fits = |more: u128| {
             u128::from(wanted) << u64::BITS <= u128::from(share.quota) * (share.hashes + more)
         };
-        fits(0) || fits(replayed.filter(|one| one.table == table).map(width).sum())
+        fits(0)
+            || fits(
+                unowned
+                    .filter(|one| one.table == table)
+                    .map(|one| width(&one))
+                    .sum(),
+            )
     }
 
     /// The bytes of a table's keys and values.
@@ -80,6 +86,7 @@ impl Quotas {
     }
 }
 
-fn width(range: &TabletGrant) -> u128 {
+/// The number of hashes in a range.
+pub(super) fn width(range: &TabletGrant) -> u128 {
     u128::from(range.last.0 - range.first.0) + 1
 }

@@ -18,7 +18,7 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::{LARGE_VALUE, MAX_UNSENT};
-use ramkeep_wire::{ClientLease, KeyHash};
+use ramkeep_wire::{ClientLease, KeyHash, Micros};
 
 use super::Store;
 use super::answer::{MutationAnswer, RefusedOp};
@@ -49,6 +49,7 @@ pub struct DataSession {
     scans: Scans,
     /// See [`DataSession::set_room`].
     room: usize,
+    begun: Micros,
 }
 
 /// The operations that were read from a connection in one go.
@@ -74,6 +75,7 @@ pub struct OperationBatch<'s> {
     start: usize,
     /// Whether the master lease was checked for the answers.
     ended: bool,
+    begun: Micros,
 }
 
 impl DataSession {
@@ -86,7 +88,21 @@ impl DataSession {
             held: HeldReplies::default(),
             scans: Scans::default(),
             room: MAX_UNSENT,
+            begun: Micros::NEVER,
         }
+    }
+
+    /// The same session, of a connection that was accepted at this time.
+    #[must_use]
+    pub fn begun_at(self, begun: Micros) -> Self {
+        Self { begun, ..self }
+    }
+
+    /// Whether a range has come back since it began. It runs no more mutations, and its connection
+    /// is to be closed (SAFETY 61).
+    #[must_use]
+    pub fn is_outdated(&self, store: &Store) -> bool {
+        store.is_outdated(self.begun)
     }
 
     /// From now on operations are refused while more than `room` bytes are in the output.
@@ -116,6 +132,7 @@ impl DataSession {
             lease: &mut self.lease,
             start: out.len(),
             ended: false,
+            begun: self.begun,
             direct: None,
             caller: CallingClient::default(),
             output: ReplySink::new(out, &mut self.held, self.room),
@@ -319,7 +336,8 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
-            return self.output.refuse(reply, item.id, Status::WrongServer);
+            let status = self.tablets.refusal(item.table, hash);
+            return self.output.refuse(reply, item.id, status);
         };
         if !self.answer_read(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
@@ -444,8 +462,11 @@ impl<'s> OperationBatch<'s> {
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
-            return MutationAnswer::refused(Status::WrongServer);
+            return MutationAnswer::refused(self.tablets.refusal(item.table, hash));
         };
+        if self.store.is_outdated(self.begun) {
+            return MutationAnswer::refused(Status::RetryLater);
+        }
         // A call that has already run gets its result, even if the client has lost the right since.
         let gate = match self.peer.may(item.op, item.table) {
             true => self.store.write_refusal(),

@@ -1,8 +1,9 @@
 //! The store as a whole: what its readers share, and the one mutex around its writer.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use crossbeam_utils::CachePadded;
@@ -15,8 +16,8 @@ use ramkeep_wire::data::{DataError, Status};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{
-    ClientLease, ClusterId, EndedClients, KeyHash, KeyHasher, LeaseSecret, LogPosition, Secrets,
-    SegmentId, ServerId, TableId,
+    ClientLease, ClusterId, EndedClients, KeyHash, KeyHasher, LeaseSecret, LogPosition, Micros,
+    Secrets, SegmentId, ServerId, TableId,
 };
 
 use super::account::{Account, LEAST_SEGMENTS};
@@ -35,6 +36,7 @@ use super::tablets::{NotTaken, Tablets};
 use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
+use crate::mutants;
 
 /// Further segments that are made resident ahead for replays, which fill one in milliseconds.
 const POPULATED_FOR_REPLAYS: usize = 4;
@@ -103,8 +105,10 @@ pub struct Store {
     hasher: KeyHasher,
     leases: LeaseSecret,
     access: ArcSwap<Access>,
-    tablets: ArcSwap<Tablets>,
+    pub(super) tablets: ArcSwap<Tablets>,
     gate: AtomicU8,
+    /// Sessions from before this time are outdated.
+    sessions_since: AtomicU64,
     pub(super) cut: CutFlags,
     /// Locked before the writer.
     pub(super) cleaner: Mutex<Cleaner>,
@@ -160,6 +164,7 @@ impl Store {
             access: ArcSwap::default(),
             tablets: ArcSwap::from_pointee(Tablets::new(hasher)),
             gate: AtomicU8::new(Gate::Open as u8),
+            sessions_since: AtomicU64::new(0),
             cut: CutFlags::default(),
             cleaner: Mutex::default(),
             writer: CachePadded::new(Mutex::new(Writer {
@@ -173,6 +178,8 @@ impl Store {
                 replays: Replays::default(),
                 quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
+                outflow: None,
+                released: BTreeSet::new(),
                 account,
             })),
         })
@@ -265,6 +272,16 @@ impl Store {
         self.gate.store(gate as u8, Ordering::Release);
     }
 
+    /// Outdates all sessions that have begun until `now`.
+    pub fn outdate_sessions(&self, now: Micros) {
+        self.sessions_since.store(now.0 + 1, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn is_outdated(&self, begun: Micros) -> bool {
+        begun.0 < self.sessions_since.load(Ordering::Acquire)
+    }
+
     /// The status that refuses mutations now, if the gate is closed or a snapshot pauses them.
     #[must_use]
     #[inline]
@@ -281,11 +298,16 @@ impl Store {
     /// that is where its replay began. Idempotent.
     ///
     /// # Errors
-    /// If a grant overlaps a tablet that is owned or under recovery, and is not the same; nothing
-    /// has changed then.
+    /// If a grant overlaps a tablet that is owned or under recovery, and is not the same, or if
+    /// ranges of its table have moved away (SAFETY 60). Nothing has changed then.
     pub fn take_tablets(&self, grants: &[TabletGrant]) -> Result<Vec<LogPosition>, NotTaken> {
         let mut writer = self.writer();
-        self.take(&mut writer, grants)
+        // A table's first tablets are all taken before any of it moves, so this order is late.
+        let has_left = |grant: &&TabletGrant| writer.released.contains(&grant.table);
+        match grants.iter().find(has_left) {
+            Some(left) if !mutants::TAKE_RELEASED.is_planted() => Err(NotTaken::Released(*left)),
+            _ => self.take(&mut writer, grants),
+        }
     }
 
     /// Starts to serve tablets that were recovered here.
@@ -350,6 +372,7 @@ impl Store {
         for table in tables {
             writer.drop_replays(*table);
             writer.removals.drop_table(*table);
+            writer.released.remove(table);
         }
         let mut served = Tablets::clone(&self.tablets.load());
         let dropped = served.drop_tables(tables);

@@ -1,5 +1,5 @@
-//! Removes unowned objects from the index, a few buckets at a time: those of dropped tables and of
-//! abandoned replays.
+//! Removes unowned objects from the index, a few buckets at a time: those of dropped tables, of
+//! abandoned replays, and of ranges that have moved away.
 //!
 //! Clients cannot reach these objects. They need no tombstones: a recovery skips tables that are
 //! not in the tablet map, and entries before a tablet's takeover.

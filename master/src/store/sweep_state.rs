@@ -47,6 +47,12 @@ impl Sweep {
         overlap(&next, range).then_some(next)
     }
 
+    /// The ranges that are still to be swept.
+    pub(super) fn pending(&self) -> impl Iterator<Item = TabletGrant> {
+        let ranges = self.ranges.iter();
+        ranges.map(|(&(table, last), &(first, _))| TabletGrant { table, first, last })
+    }
+
     /// Whether something in this range is still to be swept.
     pub(super) fn is_pending(&self, range: &TabletGrant) -> bool {
         self.overlapping(range).is_some()

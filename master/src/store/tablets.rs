@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use ramkeep_wire::data::Status;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
 
@@ -70,6 +71,9 @@ pub enum NotTaken {
     /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
     #[error("{0:?} cannot be taken until corrupt memory is repaired")]
     Rotten(TabletGrant),
+    /// The order was delayed until after a move.
+    #[error("{0:?} is no new tablet: ranges of its table have moved away")]
+    Released(TabletGrant),
 }
 
 /// The tablets at one time, ordered by table and first hash.
@@ -77,6 +81,8 @@ pub enum NotTaken {
 pub struct Tablets {
     hasher: KeyHasher,
     owned: Vec<OwnedTablet>,
+    /// Sorted ranges that are owned and not served, while a move hands them over.
+    pub(super) frozen: Vec<TabletGrant>,
 }
 
 impl Tablets {
@@ -85,6 +91,7 @@ impl Tablets {
         Self {
             hasher,
             owned: Vec::new(),
+            frozen: Vec::new(),
         }
     }
 
@@ -112,12 +119,34 @@ impl Tablets {
     ) -> Option<Owned<'k>> {
         let tablet = self.tablet_of(table, hash)?;
         debug_assert!(tablet.range.table == table);
+        if !self.frozen.is_empty() && self.is_frozen(table, hash, hash) {
+            return None;
+        }
         Some(Owned { table, hash, key })
     }
 
-    /// Whether all hashes from `first` to `last` are this master's.
+    /// The status for a key that is not served.
+    #[cold]
+    pub(super) fn refusal(&self, table: TableId, hash: KeyHash) -> Status {
+        match self.is_frozen(table, hash, hash) {
+            true => Status::RetryLater,
+            false => Status::WrongServer,
+        }
+    }
+
+    /// Whether any hash from `first` to `last` is being handed over.
+    #[inline(never)]
+    #[must_use]
+    pub fn is_frozen(&self, table: TableId, first: KeyHash, last: KeyHash) -> bool {
+        first_overlap(&self.frozen, &TabletGrant { table, first, last }).is_some()
+    }
+
+    /// Whether all hashes from `first` to `last` are this master's to serve.
     #[must_use]
     pub fn owns_range(&self, table: TableId, first: KeyHash, last: KeyHash) -> bool {
+        if self.is_frozen(table, first, last) {
+            return false;
+        }
         let mut at = first;
         while let Some(tablet) = self.tablet_of(table, at) {
             if last <= tablet.range.last {
@@ -181,6 +210,15 @@ impl Tablets {
                 self.owned.insert(self.place_of(&grant), tablet);
                 Ok(position)
             }
+        }
+    }
+
+    /// Removes a range. What is left of a tablet keeps its takeover.
+    pub(super) fn cut_out(&mut self, range: &TabletGrant) {
+        while let Some(&tablet) = self.overlapping(range) {
+            let at = self.place_of(range);
+            let left = tablet.range.without(range);
+            (self.owned).splice(at..=at, left.map(|range| OwnedTablet { range, ..tablet }));
         }
     }
 

@@ -5,6 +5,8 @@
 //! 2. A removal raises the safe version above what it removed.
 //! 3. What a call changes stands in one entry group with its completion.
 
+use std::collections::BTreeSet;
+
 use ramkeep_memory::Guard;
 use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::Status;
@@ -19,6 +21,7 @@ use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
 use super::need::Need;
+use super::outflow_state::Outflow;
 use super::quotas::Quotas;
 use super::removals::Removals;
 use super::replay::{ReplayId, Replays};
@@ -42,6 +45,9 @@ pub struct Writer {
     pub(super) rewritten: usize,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
+    pub(super) outflow: Option<Box<Outflow>>,
+    /// The tables of which ranges have moved away.
+    pub(super) released: BTreeSet<TableId>,
 }
 
 /// The existing object of a key that is being mutated.
@@ -173,6 +179,9 @@ impl Writer {
             }
         }
         self.account.added(key_len, value_len, len);
+        if let Some(outflow) = &mut self.outflow {
+            outflow.changed(owned, Version(0));
+        }
         let had = current.map_or(0, |old| key_len + old.value_len);
         if had != key_len + value_len {
             self.quotas.changed(owned.table(), had, key_len + value_len);
@@ -204,6 +213,9 @@ impl Writer {
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
         self.removals.note(owned, old.version);
+        if let Some(outflow) = &mut self.outflow {
+            outflow.changed(owned, old.version);
+        }
         self.log.durability().removed(appended.end);
         self.unlink_object(owned, old, appended.last);
         Ok(self.appended(appended.end))
@@ -351,6 +363,11 @@ impl Writer {
         self.log.free_omitted();
         self.log.commit(segments);
         self.log.free_omitted();
+    }
+
+    /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.
+    pub(crate) fn close_head(&mut self) {
+        let _ = self.log.roll(0, self.segments_of_clients());
     }
 
     /// Segments that the log may have.

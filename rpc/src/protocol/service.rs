@@ -25,6 +25,8 @@ pub struct Peer {
     pub address: String,
     /// Grows with each connection that this process accepts.
     pub number: u64,
+    /// When it was accepted.
+    pub accepted: Micros,
 }
 
 /// One role's answers to some kinds of envelopes.

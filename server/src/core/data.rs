@@ -35,10 +35,15 @@ pub struct DataConnection<C> {
 
 impl<C: LinkCarrier> DataConnection<C> {
     /// See [`ServerCore::open_data`](super::ServerCore::open_data).
-    pub(super) fn new(plane: Arc<DataPlane<C>>, peer: &Proved, wake: Wake, timer: Wake) -> Self {
+    pub(super) fn new(
+        plane: Arc<DataPlane<C>>,
+        (peer, accepted): (&Proved, Micros),
+        wake: Wake,
+        timer: Wake,
+    ) -> Self {
         Self {
             plane,
-            session: DataSession::new(peer.user()),
+            session: DataSession::new(peer.user()).begun_at(accepted),
             wake,
             timer,
             registered: None,
@@ -67,7 +72,7 @@ impl<C: LinkCarrier> DataConnection<C> {
     /// that need not wait.
     ///
     /// # Errors
-    /// If a request is malformed.
+    /// If a request is malformed, or the connection is older than the return of a range.
     pub fn handle(
         &mut self,
         batch: &mut Batch<'_>,
@@ -117,7 +122,11 @@ impl<C: LinkCarrier> DataConnection<C> {
         if rested {
             self.timer.wake();
         }
-        Ok(())
+        match self.session.is_outdated(self.plane.master().store()) {
+            // Clients of every release connect again after this refusal.
+            true => Err(Refusal::Busy),
+            false => Ok(()),
+        }
     }
 
     /// Appends the held replies that are ready, and returns whether there were any. If replies

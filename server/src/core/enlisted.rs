@@ -25,6 +25,7 @@ use super::interface::{
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::probes::Probes;
+use super::pulls::Pulls;
 use crate::mutants;
 
 /// The interval between ticks.
@@ -67,6 +68,7 @@ pub(super) struct Enlisted<S, C> {
     links: OutboundTable<ServerId>,
     probes: Probes,
     fetches: Fetches,
+    pulls: Pulls,
     /// Whether this server was declared crashed.
     is_crashed: bool,
 }
@@ -110,6 +112,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             links: OutboundTable::new(OutboundPurpose::Links as u8, links),
             probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
             fetches: Fetches::new(OutboundPurpose::Fetches as u8, me, config.scrub_every),
+            pulls: Pulls::new(OutboundPurpose::Pulls as u8),
             is_crashed: false,
         }
     }
@@ -189,6 +192,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         };
         self.pass_on_requests(now, plane.master(), outlet);
         self.recover(now, plane.master(), outlet);
+        if self.pulls.advance(now, plane.master()) {
+            outlet.pump();
+        }
         if self.next_healing().is_some_and(|due| due <= now) {
             self.pump(now, outlet);
         }
@@ -207,7 +213,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn next_timeout(&self) -> Micros {
         let calm = self.calm_until.unwrap_or_default().min(self.next_report);
         let due = self.next_tick.max(calm);
-        let sooner = [self.next_healing(), self.fetches.next_timeout()];
+        let pull = self.master().and_then(|master| master.move_timeout());
+        let sooner = [self.next_healing(), self.fetches.next_timeout(), pull];
         sooner.into_iter().flatten().fold(due, Micros::min)
     }
 
@@ -361,6 +368,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Fetches => {
                 self.fetches.calls().handle_up(connection, local, peer);
             }
+            OutboundPurpose::Pulls => {
+                self.pulls.calls().handle_up(connection, local, peer);
+            }
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
@@ -387,6 +397,15 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         match purpose {
             OutboundPurpose::Control | OutboundPurpose::Links => {}
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
+            OutboundPurpose::Pulls => {
+                if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
+                    self.pulls
+                        .handle_received(now, master, connection, envelope);
+                    if self.pulls.advance(now, master) {
+                        outlet.pump();
+                    }
+                }
+            }
             OutboundPurpose::Fetches => {
                 let Some(plane) = self.plane.clone() else {
                     return;
@@ -423,6 +442,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 }
                 self.recover(now, master, outlet);
             }
+            OutboundPurpose::Pulls => {
+                if let Some(plane) = &self.plane {
+                    self.pulls.handle_down(now, plane.master(), connection, end);
+                }
+            }
             OutboundPurpose::Links => self.backup_lost(outlet, now, connection, end),
         }
     }
@@ -453,6 +477,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn poll_outbound(&mut self) -> Option<OutboundAction> {
         let links = self.links.poll_output();
         let probes = links.or_else(|| self.probes.calls().outbound().poll_output());
-        probes.or_else(|| self.fetches.calls().outbound().poll_output())
+        let fetches = probes.or_else(|| self.fetches.calls().outbound().poll_output());
+        fetches.or_else(|| self.pulls.calls().outbound().poll_output())
     }
 }

@@ -29,6 +29,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::Probe,
     Kind::Extract,
     Kind::SnapshotRequest,
+    Kind::Pull,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
@@ -43,10 +44,18 @@ pub enum OutboundPurpose {
     Probes,
     /// To backups that are read from.
     Fetches,
+    /// To the source of a move.
+    Pulls,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 4] = [Self::Control, Self::Links, Self::Probes, Self::Fetches];
+    const ALL: [Self; 5] = [
+        Self::Control,
+        Self::Links,
+        Self::Probes,
+        Self::Fetches,
+        Self::Pulls,
+    ];
 
     /// The purpose of one of this core's connections.
     #[must_use]

@@ -25,6 +25,7 @@ mod orders;
 mod plane;
 mod prober;
 mod probes;
+mod pulls;
 mod server;
 
 pub use data::DataConnection;

@@ -1,5 +1,5 @@
-//! Answers control requests: orders of the coordinators, status requests, probes, extracts and
-//! the steps of snapshots.
+//! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls
+//! and the steps of snapshots.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
@@ -66,13 +66,14 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     order.command = OrderCommand::UpdateServers(list);
                 }
                 enlisted.check_order(heard, &order)?;
-                let reply = postcards::encode(&enlisted.handle_order(heard, order));
+                let reply = postcards::encode(&enlisted.handle_order(now, heard, order));
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
             }
             Kind::Extract => {
                 let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
                 envelope::append(out, header.reply(Kind::ExtractReply), &reply);
             }
+            Kind::Pull => enlisted.handle_pull(now, envelope, out)?,
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             other => {
                 return Err(Refusal::Malformed(format!(
@@ -101,7 +102,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Carries out an order. `heard` is the ballot of the leader that answered last.
-    fn handle_order(&mut self, heard: Ballot, order: Order) -> OrderReply {
+    fn handle_order(&mut self, now: Micros, heard: Ballot, order: Order) -> OrderReply {
         self.ballot = self.ballot.max(heard);
         if order.ballot < self.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
             return OrderReply::StaleBallot(self.ballot);
@@ -111,10 +112,30 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if let OrderCommand::UpdateServers(list) = &order.command {
             self.take_list(list);
         }
-        match &self.plane {
-            Some(plane) => plane.master().handle_order(order),
-            None => without_a_master(&order.command),
+        let Some(plane) = &self.plane else {
+            return without_a_master(&order.command);
+        };
+        if plane.master().regains(&order.command) {
+            plane.master().store().outdate_sessions(now);
         }
+        plane.master().handle_order(order)
+    }
+
+    fn handle_pull(
+        &self,
+        now: Micros,
+        envelope: &Envelope<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let pull = postcards::decode(envelope.payload);
+        let pull = pull.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
+            return Err(Refusal::Malformed("only masters move tablets".into()));
+        };
+        let start = envelope::begin(out, envelope.header.reply(Kind::PullReply));
+        plane.master().handle_pull(now, from, &pull, out);
+        envelope::seal(out, start);
+        Ok(())
     }
 
     fn handle_extract(&self, envelope: &Envelope<'_>) -> Result<ExtractReply, Refusal> {
@@ -173,6 +194,8 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         }
         OrderCommand::TakeTablets(_)
         | OrderCommand::TakeRecovered(_)
+        | OrderCommand::Move(_)
+        | OrderCommand::Offer { .. }
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_) => OrderReply::CannotRecover("this server has no master".into()),
     }

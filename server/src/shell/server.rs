@@ -202,7 +202,7 @@ impl ServerShell {
 
     pub(super) fn open_data(
         &self,
-        peer: &Proved,
+        peer: (&Proved, Micros),
         wake: Wake,
     ) -> Result<DataConnection<Link>, Refusal> {
         self.core.lock().open_data(peer, wake, self.timer.clone())

@@ -77,6 +77,8 @@ pub struct ServerNode {
     connections: Connections,
     /// The connections of clients, each with its wake.
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
+    /// When each connection was accepted.
+    accepted: BTreeMap<ConnectionId, Micros>,
     /// The connections of the backup.
     copies: BTreeMap<ConnectionId, BackupConnection>,
     /// Set if the frames are on a disk.
@@ -138,6 +140,7 @@ impl ServerNode {
             core,
             connections: Connections::new(identity, &serves),
             clients: BTreeMap::new(),
+            accepted: BTreeMap::new(),
             copies: BTreeMap::new(),
             disk: None,
             is_sealing: false,
@@ -282,7 +285,7 @@ impl ServerNode {
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
-            ConnectionEvent::Accepted { .. } => {}
+            ConnectionEvent::Accepted { inbound, .. } => _ = self.accepted.insert(inbound, now),
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),
         }
@@ -290,6 +293,7 @@ impl ServerNode {
 
     fn gone(&mut self, inbound: ConnectionId) {
         self.clients.remove(&inbound);
+        self.accepted.remove(&inbound);
         self.copies.remove(&inbound);
         self.watch.gone(inbound);
     }
@@ -377,7 +381,8 @@ impl ServerNode {
             Entry::Vacant(new) => {
                 // The world reads the next timeout after each event, so the timer needs no wake.
                 let (wake, timer) = (Wake::new(), Wake::new());
-                let client = self.core.open_data(&Proved::Trusted, wake.clone(), timer)?;
+                let peer = (&Proved::Trusted, self.accepted[&inbound]);
+                let client = self.core.open_data(peer, wake.clone(), timer)?;
                 new.insert((client, wake))
             }
         };

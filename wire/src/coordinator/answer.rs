@@ -9,8 +9,10 @@ use super::{
 use crate::access::Rights;
 use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
+use crate::ids::MoveId;
 use crate::ids::{Ballot, ClusterId, ServerId};
 use crate::lease::{ClientLease, Secrets};
+use crate::moves::MovesReport;
 use crate::tries::HeldTry;
 use crate::version::ProtocolVersion;
 
@@ -48,7 +50,8 @@ pub enum Answer {
     /// To `RecordEpoch`: recorded; acknowledgements may go on.
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
-    /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables` and `SetDomain`.
+    /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
+    /// `SetDraining` and `SetBalancing`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -107,6 +110,10 @@ pub enum Answer {
     },
     /// To `Domains`: the living servers, by id.
     Domains(Vec<(ServerId, Domain)>),
+    /// To `BeginMove`.
+    MoveBegun(MoveId),
+    /// To `Moves`.
+    Moves(MovesReport),
 }
 
 impl Answer {
@@ -119,6 +126,8 @@ impl Answer {
             | Self::EnlistedWithDomains { .. }
             | Self::HeardWithChanges { .. }
             | Self::Domains(_)
+            | Self::MoveBegun(_)
+            | Self::Moves(_)
             | Self::Refused(Refused::NotUpgraded(_)) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }

@@ -23,6 +23,8 @@ pub struct ListChanges {
     pub forgotten: Vec<ServerId>,
     /// What clients may do, if that has changed.
     pub access: Option<Access>,
+    /// All servers that are being emptied, by id.
+    pub draining: Vec<ServerId>,
 }
 
 impl ListChanges {
@@ -39,6 +41,7 @@ impl ListChanges {
             _ => return None,
         };
         list.version = self.version;
+        list.draining.clone_from(&self.draining);
         let place = |all: &[ServerEntry], server| all.binary_search_by_key(&server, |e| e.server);
         for (entry, domain) in &self.servers {
             match place(&list.servers, entry.server) {

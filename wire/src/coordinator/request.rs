@@ -8,6 +8,7 @@ use crate::ids::{
     ListVersion, MapVersion, PeerId, ReplicationEpoch, Role, SegmentId, ServerId, TableId,
 };
 use crate::lease::ClientLease;
+use crate::order::TabletGrant;
 use crate::version::ProtocolVersion;
 
 /// Tables that one request renames.
@@ -158,6 +159,26 @@ pub enum Request {
     },
     /// The failure domains of the servers.
     Domains,
+    /// Begins to move ranges that one master owns to another.
+    BeginMove {
+        /// At most [`MAX_MOVED_RANGES`](crate::moves::MAX_MOVED_RANGES).
+        ranges: Vec<TabletGrant>,
+        /// Their owner.
+        from: ServerId,
+        /// The target.
+        to: ServerId,
+    },
+    /// Empties a server of tablets and replicas, or ends that.
+    SetDraining {
+        /// The server.
+        server: ServerId,
+        /// Whether it drains from now on.
+        drains: bool,
+    },
+    /// Whether the leader evens out the masters from now on.
+    SetBalancing(bool),
+    /// What moves data, and what has moved.
+    Moves,
 }
 
 impl Request {
@@ -170,6 +191,10 @@ impl Request {
             | Self::PowerLosses
             | Self::SetDomain { .. }
             | Self::Domains
+            | Self::BeginMove { .. }
+            | Self::SetDraining { .. }
+            | Self::SetBalancing(_)
+            | Self::Moves
             | Self::RenameTables(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
@@ -197,12 +222,16 @@ impl Request {
             | Self::Block { .. }
             | Self::SetQuota { .. }
             | Self::RenameTables(_)
+            | Self::BeginMove { .. }
+            | Self::SetDraining { .. }
+            | Self::SetBalancing(_)
             | Self::RaiseVersion(_) => &[Unknown, Operator],
             Self::HoldCrashes => &[Unknown, Server, Operator],
             Self::Map { .. }
             | Self::Servers { .. }
             | Self::Status
             | Self::Domains
+            | Self::Moves
             | Self::PowerLosses
             | Self::Counters => return true,
         };

@@ -105,4 +105,7 @@ pub struct ServerList {
     /// The servers' failure domains. They travel only in [`super::ListChanges`].
     #[serde(skip)]
     pub domains: BTreeMap<ServerId, Domain>,
+    /// The servers that are being emptied, by id. They travel like the domains.
+    #[serde(skip)]
+    pub draining: Vec<ServerId>,
 }

@@ -82,7 +82,8 @@ impl RecoveryView<'_> {
             }
         }
         let servers = self.state.servers().iter();
-        let ready = servers.filter(|(_, server)| server.is_ready_master());
+        let takers = self.state.takers();
+        let ready = servers.filter(|(id, _)| takers.binary_search(id).is_ok());
         let mut all: Vec<_> = ready
             .map(|(id, server)| {
                 let (given, expected) = budget.expected(id);

@@ -461,7 +461,7 @@ impl Log {
 
     /// Opens a new head for a group of `len` bytes; the one that was the head is sealed before.
     #[cold]
-    fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
+    pub(super) fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
         let segments = self.segment_count() + 1;
         if len > self.fresh_room(segments) {
             return Err(AppendError::TooLarge);

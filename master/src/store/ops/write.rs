@@ -60,7 +60,17 @@ impl Mutation<'_> {
         }
         let had = current.map_or(0, |old| owned.key().len() + old.value_len);
         let more = (owned.key().len() + value.len()).saturating_sub(had);
-        if more > 0 && !writer.quotas.allow(table, more, writer.replays.ranges()) {
+        if more > 0
+            && !writer.quotas.allow(
+                table,
+                more,
+                writer
+                    .replays
+                    .ranges()
+                    .copied()
+                    .chain(writer.sweep.pending()),
+            )
+        {
             return Err(writer.over_quota(table));
         }
         if current.is_none() && writer.index.is_crowded(owned.hash()) {

@@ -111,7 +111,7 @@ impl Connection {
                 return;
             }
         };
-        let address = socket.stream().describe_peer();
+        let (address, accepted) = (socket.stream().describe_peer(), clock::now());
         let opened = tokio::select! {
             opened = Self::open(&socket, &shared, &permit, &address) => opened,
             () = permit.evicted() => None,
@@ -124,6 +124,7 @@ impl Connection {
                 version: opened.version,
                 address,
                 number,
+                accepted,
             };
             let wake = permit.wake.clone();
             worker.add(Self::new(socket, shared, permit, peer, &opened.rest), wake);

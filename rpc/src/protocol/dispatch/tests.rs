@@ -104,6 +104,7 @@ impl Stage {
             cluster: ClusterId::default(),
             address: "here".to_owned(),
             number: 1,
+            accepted: Micros(0),
         };
         Self {
             dispatch: Dispatch::new(Arc::new(router), peer, Wake::new()),
@@ -361,6 +362,7 @@ fn what_a_role_may_not_send_reaches_no_session() {
                 cluster: ClusterId::default(),
                 address: "here".to_owned(),
                 number: 1,
+                accepted: Micros(0),
             };
             let mut dispatch = Dispatch::new(Arc::new(router), peer, Wake::new());
             let mut bytes = Vec::new();

@@ -1,0 +1,349 @@
+//! Moves of tablets, servers that drain, and whether the leader balances.
+//!
+//! # Invariants
+//! 1. The map names a move's source until the commit, which is the only change of the map.
+//! 2. A server is in one open move at most. A move is open until both masters have confirmed its end.
+//! 3. A move that is copying has all its ranges served by its source: any crash, and a drop of one of
+//!    its tables, aborts it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use ramkeep_wire::coordinator::{Refused, Tablet};
+use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
+use ramkeep_wire::moves::{MAX_MOVED_RANGES, Move, MoveReport, MoveStage};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{LogPosition, MoveId, ServerId, TableId};
+use serde::{Deserialize, Serialize};
+
+use super::{SKIPPED_IDS, State, grant};
+use crate::command::{Applied, CommandOutcome};
+use crate::limits::{CLOSED_MOVES_KEPT, KEPT_TABLETS, MAX_OPEN_MOVES};
+use crate::mutants;
+
+/// All that the coordinators have decided about moves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moves {
+    last: MoveId,
+    open: BTreeMap<MoveId, MoveReport>,
+    closed: VecDeque<MoveReport>,
+    /// Living servers only.
+    draining: BTreeSet<ServerId>,
+    is_balancing: bool,
+}
+
+impl Moves {
+    /// The open moves, by id.
+    pub fn open(&self) -> impl Iterator<Item = &Move> {
+        self.open.values().map(|one| &one.what)
+    }
+
+    /// The last closed moves, and then the open ones.
+    pub fn reports(&self) -> impl Iterator<Item = &MoveReport> {
+        self.closed.iter().chain(self.open.values())
+    }
+
+    /// The servers that get no tablets and no replicas, and lose those that they have.
+    #[must_use]
+    pub fn draining(&self) -> &BTreeSet<ServerId> {
+        &self.draining
+    }
+
+    /// Whether the leader evens out the masters.
+    #[must_use]
+    pub fn is_balancing(&self) -> bool {
+        self.is_balancing
+    }
+
+    /// Aborts the moves that are copying and that `these` selects.
+    fn abort(&mut self, why: &str, these: impl Fn(&Move) -> bool) {
+        for one in self.open.values_mut() {
+            if one.what.stage == MoveStage::Copying && these(&one.what) {
+                (one.what.stage, one.why) = (MoveStage::Aborted, Some(why.to_owned()));
+            }
+        }
+    }
+
+    /// All moves give way to a recovery, which needs their memory and their frames.
+    pub(super) fn server_crashed(&mut self, server: ServerId) {
+        self.draining.remove(&server);
+        if !mutants::CRASH_ABORTS_NO_MOVE.is_planted() {
+            self.abort(&format!("server {server} crashed"), |_| true);
+        }
+    }
+
+    pub(super) fn table_dropped(&mut self, table: TableId) {
+        let has_it = |one: &Move| one.ranges.iter().any(|range| range.table == table);
+        self.abort("one of its tables was dropped", has_it);
+    }
+
+    /// Skips the ids that lost coordinators may have issued. No master has heard of a move that this
+    /// state lacks, so a state without moves stays as it is.
+    pub(super) fn skip_ids(&mut self) {
+        if self.last > MoveId(0) {
+            self.last.0 += u64::from(SKIPPED_IDS);
+        }
+    }
+}
+
+fn invalid(why: impl Into<String>) -> Refused {
+    Refused::Invalid(why.into())
+}
+
+/// Refuses ranges that no state could move.
+pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
+    if ranges.len() > MAX_MOVED_RANGES {
+        return Err(Refused::Limit(format!(
+            "{MAX_MOVED_RANGES} ranges in a move"
+        )));
+    }
+    match ranges.is_empty() || ranges.iter().any(|range| range.first > range.last) {
+        true => Err(invalid("a move needs ranges that are not empty")),
+        false => Ok(()),
+    }
+}
+
+/// Sorts ranges, and merges those that touch. One replay gives them one takeover (SAFETY 62).
+fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
+    let mut merged = ranges.to_vec();
+    merged.sort_unstable();
+    merged.dedup_by(|next, kept| {
+        let touches = next.table == kept.table && next.first.0.saturating_sub(1) <= kept.last.0;
+        if touches {
+            kept.last = kept.last.max(next.last);
+        }
+        touches
+    });
+    merged
+}
+
+impl State {
+    /// The moves.
+    #[must_use]
+    pub fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    /// The masters that may get tablets: the ready ones that do not drain, or else all ready ones.
+    #[must_use]
+    pub fn takers(&self) -> Vec<ServerId> {
+        let ready = self.servers.iter().filter(|(_, one)| one.is_ready_master());
+        let ready = ready.map(|(id, _)| id);
+        let (draining, others): (Vec<_>, Vec<_>) =
+            ready.partition(|id| self.moves.draining.contains(id));
+        if others.is_empty() { draining } else { others }
+    }
+
+    pub(super) fn begin_move(
+        &mut self,
+        ranges: &[TabletGrant],
+        from: ServerId,
+        to: ServerId,
+    ) -> CommandOutcome {
+        check_ranges(ranges)?;
+        let (id, stage) = (MoveId(self.moves.last.0 + 1), MoveStage::Copying);
+        let what = Move {
+            id,
+            ranges: merged(ranges),
+            from,
+            to,
+            stage,
+        };
+        for other in self.moves.open() {
+            if (Move {
+                id,
+                ..other.clone()
+            }) == what
+            {
+                return Ok(Applied::Move(other.id));
+            }
+            if let Some(busy) = [from, to]
+                .iter()
+                .find(|one| [other.from, other.to].contains(one))
+            {
+                return Err(Refused::Limit(format!(
+                    "server {busy} is in move {}",
+                    other.id
+                )));
+            }
+        }
+        self.check_masters(from, to)?;
+        self.tablets_after(&what, LogPosition::ZERO)?;
+        self.moves.last = id;
+        let begun = MoveReport {
+            what,
+            is_closed: false,
+            bytes: 0,
+            why: None,
+        };
+        self.moves.open.insert(id, begun);
+        Ok(Applied::Move(id))
+    }
+
+    fn check_masters(&self, from: ServerId, to: ServerId) -> Result<(), Refused> {
+        let is_ready = |id: &ServerId| self.living(*id).is_ok_and(super::Server::is_ready_master);
+        if let Some(unfit) = [from, to].iter().find(|id| !is_ready(id)) {
+            Err(invalid(format!("server {unfit} is not a running master")))
+        } else if from == to {
+            Err(invalid(format!("server {to} has these ranges already")))
+        } else if self.moves.draining.contains(&to) {
+            Err(invalid(format!("server {to} is being drained")))
+        } else if self.tables.lost().next().is_some() {
+            Err(Refused::Limit(
+                "nothing moves while a recovery is under way".into(),
+            ))
+        } else if self.moves.open.len() >= MAX_OPEN_MOVES {
+            Err(Refused::Limit(format!("{MAX_OPEN_MOVES} moves at a time")))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The tablets of a move's tables after its commit. What is left of a tablet keeps its takeover.
+    fn tablets_after(
+        &self,
+        what: &Move,
+        takeover: LogPosition,
+    ) -> Result<Vec<(TableId, Vec<Tablet>)>, Refused> {
+        let (mut after, mut room) = (Vec::new(), self.tables.room().saturating_sub(KEPT_TABLETS));
+        for ranges in what.ranges.chunk_by(|one, other| one.table == other.table) {
+            let record = self.table(ranges[0].table).ok_or(Refused::NoSuchTable)?;
+            let (name, before) = (&record.table.name, &record.table.tablets);
+            if !record.is_normal() {
+                return Err(Refused::Limit(format!(
+                    "table {name} is not served in full yet"
+                )));
+            }
+            let mut tablets = before.clone();
+            for range in ranges {
+                let start = tablets.partition_point(|tablet| tablet.last < range.first);
+                let end = tablets.partition_point(|tablet| tablet.first <= range.last);
+                let old = tablets[start..end].to_vec();
+                if old.iter().any(|tablet| tablet.owner != what.from) {
+                    return Err(invalid(format!(
+                        "server {} lacks a range of table {name}",
+                        what.from
+                    )));
+                }
+                let cut = |like: Tablet, TabletGrant { first, last, .. }| Tablet {
+                    first,
+                    last,
+                    ..like
+                };
+                let moved = Tablet {
+                    owner: what.to,
+                    takeover,
+                    ..old[0]
+                };
+                let left =
+                    |&one: &Tablet| grant(&one).without(range).map(move |part| cut(one, part));
+                let mut new = Vec::from_iter(old.iter().flat_map(left).chain([cut(moved, *range)]));
+                new.sort_unstable_by_key(|tablet| tablet.first);
+                tablets.splice(start..end, new);
+            }
+            let added = tablets.len().saturating_sub(before.len());
+            if added > room || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE) {
+                return Err(Refused::Limit(format!(
+                    "tablets of table {name}; move whole ones"
+                )));
+            }
+            room -= added;
+            after.push((record.table.table, tablets));
+        }
+        Ok(after)
+    }
+
+    /// Commits a move with the target's takeover and bytes, or aborts it.
+    pub(super) fn end_move(
+        &mut self,
+        id: MoveId,
+        outcome: &Result<(LogPosition, u64), String>,
+    ) -> CommandOutcome {
+        let what = self.moves.open.get(&id).map(|one| &one.what);
+        let what = what
+            .filter(|one| one.stage == MoveStage::Copying)
+            .ok_or(Refused::Unknown)?;
+        let committed = outcome.clone().and_then(|(takeover, bytes)| {
+            let counts = match mutants::MOVE_WITHOUT_TAKEOVER.is_planted() {
+                true => LogPosition::ZERO,
+                false => takeover,
+            };
+            let tables = self
+                .tablets_after(what, counts)
+                .map_err(|why| why.to_string())?;
+            Ok((takeover, bytes, tables))
+        });
+        match committed {
+            Err(why) => self.moves.abort(&why, |one| one.id == id),
+            Ok((takeover, bytes, tables)) => {
+                for (table, tablets) in tables {
+                    self.tables.set_tablets(table, tablets);
+                }
+                self.moves.open.entry(id).and_modify(|one| {
+                    (one.what.stage, one.bytes) = (MoveStage::Committed(takeover), bytes);
+                });
+                self.map_changed();
+            }
+        }
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn close_move(&mut self, id: MoveId) -> Applied {
+        let Moves { open, closed, .. } = &mut self.moves;
+        for (_, ended) in open.extract_if(id..=id, |_, one| one.what.stage != MoveStage::Copying) {
+            closed.push_back(MoveReport {
+                is_closed: true,
+                ..ended
+            });
+        }
+        closed.drain(..closed.len().saturating_sub(CLOSED_MOVES_KEPT));
+        Applied::Done
+    }
+
+    pub(super) fn set_draining(&mut self, server: ServerId, drains: bool) -> CommandOutcome {
+        let unknown = |_| invalid(format!("server {server} is not a living server"));
+        self.living(server).map_err(unknown)?;
+        if drains == self.moves.draining.contains(&server) {
+            return Ok(Applied::Done);
+        }
+        if drains {
+            self.check_enough_stay(server)?;
+            self.moves.draining.insert(server);
+            self.moves
+                .abort(&format!("server {server} is being drained"), |one| {
+                    one.to == server
+                });
+        } else {
+            self.moves.draining.remove(&server);
+        }
+        self.list_changed();
+        Ok(Applied::Done)
+    }
+
+    /// Checks that a master stays without `server`, and k other backups for each master that stays.
+    fn check_enough_stay(&self, server: ServerId) -> Result<(), Refused> {
+        let stays = |id| id != server && !self.moves.draining.contains(&id);
+        let staying = self
+            .servers
+            .iter()
+            .filter(|(id, one)| stays(*id) && !one.is_crashed());
+        let roles = Vec::from_iter(staying.map(|(_, one)| one.roles));
+        if !roles.iter().any(|one| one.master) {
+            return Err(invalid("no other master would be left: add a server first"));
+        }
+        let backups = roles.iter().filter(|one| one.backup).count();
+        let others = backups - usize::from(roles.iter().any(|one| one.master && one.backup));
+        let replicas = self.settings().map_or(0, |settings| settings.replicas);
+        if others < replicas.into() {
+            return Err(invalid(format!(
+                "a master needs {replicas} other servers as backups, and {others} would be left: add \
+                 a server first"
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_balancing(&mut self, is_on: bool) -> Applied {
+        self.moves.is_balancing = is_on;
+        Applied::Done
+    }
+}

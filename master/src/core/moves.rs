@@ -1,0 +1,112 @@
+//! Connects this master's side of a move with its orders, its replication and its server.
+
+use ramkeep_wire::moves::{Move, MoveStage, Pull, PullReply};
+use ramkeep_wire::order::{OrderCommand, OrderReply};
+use ramkeep_wire::{Micros, MoveId, ServerId, postcards};
+
+use super::{ControlPlane, Master};
+use crate::moves::Side;
+use crate::mutants;
+
+impl Master {
+    pub(super) fn handle_move(&self, control: &mut ControlPlane, order: &Move) -> OrderReply {
+        if self.is_fenced() {
+            return OrderReply::NotReady;
+        }
+        let is_synced = |end| {
+            self.store.durability().reached(end).is_some()
+                && (control.replication.reaches_disks(end) || mutants::MOVED_UNSYNCED.is_planted())
+        };
+        let me = (self.config.cluster, self.config.me);
+        (self.mover.lock()).handle_order(&self.store, me, order, is_synced)
+    }
+
+    /// Whether an order may make this master serve a range that has moved away from it. Calls that
+    /// clients sent before must not run then (SAFETY 61).
+    #[must_use]
+    pub fn regains(&self, command: &OrderCommand) -> bool {
+        let tablets = self.store.tablets();
+        let is_regained =
+            |range| tablets.takeover_of(range).is_none() && self.store.has_released(range);
+        match command {
+            _ if mutants::REGAIN_KEEPS_CONNECTIONS.is_planted() => false,
+            OrderCommand::TakeRecovered(all) => all.iter().any(|one| is_regained(&one.range)),
+            OrderCommand::Move(order) => {
+                matches!(order.stage, MoveStage::Committed(_))
+                    && order.to == self.config.me
+                    && order.ranges.iter().any(is_regained)
+            }
+            _ => false,
+        }
+    }
+
+    /// Appends the payload that answers a pull of server `from`.
+    pub fn handle_pull(&self, now: Micros, from: ServerId, pull: &Pull, out: &mut Vec<u8>) {
+        let mut mover = self.mover.lock();
+        let payload = match &mut mover.current {
+            Some((one, Side::Source(source))) if (one.id, one.to) == (pull.id, from) => {
+                source.answer(now, &self.store, &one.ranges, pull)
+            }
+            _ => None,
+        };
+        match payload {
+            Some(payload) => out.extend_from_slice(payload),
+            None => out.extend(postcards::encode(&PullReply::Later)),
+        }
+    }
+
+    /// Does the work of a move's target. Returns whether to call [`Master::pump`].
+    pub fn drive_move(&self, now: Micros) -> bool {
+        match &mut self.mover.lock().current {
+            Some((_, Side::Target(target))) => target.drive(now, &self.store),
+            _ => false,
+        }
+    }
+
+    /// The next pull, and its source. The server always calls [`Master::handle_pulled`] afterwards.
+    pub fn poll_pull(&self, now: Micros) -> Option<(ServerId, Pull)> {
+        self.move_timeout().filter(|due| *due <= now)?;
+        let replication = &mut self.control.lock().replication;
+        let Some((one, Side::Target(target))) = &mut self.mover.lock().current else {
+            return None;
+        };
+        if replication.runs_short_of_frames() {
+            target.fail(&self.store, "its backups are short of frames".to_owned());
+        }
+        let is_synced = |end| replication.reaches_disks(end);
+        Some((
+            one.from,
+            target.poll_pull(now, &self.store, one.id, is_synced)?,
+        ))
+    }
+
+    /// Takes the payload that answers a pull; `None` if there is no answer.
+    pub fn handle_pulled(&self, now: Micros, id: MoveId, payload: Option<&[u8]>) {
+        if let Some((one, Side::Target(target))) = &mut self.mover.lock().current
+            && one.id == id
+        {
+            target.handle_reply(now, &self.store, payload);
+        }
+    }
+
+    /// When [`Master::drive_move`] and [`Master::poll_pull`] are due.
+    #[must_use]
+    pub fn move_timeout(&self) -> Option<Micros> {
+        match &self.mover.lock().current {
+            Some((_, Side::Target(target))) => target.next_timeout(),
+            _ => None,
+        }
+    }
+
+    /// Whether this master takes part in a move.
+    #[must_use]
+    pub fn moves(&self) -> bool {
+        self.mover.lock().current.is_some()
+    }
+
+    pub(super) fn watch_move(&self, now: Micros) {
+        if let Some((_, Side::Source(source))) = &mut self.mover.lock().current {
+            source.watch(now, &self.store);
+        }
+    }
+}

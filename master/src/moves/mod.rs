@@ -1,0 +1,98 @@
+//! This master's part in a move of tablets (`docs/design/moves.md`). No IO: the server carries the
+//! pulls and their replies.
+//!
+//! # Invariants
+//! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
+//! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
+
+mod source;
+mod target;
+
+use ramkeep_wire::moves::{Move, MoveStage};
+use ramkeep_wire::order::OrderReply;
+use ramkeep_wire::{ClusterId, LogPosition, MoveId, ServerId};
+
+use crate::mutants;
+use crate::store::Store;
+pub(crate) use source::Source;
+pub(crate) use target::Target;
+
+/// A master's side of a move.
+#[derive(Debug)]
+pub(crate) enum Side {
+    Source(Box<Source>),
+    Target(Box<Target>),
+}
+
+/// The move that a master takes part in, and its last one.
+#[derive(Debug, Default)]
+pub(crate) struct Mover {
+    pub(crate) current: Option<(Move, Side)>,
+    last: Option<(MoveId, MoveStage)>,
+}
+
+impl Mover {
+    /// Carries out an order for master `me`. `is_synced` says whether the log is on disks up to a
+    /// position.
+    pub(crate) fn handle_order(
+        &mut self,
+        store: &Store,
+        (cluster, me): (ClusterId, ServerId),
+        order: &Move,
+        is_synced: impl FnOnce(LogPosition) -> bool,
+    ) -> OrderReply {
+        if order.stage != MoveStage::Copying {
+            return self.end(store, me, order);
+        }
+        match self.last.filter(|(id, _)| *id >= order.id) {
+            _ if mutants::MOVE_BEGINS_AGAIN.is_planted() => {}
+            None => {}
+            // The order is late, or a rescue has lost the decision.
+            Some((id, MoveStage::Committed(takeover))) if id == order.id => {
+                return match order.to == me {
+                    true => OrderReply::Moved { takeover, bytes: 0 },
+                    false => OrderReply::Moving(0),
+                };
+            }
+            Some(_) => return OrderReply::CannotMove("it was aborted".to_owned()),
+        }
+        if self.current.is_none() {
+            let side = match order.to == me {
+                true => Target::begin(store, cluster, order)
+                    .map(Box::new)
+                    .map(Side::Target),
+                false => Source::begin(store, order).map(Box::new).map(Side::Source),
+            };
+            match side {
+                Ok(side) => self.current = Some((order.clone(), side)),
+                Err(reply) => return reply,
+            }
+        }
+        match self.current.as_ref().filter(|(one, _)| one.id == order.id) {
+            Some((_, Side::Source(source))) => source.report(),
+            Some((_, Side::Target(target))) => target.report(is_synced),
+            None => OrderReply::CannotMove("it takes part in another move".to_owned()),
+        }
+    }
+
+    fn end(&mut self, store: &Store, me: ServerId, order: &Move) -> OrderReply {
+        if self.last.is_none_or(|(id, _)| id < order.id) {
+            self.last = Some((order.id, order.stage));
+        }
+        let ended = self.current.take_if(|(one, _)| one.id == order.id);
+        match (ended, order.stage) {
+            (Some((_, Side::Target(target))), MoveStage::Committed(takeover)) => {
+                target.take(store, &order.ranges, takeover);
+            }
+            (Some((_, Side::Target(target))), _) => target.abandon(store),
+            (Some((_, Side::Source(_))), MoveStage::Committed(_)) => store.release(&order.ranges),
+            (Some((_, Side::Source(_))), _) => store.thaw(),
+            (None, _) => {}
+        }
+        // The leader plans the next move by the memory in use, so that must be right again.
+        match order.from == me && store.sweeps() {
+            true => OrderReply::NotReady,
+            false => OrderReply::Done,
+        }
+    }
+}

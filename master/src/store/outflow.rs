@@ -1,0 +1,244 @@
+//! The store of a move's source: reads the ranges out, freezes them, and gives them up.
+//!
+//! # Invariants
+//! 1. A part holds the present state of its keys. It is made under one hold of the writer's lock, so
+//!    the cleaner need not keep anything for a move.
+//! 2. Nothing in a frozen range is read, changed or expired. For the cleaner it is owned (SAFETY 58).
+//! 3. A corrupt object is neither sent nor skipped before it is repaired.
+
+use std::sync::Arc;
+
+use ramkeep_memory::Guard;
+use ramkeep_wire::entry::{Completion, NewEntry, Tombstone};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{EndedClients, LogPosition, SegmentId, Version, extract};
+
+use super::Store;
+use super::answer::RefusedOp;
+use super::entries::Entries;
+use super::outflow_state::Outflow;
+use super::tablets::Tablets;
+use super::writer::Writer;
+use crate::index::{EntryHashes, Reference};
+use crate::mutants;
+
+/// Bytes of a part, unless its only entry is longer.
+pub(crate) const PART_BYTES: usize = 64 << 10;
+/// Buckets of the index that are walked for one part.
+const PART_BUCKETS: usize = 256;
+/// While the keys to send again take this much memory, only one part in [`WALK_EVERY`] walks on.
+const FAR_BEHIND: usize = 1 << 20;
+const WALK_EVERY: u64 = 16;
+
+/// How far an outflow is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OutflowProgress {
+    /// Whether the walk of the index is over.
+    pub(crate) is_walked: bool,
+    /// Bytes of memory for the keys that must be sent again.
+    pub(crate) behind: usize,
+}
+
+/// What the target needs beside the objects, as of the freeze.
+#[derive(Debug)]
+pub(crate) struct Handover {
+    pub(crate) calls: Vec<Completion>,
+    pub(crate) ended: Vec<EndedClients>,
+    pub(crate) safe: Version,
+}
+
+/// Appends an entry to a part.
+pub(crate) fn put_entry(part: &mut Vec<u8>, entry: &NewEntry<'_>) {
+    extract::append(part, 0, &[]);
+    let start = part.len();
+    part.resize(start + entry.encoded_len(), 0);
+    entry.write(&mut part[start..]);
+}
+
+impl Store {
+    /// Begins to note the changes in `ranges`. Returns false unless all of them are served here.
+    pub(crate) fn begin_outflow(&self, ranges: &[TabletGrant]) -> bool {
+        let mut writer = self.writer();
+        let (served, mut leaving) = (self.tablets(), Tablets::new(*self.hasher()));
+        let are_served = ranges.iter().all(|range| {
+            served.owns_range(range.table, range.first, range.last)
+                && leaving.take(*range, LogPosition::ZERO).is_ok()
+        });
+        writer.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
+        are_served
+    }
+
+    /// Appends the next entries of the outflow to `part`. `None` if there is no outflow.
+    pub(crate) fn read_outflow(&self, part: &mut Vec<u8>) -> Option<OutflowProgress> {
+        let guard = self.pin();
+        let mut writer = self.writer();
+        let mut outflow = writer.outflow.take()?;
+        outflow.parts += 1;
+        let walks = outflow.cursor.is_some()
+            && (outflow.behind < FAR_BEHIND || outflow.parts.is_multiple_of(WALK_EVERY));
+        let mut reading = Reading {
+            writer: &mut writer,
+            outflow: &mut outflow,
+            entries: self.entries(&guard),
+            guard: &guard,
+            part,
+        };
+        // What waits for a repair is tried again with the next part.
+        let _ = match walks {
+            true => (reading.changes(PART_BYTES / 2)).and_then(|()| reading.walk()),
+            false => reading.changes(PART_BYTES),
+        };
+        let (is_walked, behind) = (outflow.cursor.is_none(), outflow.behind);
+        writer.outflow = Some(outflow);
+        parking_lot::MutexGuard::unlock_fair(writer);
+        Some(OutflowProgress { is_walked, behind })
+    }
+
+    /// Stops all operations in the sorted `ranges`.
+    pub(crate) fn freeze(&self, ranges: &[TabletGrant]) -> Handover {
+        let writer = self.writer();
+        if !mutants::MOVE_WITHOUT_FREEZE.is_planted() {
+            self.change_tablets(&writer, |tablets| tablets.frozen = ranges.to_vec());
+        }
+        Handover {
+            calls: writer.completions.logged_in(ranges),
+            ended: writer.completions.ended().pages(),
+            safe: writer.log.safe_version(),
+        }
+    }
+
+    /// Ends the outflow, and serves its ranges again.
+    pub(crate) fn thaw(&self) {
+        let mut writer = self.writer();
+        let outflow = writer.outflow.take();
+        self.change_tablets(&writer, |tablets| tablets.frozen.clear());
+        writer.deadlines.tablets_taken();
+        // Its keys are freed without the lock.
+        drop(writer);
+        drop(outflow);
+    }
+
+    /// Ends the outflow, and gives up its ranges. [`Store::sweep`] frees their memory.
+    pub(crate) fn release(&self, ranges: &[TabletGrant]) {
+        let mut writer = self.writer();
+        writer.outflow = None;
+        self.change_tablets(&writer, |tablets| {
+            tablets.frozen.clear();
+            ranges.iter().for_each(|range| tablets.cut_out(range));
+        });
+        writer.completions.forget_where(ranges);
+        if !mutants::RELEASE_KEEPS_QUOTA.is_planted() {
+            writer.quotas.divide(&self.access(), &self.tablets());
+        }
+        for range in ranges {
+            writer.released.insert(range.table);
+            writer.sweep.add(*range);
+        }
+    }
+
+    /// Whether ranges of this table have moved away from here.
+    pub(crate) fn has_released(&self, range: &TabletGrant) -> bool {
+        self.writer().released.contains(&range.table)
+    }
+
+    /// Whether a sweep is about to give memory back.
+    pub(crate) fn sweeps(&self) -> bool {
+        self.writer().sweep.gives_back()
+    }
+
+    fn change_tablets(&self, _locked: &Writer, change: impl FnOnce(&mut Tablets)) {
+        let mut tablets = Tablets::clone(&self.tablets());
+        change(&mut tablets);
+        self.tablets.store(Arc::new(tablets));
+    }
+}
+
+/// The making of one part.
+struct Reading<'a> {
+    writer: &'a mut Writer,
+    outflow: &'a mut Outflow,
+    entries: Entries<'a>,
+    guard: &'a Guard,
+    part: &'a mut Vec<u8>,
+}
+
+impl Reading<'_> {
+    /// Adds keys that have changed, until the part has `most` bytes.
+    fn changes(&mut self, most: usize) -> Result<(), RefusedOp> {
+        while self.part.len() < most
+            && let Some((table, key, version)) = self.outflow.pop()
+        {
+            let owned = self.outflow.ranges.owned(table, &key);
+            let found = owned.and_then(|owned| self.writer.current(self.guard, owned));
+            let is_put = match found {
+                Some(object) => self.put(object.reference),
+                None => {
+                    // The replay names a segment of its own log.
+                    let (segment, key) = (SegmentId(1), &key[..]);
+                    let dead = Tombstone {
+                        table,
+                        version,
+                        segment,
+                        key,
+                    };
+                    put_entry(self.part, &NewEntry::Tombstone(dead));
+                    Ok(true)
+                }
+            };
+            if !matches!(is_put, Ok(true)) {
+                self.outflow.send_later(table, &key, version);
+                return is_put.map(drop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Walks at least one bucket, so that the walk ends however busy the writers are.
+    fn walk(&mut self) -> Result<(), RefusedOp> {
+        let mut bucket = Vec::new();
+        for _ in 0..PART_BUCKETS {
+            let Some(at) = self.outflow.cursor else { break };
+            let spots = self.writer.index.index().bucket_at(at, &mut bucket);
+            bucket.iter().for_each(|one| self.entries.prefetch(*one));
+            let mut is_full = false;
+            for &reference in &bucket {
+                let object = self.entries.object(reference);
+                let place = object.map(|one| (one, self.writer.hasher.hash(one.table, one.key)));
+                // A corrupt key or table no longer hashes to its place in the index.
+                let Some((object, hash)) = place.filter(|(_, hash)| spots.contains(&hash.spot()))
+                else {
+                    self.writer.verify(self.guard, reference)?;
+                    continue;
+                };
+                let leaves = self.outflow.ranges.tablet_of(object.table, hash).is_some();
+                if leaves && !self.put(reference)? {
+                    (self.outflow).send_later(object.table, object.key, Version(0));
+                    is_full = true;
+                }
+            }
+            self.outflow.cursor = spots.end().next();
+            if is_full {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds an object if the part has room for it.
+    fn put(&mut self, at: Reference) -> Result<bool, RefusedOp> {
+        self.writer.verify(self.guard, at)?;
+        let len = self.entries.object(at).map_or(0, |one| one.entry_len());
+        if !self.part.is_empty() && self.part.len() + len > PART_BYTES {
+            return Ok(false);
+        }
+        let bytes = self
+            .writer
+            .log
+            .memory()
+            .tail(self.guard, at.slot(), at.offset());
+        // The target refuses an entry that could not be repaired.
+        let bytes = bytes.and_then(|bytes| bytes.get(..len));
+        extract::append(self.part, 0, bytes.unwrap_or_default());
+        Ok(true)
+    }
+}

@@ -1,0 +1,100 @@
+//! Moves of tablets between living masters (`docs/design/moves.md`).
+//!
+//! The target pulls numbered parts from the source. The bytes of a part follow its [`PullReply`] in
+//! the payload, as the entries of an [extract](crate::extract) whose origins are 0.
+
+use serde::{Deserialize, Serialize};
+
+use crate::clients::EndedClients;
+use crate::ids::{LogPosition, MoveId, ServerId};
+use crate::order::{LastReport, TabletGrant};
+
+/// Ranges in one move.
+pub const MAX_MOVED_RANGES: usize = 256;
+
+/// What the coordinators have decided of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveStage {
+    /// The source owns the ranges, and the target copies them.
+    Copying,
+    /// The target owns the ranges, with this takeover.
+    Committed(LogPosition),
+    /// The source keeps the ranges.
+    Aborted,
+}
+
+/// Ranges of key hashes that go from one master to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// Grows with each move.
+    pub id: MoveId,
+    /// Sorted, and no two touch. Each becomes one tablet.
+    pub ranges: Vec<TabletGrant>,
+    /// The source.
+    pub from: ServerId,
+    /// The target.
+    pub to: ServerId,
+    /// How far it is.
+    pub stage: MoveStage,
+}
+
+/// The target asks for a part. It may ask for the same one again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pull {
+    /// The move.
+    pub id: MoveId,
+    /// The part, from 0.
+    pub part: u64,
+    /// All that came before the first `Following` is synced at the target, so the source may freeze.
+    pub is_ready: bool,
+}
+
+/// The source's answer to a [`Pull`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PullReply {
+    /// No part: ask again.
+    Later,
+    /// Part 0: an estimate of what is to come.
+    Size {
+        /// Bytes of the objects' entries.
+        bytes: u64,
+        /// What they need besides.
+        objects: LastReport,
+    },
+    /// Entries, while the source walks its index or gains on the writers.
+    Walking,
+    /// Entries of keys that have changed since they were sent; at the end also completions.
+    Following,
+    /// Client leases that the source knows to have ended.
+    Ended(EndedClients),
+    /// The last entries. The source is frozen.
+    Last,
+}
+
+/// A move, for operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveReport {
+    /// The move.
+    pub what: Move,
+    /// Whether both masters have confirmed its end.
+    pub is_closed: bool,
+    /// Bytes that the target has received.
+    pub bytes: u64,
+    /// Why it was aborted.
+    pub why: Option<String>,
+}
+
+/// What moves data, and what has moved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovesReport {
+    /// The moves under way and the last few, by id.
+    pub moves: Vec<MoveReport>,
+    /// The servers that are being emptied, or are empty.
+    pub draining: Vec<ServerId>,
+    /// Whether the leader evens out the masters.
+    pub is_balancing: bool,
+    /// Whether the masters are even, and none that drains has a tablet.
+    pub is_even: bool,
+    /// Why the leader begins no move although one is due, or why its last one has failed.
+    pub obstacle: Option<String>,
+}
