@@ -8,6 +8,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
 };
+use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
@@ -89,6 +90,14 @@ impl CoordinatorClient {
         }
         match self.ask(&Request::Domains).await?.answer {
             Answer::Domains(domains) => Ok(Some(domains)),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// What moves data. Needs cluster version 13.
+    pub async fn moves(&self) -> Result<MovesReport, Failure> {
+        match self.ask(&Request::Moves).await?.answer {
+            Answer::Moves(report) => Ok(report),
             other => Err(Failure::unexpected(&other)),
         }
     }

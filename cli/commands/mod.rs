@@ -5,6 +5,7 @@ mod cert;
 mod config;
 mod coordinator;
 mod load;
+mod moves;
 mod objects;
 mod quota;
 mod recovery;
@@ -30,6 +31,7 @@ use self::cert::CertArgs;
 use self::config::ConfigArgs;
 use self::coordinator::CoordinatorArgs;
 use self::load::LoadArgs;
+use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};
 use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
 use self::scan::{ExportArgs, ScanArgs};
@@ -86,6 +88,18 @@ pub(crate) enum CliCommand {
     /// Show the versions of the processes, or finish an upgrade
     #[command(subcommand)]
     Upgrade(UpgradeArgs),
+    /// Move all tablets and replicas off a server, so that it can stop without a recovery
+    ///
+    /// Clients go on meanwhile. Waits until the server is empty. The drain goes on if this command is
+    /// interrupted; `undrain` ends it. Needs an operator.
+    Drain(DrainArgs),
+    /// Let a server that drains take tablets and replicas again
+    Undrain(UndrainArgs),
+    /// Even out the memory of the masters, or show what moves
+    #[command(subcommand)]
+    Balance(BalanceArgs),
+    /// Give a table, or a range of it, to one server while clients go on
+    Move(MoveArgs),
     /// Make, drop or list tables
     #[command(subcommand)]
     Table(TableArgs),
@@ -137,6 +151,10 @@ impl CliCommand {
             Self::Status(args) => block_on(status::run(&args, output)),
             Self::Recovery(args) => block_on(recovery::run(&args, output)),
             Self::Upgrade(args) => block_on(upgrade::run(&args, output)),
+            Self::Drain(args) => block_on(args.run(output)),
+            Self::Undrain(args) => block_on(args.run(output)),
+            Self::Balance(args) => block_on(args.run(output)),
+            Self::Move(args) => block_on(args.run(output)),
             Self::Table(args) => block_on(table::run(&args, output)),
             Self::Grant(args) => block_on(args.run(true, output)),
             Self::Revoke(args) => block_on(args.run(false, output)),

@@ -13,17 +13,29 @@ pub struct Domains {
     pub servers: BTreeMap<Domain, Vec<ServerId>>,
     /// So many whole domains may be lost at once without losing data, when no segment lacks a copy.
     pub losses_survived: usize,
+    /// The servers that drain. They count as no backups.
+    pub draining: Vec<ServerId>,
 }
 
 impl Domains {
     /// `domains` are those that the leader knows.
-    pub fn of(status: &ClusterStatus, domains: &[(ServerId, Domain)]) -> Self {
+    pub fn of(
+        status: &ClusterStatus,
+        domains: &[(ServerId, Domain)],
+        draining: Vec<ServerId>,
+    ) -> Self {
         let entries = status.servers.iter().map(|one| &one.entry);
-        let roles: BTreeMap<_, _> = entries.map(|one| (one.server, one.roles)).collect();
+        let mut roles: BTreeMap<_, _> = entries.map(|one| (one.server, one.roles)).collect();
+        for server in &draining {
+            roles.entry(*server).and_modify(|one| one.backup = false);
+        }
         let known = domains
             .iter()
             .filter_map(|(id, domain)| Some((*id, *roles.get(id)?, domain)));
-        Self::among(known, status.settings.replicas.into())
+        Self {
+            draining,
+            ..Self::among(known, status.settings.replicas.into())
+        }
     }
 
     fn among<'a>(
@@ -41,6 +53,7 @@ impl Domains {
         Self {
             servers,
             losses_survived: replicas.min(backups.len() - own),
+            draining: Vec::new(),
         }
     }
 

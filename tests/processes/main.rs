@@ -22,6 +22,7 @@ mod identity;
 mod leases;
 mod loading;
 mod memory;
+mod moves;
 mod namespaces;
 mod once;
 mod pages;

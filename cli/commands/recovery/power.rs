@@ -58,9 +58,8 @@ pub(super) async fn accept_all(connect: &ConnectArgs, output: Printer) -> Result
     bar.finish_and_clear();
     report(&accepted, &status, output)?;
     match is_settled {
-        true if status.recoveries.iter().any(|one| one.stuck) => {
-            Err(FailureKind::Unavailable.saying("some tablets stay down; `ramkeep recovery list` says what to do"))
-        }
+        true if status.recoveries.iter().any(|one| one.stuck) => Err(FailureKind::Unavailable
+            .saying("some tablets stay down; `ramkeep recovery list` says what to do")),
         true => Ok(()),
         false => Err(FailureKind::Timeout.saying(
             "the leader has not found the end of every log yet; see `ramkeep recovery list`, and \

@@ -86,7 +86,14 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         return Err(Failure::unexpected(&response.answer));
     };
     let cut = coordinators.power_losses(status).await?;
-    let domains = (coordinators.domains().await?).map(|each| Domains::of(status, &each));
+    let domains = match coordinators.domains().await? {
+        Some(each) => Some(Domains::of(
+            status,
+            &each,
+            coordinators.moves().await?.draining,
+        )),
+        None => None,
+    };
     let beside = (&cut[..], domains.as_ref());
     let (identity, listed) = (credentials.identity()?, status.clone());
     let ((certificates, processes), ()) = tokio::join!(
@@ -120,6 +127,8 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         json["cluster_version"] = version.0.into();
         json["power_losses"] = power_losses(&cut);
         json["domains"] = domains.as_ref().map(Domains::json).into();
+        let draining = domains.iter().flat_map(|one| &one.draining);
+        json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
         (String::new(), json)
     } else {
         let text = text::status(status, &tables, args.all, ballot, &processes, beside);

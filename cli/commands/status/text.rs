@@ -43,6 +43,7 @@ pub(super) fn status(
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
     text.extend(domains.map(|one| super::domains::text(one, status.settings.replicas, all)));
+    text.extend(domains.map(super::domains::draining));
     text += &disks::text(processes, &with_full_disks(status));
     if !listed.is_empty() {
         let _ = writeln!(text, "Tables\n{}", tables(listed));

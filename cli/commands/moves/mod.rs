@@ -1,0 +1,52 @@
+//! The commands that move data between living servers, and what they share.
+
+mod balance;
+mod drain;
+mod ranges;
+
+use std::time::Duration;
+
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::moves::{MoveReport, MoveStage};
+use serde_json::{Value, json};
+
+pub(super) use balance::BalanceArgs;
+pub(super) use drain::{DrainArgs, UndrainArgs};
+pub(super) use ranges::MoveArgs;
+
+/// The interval between two looks at the progress.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The coordinators of a cluster whose version has moves.
+async fn connect(args: &ConnectArgs) -> Result<CoordinatorClient, Failure> {
+    let coordinators = CoordinatorClient::of(args)?;
+    coordinators.status().await?;
+    if coordinators.cluster_version() < Request::Moves.since() {
+        let why = "data moves only in a cluster of version 13 or later; see `ramkeep upgrade`";
+        return Err(FailureKind::Unavailable.saying(why));
+    }
+    Ok(coordinators)
+}
+
+fn state_of(report: &MoveReport) -> &'static str {
+    match report.what.stage {
+        MoveStage::Copying => "copying",
+        MoveStage::Committed(_) if report.is_closed => "done",
+        MoveStage::Committed(_) => "committed",
+        MoveStage::Aborted => "aborted",
+    }
+}
+
+fn move_json(report: &MoveReport) -> Value {
+    let what = &report.what;
+    json!({
+        "id": what.id.0,
+        "from": what.from.0,
+        "to": what.to.0,
+        "ranges": what.ranges.len(),
+        "bytes": report.bytes,
+        "state": state_of(report),
+        "why": report.why,
+    })
+}
