@@ -47,6 +47,9 @@ struct Arguments {
     /// In each seed operators take snapshots.
     #[arg(long)]
     snapshots: bool,
+    /// In each seed an operator moves tablets, drains servers and balances.
+    #[arg(long)]
+    moves: bool,
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
@@ -193,6 +196,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         liar: arguments.liar,
         mixed: arguments.mixed,
         snapshots: arguments.snapshots,
+        moves: arguments.moves,
         power: arguments.power,
         lines: lines(arguments),
     }
@@ -214,6 +218,7 @@ struct Totals {
     raised: u64,
     /// Snapshots that were checked, and that failed.
     snapshots: (usize, usize),
+    moves: (usize, usize),
     power: PowerCounts,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
@@ -238,6 +243,7 @@ impl Totals {
         self.held_up += u64::from(report.held_up);
         self.mixed += u64::from(report.raised.is_some());
         self.raised += u64::from(report.raised == Some(true));
+        self.moves = (self.moves.0 + report.moves.0, self.moves.1 + report.moves.1);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
         self.power.add(&report.power);
@@ -299,6 +305,8 @@ impl Totals {
         );
         let (mixed, raised) = (self.mixed, self.raised);
         println!("mixed versions in {mixed} seeds; the cluster version rose in {raised} of them");
+        let (committed, aborted) = self.moves;
+        println!("at least {committed} moves were committed, and {aborted} aborted");
         let (checked, failed) = self.snapshots;
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         println!("faults: {:?}", self.faults);

@@ -69,4 +69,6 @@ pub enum DriverStep {
     Upgrade,
     /// Takes a step of the plan of power failures.
     Power,
+    /// Moves tablets, drains a server or balances.
+    Move,
 }

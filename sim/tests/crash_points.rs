@@ -13,6 +13,7 @@ fn play(seed: u64, point: CrashPoint) -> RunReport {
         mutant: None,
         crash_at: Some(point),
         liar: false,
+        moves: false,
         mixed: false,
         snapshots: false,
         power: false,

@@ -326,6 +326,7 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
         mutant,
         crash_at: None,
         liar: false,
+        moves: false,
         mixed: false,
         snapshots: false,
         power: false,
@@ -372,6 +373,7 @@ fn every_planted_fault_is_caught() {
     let own = [
         OF_POWER,
         OF_DOMAINS,
+        OF_MOVES,
         OF_SNAPSHOTS,
         OF_UPGRADES,
         OF_COORDINATORS,
@@ -642,6 +644,68 @@ const OF_DOMAINS: &[(Mutant, &str)] = &[
         "safety_56_copies_spread_to_a_domain_that_comes_late",
     ),
 ];
+
+/// Faults of moves, each with its scenario.
+const OF_MOVES: &[(Mutant, &str)] = &[
+    (
+        master::MOVE_MISSES_REMOVALS,
+        "safety_57_changes_follow_the_walk",
+    ),
+    (
+        master::MOVE_FORGETS_SAFE_VERSION,
+        "safety_57_changes_follow_the_walk",
+    ),
+    (
+        master::MOVED_BEFORE_DURABLE,
+        "safety_57_no_commit_before_the_target_is_synced",
+    ),
+    (
+        master::MOVED_UNSYNCED,
+        "safety_57_no_commit_before_the_target_is_synced",
+    ),
+    (
+        coordinator::CRASH_ABORTS_NO_MOVE,
+        "safety_57_a_crash_at_any_message_leaves_one_owner",
+    ),
+    (
+        master::MOVE_WITHOUT_FREEZE,
+        "safety_58_only_a_decision_thaws_the_source",
+    ),
+    (
+        master::THAW_UNDECIDED,
+        "safety_58_only_a_decision_thaws_the_source",
+    ),
+    (
+        master::RECOVER_FROM_FROZEN,
+        "safety_58_a_frozen_range_is_not_taken_for_recovered",
+    ),
+    (
+        master::MOVE_FORGETS_CALLS,
+        "safety_59_a_call_runs_once_across_a_move",
+    ),
+    (
+        master::TAKE_RELEASED,
+        "safety_60_late_orders_change_nothing",
+    ),
+    (
+        master::MOVE_BEGINS_AGAIN,
+        "safety_60_late_orders_change_nothing",
+    ),
+    (
+        master::REGAIN_KEEPS_CONNECTIONS,
+        "safety_61_a_late_call_does_not_run_when_its_range_is_back",
+    ),
+    (
+        coordinator::MOVE_WITHOUT_TAKEOVER,
+        "safety_62_a_range_that_comes_back_is_merged_and_revives_nothing",
+    ),
+    (master::RELEASE_KEEPS_QUOTA, "move_divides_the_quota"),
+];
+
+#[test]
+fn faults_of_moves_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_MOVES);
+}
 
 #[test]
 fn faults_of_domains_are_caught_by_their_own_scenario() {

@@ -16,6 +16,7 @@ fn options(seed: u64, lines: Lines) -> Options {
         mutant: None,
         crash_at: None,
         liar: false,
+        moves: false,
         mixed: false,
         snapshots: false,
         power: false,

@@ -3,6 +3,7 @@
 mod clients;
 mod durability;
 mod group;
+mod moves;
 mod operator;
 mod power;
 mod quiet;
@@ -11,6 +12,7 @@ mod setup;
 mod snapshots;
 
 use self::clients::RunClients;
+use self::moves::RunMoves;
 pub use self::power::PowerCounts;
 use self::power::PowerPlan;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
@@ -51,6 +53,8 @@ pub struct Options {
     pub mixed: bool,
     /// Operators take snapshots, whatever the seed says.
     pub snapshots: bool,
+    /// An operator moves tablets, whatever the seed says.
+    pub moves: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
     /// How much of the trace is kept as text.
@@ -98,6 +102,8 @@ pub struct RunReport {
     pub raised: Option<bool>,
     /// The snapshots that were completed and checked, and those that failed.
     pub snapshots: (usize, usize),
+    /// Of the last moves, those that were committed and those that were aborted.
+    pub moves: (usize, usize),
     /// What happened to the power.
     pub power: PowerCounts,
     /// The last lines of the trace, if kept.
@@ -135,6 +141,7 @@ struct Run {
     clients: Vec<usize>,
     admins: Vec<usize>,
     snapshots: RunSnapshots,
+    moves: Option<RunMoves>,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -233,6 +240,7 @@ impl Run {
                 self.stop_snapshots();
                 self.world.schedule(now + POLL, DriverStep::Health);
             }
+            DriverStep::Move => self.step_moves(),
             DriverStep::Power => self.step_power(),
             DriverStep::Health => return self.check_health(now),
             _ => {}
@@ -270,6 +278,7 @@ impl Run {
         }
         self.judge_group();
         self.judge_snapshots();
+        self.count_moves();
         self.report.too_full = self.too_full();
         if !self.report.gave_up {
             self.judge_history();

@@ -133,6 +133,7 @@ impl Run {
         }
         lacking.extend(self.group_lacks());
         lacking.extend(self.snapshots_lack());
+        lacking.extend(self.moves_lack());
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return vec!["the coordinators have decided nothing".into()];
         };

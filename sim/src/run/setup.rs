@@ -111,6 +111,7 @@ impl Run {
             frames,
             admins,
             snapshots: RunSnapshots::default(),
+            moves: None,
             group_only,
             beyond,
             quiet_since: Micros(0),
@@ -134,6 +135,7 @@ impl Run {
             None => run.schedule_steps(&mut rng, options),
         }
         run.plan_snapshots(options);
+        run.plan_moves(options);
         run
     }
 

@@ -121,9 +121,9 @@ pub(super) fn copyset_replicas_leave_the_backups_that_drop_out(lines: Lines) -> 
 }
 
 pub(super) fn copyset_grows_when_its_frames_run_short(lines: Lines) -> Played {
-    let mut stage = ScenarioStage::with_frames(3, 2 * COPYSET_SIZE, lines)?;
+    let mut stage = ScenarioStage::with_frames(2, 2 * COPYSET_SIZE, lines)?;
     let links = |stage: &ScenarioStage| Some(stage.world.master(stage.master)?.backups().len());
-    for _ in 0..40 {
+    for _ in 0..28 {
         stage.roll()?;
         stage.pass(100);
     }

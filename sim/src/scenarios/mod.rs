@@ -9,6 +9,7 @@ mod group;
 mod identities;
 mod leases;
 mod lies;
+mod moves;
 mod power;
 mod recovery;
 mod refusals;
@@ -163,6 +164,19 @@ pub const ALL: &[Scenario] = scenarios![
     domains::safety_56_copies_spread_to_a_domain_that_comes_late,
     domains::copyset_replicas_leave_the_backups_that_drop_out,
     domains::copyset_grows_when_its_frames_run_short,
+    moves::safety_57_changes_follow_the_walk,
+    moves::safety_57_no_commit_before_the_target_is_synced,
+    moves::safety_57_a_crash_at_any_message_leaves_one_owner,
+    moves::safety_58_only_a_decision_thaws_the_source,
+    moves::safety_58_a_frozen_range_is_not_taken_for_recovered,
+    moves::safety_59_a_call_runs_once_across_a_move,
+    moves::safety_60_late_orders_change_nothing,
+    moves::safety_61_a_late_call_does_not_run_when_its_range_is_back,
+    moves::safety_62_a_range_that_comes_back_is_merged_and_revives_nothing,
+    moves::move_divides_the_quota,
+    moves::move_without_room_is_refused_and_leaves_nothing,
+    moves::move_waits_for_every_coordinator,
+    moves::drain_empties_a_master_and_a_backup_with_k_copies_throughout,
 ];
 
 impl Scenario {

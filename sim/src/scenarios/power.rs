@@ -14,7 +14,7 @@ use crate::node::DiskTrouble;
 use crate::trace::Lines;
 
 /// A `--sync-every` in which no stalled disk of a scenario becomes late, milliseconds.
-const LENIENT: u64 = 10_000;
+pub(super) const LENIENT: u64 = 10_000;
 /// The share of unsynced sectors that reach the disk: with all of them, so do all frees.
 const NONE: u64 = 0;
 const ALL: u64 = 100;

@@ -104,7 +104,11 @@ impl ScenarioStage {
         })
     }
 
-    fn answer(&mut self, key: &str, action: Invocation) -> Result<Observed, String> {
+    pub(in crate::scenarios) fn answer(
+        &mut self,
+        key: &str,
+        action: Invocation,
+    ) -> Result<Observed, String> {
         self.begin(0, key, action);
         self.until("the call is answered", ScenarioStage::idle)?;
         Ok(self.last(key).outcome.clone())

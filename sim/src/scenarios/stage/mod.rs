@@ -2,6 +2,7 @@
 
 mod after;
 mod disks;
+mod moves;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
